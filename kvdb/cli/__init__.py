@@ -4,7 +4,8 @@
 ::
 
     entry       the installed entry point: imports and runs main
-    main        runs a command: arguments, exit status, streams, signals, reactor
+    main        runs a command: arguments, exit status, streams
+    reactor_run, blocking, signals               runs a job, with a reactor or without
     commands    the tree of commands
     options     common options of the cluster commands: endpoints, credentials
     session     the client and the streams of a cluster command
@@ -19,4 +20,7 @@ A cluster command is a Click function that validates its arguments and returns a
 coroutine function that takes a `Session`.  So arguments are validated before a reactor
 is installed, and tests run jobs without one.  All other commands do their work
 immediately, and return their exit status or None.
+
+Rule: a command imports only what it needs, since scripts pay for that with each call
+(tests/cli/test_imports.py).
 """

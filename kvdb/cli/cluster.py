@@ -9,15 +9,11 @@ from typing import Any, Final
 
 import click
 from attrs import asdict
-from rich.progress import BarColumn, Progress, TextColumn
-from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.task import deferLater
 
 from kvdb.cli.console import DONE, FAILED, printable, size_text
 from kvdb.cli.options import Amount, Command, Count, Group
-from kvdb.cli.session import Job, Session
+from kvdb.cli.session import Job, Session, ShortJob
 from kvdb.client.addresses import endpoint_url
-from kvdb.client.client import Client
 from kvdb.client.errors import ClientError, NotFound
 from kvdb.client.model import Health, Member, Status
 
@@ -50,7 +46,7 @@ def list_members() -> Job:
         ]
         session.table(heads, rows, ("ID", "LAG"), ("CONNECTED", "LAG", "PEERS"))
 
-    return job
+    return ShortJob(job)
 
 
 def _peer_url(context: click.Context, parameter: click.Parameter, url: str) -> str:
@@ -84,7 +80,7 @@ def add(node: int, url: str, idempotency_key: str | None) -> Job:
             session.line(f"member {node} is added, as a learner")
             session.note(f"start it with --id {node} --join, and an empty --data-dir")
 
-    return job
+    return ShortJob(job)
 
 
 @member.command("update")
@@ -106,7 +102,7 @@ def update(node: int, url: str) -> Job:
             session.line(f"the peer URL of member {node} is {url}")
             session.note(f"restart member {node}, so that it listens there")
 
-    return job
+    return ShortJob(job)
 
 
 @member.command("remove")
@@ -121,7 +117,7 @@ def remove(node: int) -> Job:
         else:
             session.line(f"member {node} is removed")
 
-    return job
+    return ShortJob(job)
 
 
 @member.command("promote")
@@ -156,7 +152,7 @@ def promote(node: int, wait: float) -> Job:
                         f"member {node} is still a learner{far}: check that it runs"
                     )
                     return FAILED
-                await deferLater(clock, LOOK_SECONDS)
+                await session.sleep(LOOK_SECONDS)
         if session.as_json:
             session.json({"id": node, "role": found.role})
         else:
@@ -179,6 +175,8 @@ class _Lag:
     """Shows the lag of a learner: a progress bar on a terminal, otherwise lines."""
 
     def __init__(self, session: Session) -> None:
+        from rich.progress import BarColumn, Progress, TextColumn
+
         self._session = session
         self._most = 0
         self._told: int | None = None
@@ -238,7 +236,7 @@ def show() -> Job:
             session.note(NO_LEADER)
         return FAILED if found.leader is None else DONE
 
-    return job
+    return ShortJob(job)
 
 
 @leader.command("transfer")
@@ -253,7 +251,7 @@ def transfer(node: int | None) -> Job:
         else:
             session.line(f"member {found} leads")
 
-    return job
+    return ShortJob(job)
 
 
 @click.command("status", cls=Command)
@@ -312,7 +310,7 @@ def status() -> Job:
             session.note(NO_LEADER)
         return DONE if leads else FAILED
 
-    return job
+    return ShortJob(job)
 
 
 async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
@@ -331,8 +329,8 @@ async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
         except (ClientError, ValueError):  # a reported client URL may be invalid
             return None
 
-    asked = [Deferred.fromCoroutine(view(url)) for url in dict.fromkeys(endpoints)]
-    found = {one.id: one for one in await gatherResults(asked) if one is not None}
+    asked = [view(url) for url in dict.fromkeys(endpoints)]
+    found = {one.id: one for one in await session.gather(asked) if one is not None}
     return [found[node] for node in sorted(found)]
 
 
@@ -354,11 +352,11 @@ def health(wait: float) -> Job:
     async def job(session: Session) -> int:
         deadline = session.reactor.seconds() + wait
         while True:
-            found = await _health(session.client)
+            found = await _health(session)
             is_healthy = all(one.healthy for one in found.values())
             if is_healthy or session.reactor.seconds() >= deadline:
                 break
-            await deferLater(session.reactor, LOOK_SECONDS)
+            await session.sleep(LOOK_SECONDS)
         for endpoint, one in found.items():
             if session.as_json:
                 session.json({"endpoint": endpoint, **asdict(one)})
@@ -369,11 +367,12 @@ def health(wait: float) -> Job:
                 session.line(f"{endpoint} is not healthy: {reason}", "red")
         return DONE if is_healthy else FAILED
 
-    return job
+    return job if wait else ShortJob(job)
 
 
-async def _health(client: Client) -> dict[str, Health]:
+async def _health(session: Session) -> dict[str, Health]:
     """The health of each endpoint."""
+    client = session.client
 
     async def ask(url: str) -> Health:
         try:
@@ -381,8 +380,8 @@ async def _health(client: Client) -> dict[str, Health]:
         except ClientError as error:
             return Health(False, str(error))
 
-    asked = [Deferred.fromCoroutine(ask(url)) for url in client.endpoints]
-    return dict(zip(client.endpoints, await gatherResults(asked), strict=True))
+    asked = [ask(url) for url in client.endpoints]
+    return dict(zip(client.endpoints, await session.gather(asked), strict=True))
 
 
 def _yes_no(flag: bool | None) -> str | None:

@@ -1,109 +1,128 @@
 """
 The tree of commands.
 
-Offline commands are imported on demand: they import the storage engine, which would
-double the start time of all other commands.
+Rule: the module of a command is imported when that command is used.  Lists of commands,
+in the help and in completions, are made from the tables here.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
+from importlib import import_module
 from typing import Any, Final
 
 import click
 
 from kvdb import __version__
-from kvdb.cli import (
-    bench,
-    cluster,
-    completion,
-    import_keys,
-    keys,
-    leases,
-    locks,
-    shell,
-    snapshot_save,
-    transactions,
-    user,
-)
 from kvdb.cli.console import NAME
 from kvdb.cli.options import Group, is_json
+
+COMMANDS: Final = {
+    "bench": ("bench:bench", "Measure puts, then gets, for --seconds each."),
+    "check": ("check:check", "Check whether a machine is suitable for a member."),
+    "compact": ("transactions:compact", "Discard the history before REVISION."),
+    "completion": ("completion:completion", "Print the completion script for SHELL."),
+    "delete": ("keys:delete", "Delete a key."),
+    "dump": (
+        "inspect:dump",
+        "Print the contents of a data directory, one item per line.",
+    ),
+    "elect": ("locks:elect", "Lead the election NAME until interrupted."),
+    "fsck": ("inspect:fsck", "Check a data directory for errors."),
+    "get": ("keys:get", "Print the value of a key."),
+    "health": (
+        "cluster:health",
+        "Check whether each endpoint can serve a linearizable read.",
+    ),
+    "import": (
+        "import_keys:import_keys",
+        "Copy the keys of etcd, or of any server of its v3 API, into this cluster.",
+    ),
+    "leader": ("cluster:leader", "Show the leader, and transfer leadership."),
+    "lease": ("leases:lease", "Create, show, renew and end leases."),
+    "list": (
+        "keys:list_",
+        "Print all keys, or those that begin with PREFIX, in order, one per line.",
+    ),
+    "lock": ("locks:lock", "Wait for the lock NAME, and run COMMAND while it is held."),
+    "member": ("cluster:member", "List, add, update, remove and promote members."),
+    "put": ("keys:put", "Write a key."),
+    "readdress": (
+        "readdress:readdress",
+        "Give the members of a stopped cluster new peer URLs.",
+    ),
+    "recover": (
+        "recover:recover",
+        "Create a new cluster from the data of a surviving member.",
+    ),
+    "shell": (
+        "shell:shell",
+        'Read commands, one per line, until "exit" or the end of the input.',
+    ),
+    "status": (
+        "cluster:status",
+        "Print the state of all members, with alarms and warnings.",
+    ),
+    "txn": (
+        "transactions:txn",
+        "Carry out the transaction in FILE, by default from standard input.",
+    ),
+    "user": ("user:user", "Create users for the access file."),
+    "watch": (
+        "keys:watch",
+        "Print changes of all keys, or of those that begin with PREFIX, as they"
+        " happen.",
+    ),
+}
+"""Where each is in this package, and the first sentence of its help."""
+
+SNAPSHOT_COMMANDS: Final = {
+    "restore": (
+        "snapshot_restore:restore",
+        "Create the data directory of one member of a new cluster from a backup.",
+    ),
+    "save": (
+        "snapshot_save:save",
+        "Write a backup of the whole store to FILE, or to standard output if FILE is"
+        " -.",
+    ),
+    "verify": (
+        "snapshot_restore:verify",
+        "Verify all checksums of a backup, and print a summary of its contents.",
+    ),
+}
 
 
 class LazyGroup(Group):
     """
     A group with commands that are imported on demand.
 
-    @param later: functions that import and return these commands, by name.
+    @param later: see `COMMANDS`.
     """
 
     def __init__(
-        self, *args: Any, later: Mapping[str, Callable[[], click.Command]], **more: Any
+        self, *args: Any, later: Mapping[str, tuple[str, str]], **more: Any
     ) -> None:
         super().__init__(*args, **more)
         self.later = later
+        for name, (_, summary) in later.items():
+            self.add_command(click.Command(name, help=summary))
 
-    def list_commands(self, context: click.Context) -> list[str]:
-        return sorted({*super().list_commands(context), *self.later})
-
-    def get_command(self, context: click.Context, name: str) -> click.Command | None:
-        found = self.later.get(name)
-        return super().get_command(context, name) if found is None else found()
-
-
-def _check() -> click.Command:
-    from kvdb.cli.check import check
-
-    return check
-
-
-def _dump() -> click.Command:
-    from kvdb.cli.inspect import dump
-
-    return dump
-
-
-def _fsck() -> click.Command:
-    from kvdb.cli.inspect import fsck
-
-    return fsck
-
-
-def _readdress() -> click.Command:
-    from kvdb.cli.readdress import readdress
-
-    return readdress
-
-
-def _recover() -> click.Command:
-    from kvdb.cli.recover import recover
-
-    return recover
-
-
-def _restore() -> click.Command:
-    from kvdb.cli.snapshot_restore import restore
-
-    return restore
-
-
-def _verify() -> click.Command:
-    from kvdb.cli.snapshot_restore import verify
-
-    return verify
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name, command, rest = super().resolve_command(ctx, args)
+        if command is not None and command.name in self.later:
+            module, _, attribute = self.later[str(command.name)][0].partition(":")
+            command = getattr(import_module(f"kvdb.cli.{module}"), attribute)
+        return name, command, rest
 
 
 @click.group(
     NAME,
     cls=LazyGroup,
-    later={
-        "check": _check,
-        "dump": _dump,
-        "fsck": _fsck,
-        "readdress": _readdress,
-        "recover": _recover,
-    },
+    later=COMMANDS,
     outermost=True,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="These options can also follow a command.  ls stands for list, del for"
@@ -124,33 +143,6 @@ def version(context: click.Context) -> None:
         click.echo(f"{NAME} {__version__}")
 
 
-@tree.group("snapshot", cls=LazyGroup, later={"restore": _restore, "verify": _verify})
+@tree.group("snapshot", cls=LazyGroup, later=SNAPSHOT_COMMANDS)
 def snapshot() -> None:
     """Save, verify and restore backups."""
-
-
-snapshot.add_command(snapshot_save.save)
-
-COMMANDS: Final[Sequence[click.Command]] = (
-    keys.get,
-    keys.put,
-    keys.delete,
-    keys.list_,
-    keys.watch,
-    transactions.txn,
-    transactions.compact,
-    leases.lease,
-    locks.lock,
-    locks.elect,
-    import_keys.import_keys,
-    cluster.member,
-    cluster.leader,
-    cluster.status,
-    cluster.health,
-    user.user,
-    bench.bench,
-    completion.completion,
-    shell.shell,
-)
-for one in COMMANDS:
-    tree.add_command(one)

@@ -1,18 +1,23 @@
 """
 The installed entry point of `kvdbctl`.
 
-Importing the command takes half a second.  Until then Ctrl-C terminates the process
-without a traceback; there is nothing to clean up yet.
+Until the command is imported, Ctrl-C terminates the process without a traceback:
+there is nothing to clean up yet.
 """
 
 from __future__ import annotations
 
+import gc
 import signal
-from typing import NoReturn
+from typing import Final, NoReturn
+
+COLLECT_AFTER: Final = 50_000
+"""New objects between two searches for garbage: more than a short command makes."""
 
 
 def main() -> NoReturn:
     """Import and run `kvdbctl`."""
+    gc.set_threshold(COLLECT_AFTER)
     found = signal.getsignal(signal.SIGINT)
     if found is signal.default_int_handler:  # otherwise the parent process ignores it
         signal.signal(signal.SIGINT, signal.SIG_DFL)

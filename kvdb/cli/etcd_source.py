@@ -30,13 +30,13 @@ from kvdb.client.errors import (
     Unavailable,
     UnexpectedAnswer,
 )
-from kvdb.client.transport import (
+from kvdb.client.exchange import (
     HTTPRequest,
     HTTPResponse,
-    HTTPTransport,
     NoResponse,
     TooLong,
 )
+from kvdb.client.transport import HTTPTransport
 from kvdb.key_range import with_prefix
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")

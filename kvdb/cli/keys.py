@@ -11,11 +11,10 @@ from typing import Any, Final
 import click
 
 from kvdb.cli.console import escaped
-from kvdb.cli.leases import lease_argument
-from kvdb.cli.options import FILE_NAME, Command, Count, key_argument
-from kvdb.cli.session import Job, Readable, Session
+from kvdb.cli.options import FILE_NAME, Command, Count, key_argument, lease_argument
+from kvdb.cli.session import Job, Readable, Session, ShortJob
+from kvdb.client import lazy_model as model
 from kvdb.client.arguments import MAX_TTL
-from kvdb.client.model import Event, KeyValue, Put
 from kvdb.rest.json_fields import text_field
 
 MAX_VALUE_BYTES: Final = 8 << 20
@@ -52,7 +51,7 @@ def get(key: str, stale: bool, revision: int | None, prefix: bool) -> Job:
         if session.on_terminal and not found.value.endswith(b"\n"):
             session.write(b"\n")
 
-    return job
+    return ShortJob(job)
 
 
 @click.command("put", cls=Command)
@@ -118,7 +117,7 @@ def put(
         )
         _tell_revision(session, revision)
 
-    return job
+    return ShortJob(job)
 
 
 @click.command("delete", cls=Command)
@@ -151,7 +150,7 @@ def delete(
         )
         _tell_revision(session, revision)
 
-    return job
+    return ShortJob(job)
 
 
 @click.command("list", cls=Command)
@@ -204,7 +203,7 @@ def list_(
             if next(numbers) == limit:
                 return
 
-    return job
+    return ShortJob(job)
 
 
 @click.command("watch", cls=Command)
@@ -295,14 +294,14 @@ def _tell_revision(session: Session, revision: int) -> None:
         session.line(f"revision {revision}")
 
 
-def _print_entry(session: Session, entry: KeyValue, end: bytes = b"\n") -> None:
+def _print_entry(session: Session, entry: model.KeyValue, end: bytes = b"\n") -> None:
     if session.as_json:
         session.json(entry_json(entry))
     else:
         session.write(entry_line(session, entry) + end)
 
 
-def entry_line(session: Session, entry: KeyValue) -> bytes:
+def entry_line(session: Session, entry: model.KeyValue) -> bytes:
     """A key, with its value after a tab if there is one."""
     line = session.shown(entry.key)
     if entry.value is not None:
@@ -310,7 +309,7 @@ def entry_line(session: Session, entry: KeyValue) -> bytes:
     return line
 
 
-def entry_json(entry: KeyValue) -> dict[str, Any]:
+def entry_json(entry: model.KeyValue) -> dict[str, Any]:
     """A key with its record, as in the HTTP API."""
     fields: dict[str, Any] = text_field("key", entry.key)
     if entry.value is not None:
@@ -321,13 +320,15 @@ def entry_json(entry: KeyValue) -> dict[str, Any]:
     return fields
 
 
-def _event_json(event: Event, previous: bool) -> dict[str, Any]:
-    fields: dict[str, Any] = {"event": "put" if isinstance(event, Put) else "delete"}
+def _event_json(event: model.Event, previous: bool) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "event": "put" if isinstance(event, model.Put) else "delete"
+    }
     fields |= text_field("key", event.key)
-    if isinstance(event, Put):
+    if isinstance(event, model.Put):
         fields |= text_field("value", event.value)
     fields["revision"] = event.revision
-    if isinstance(event, Put):
+    if isinstance(event, model.Put):
         fields["create_revision"] = event.create_revision
         fields["version"] = event.version
     fields["previous_revision"] = event.previous_revision
@@ -339,8 +340,8 @@ def _event_json(event: Event, previous: bool) -> dict[str, Any]:
     return fields
 
 
-def _event_line(event: Event) -> str:
-    if isinstance(event, Put):
+def _event_line(event: model.Event) -> str:
+    if isinstance(event, model.Put):
         line = f"{event.revision}  put     {escaped(event.key)}"
         if event.value:
             line += f"  {escaped(event.value)}"

@@ -10,24 +10,10 @@ import click
 from attrs import asdict
 
 from kvdb.cli.console import escaped
-from kvdb.cli.options import Count, Group
-from kvdb.cli.session import Job, Session
-from kvdb.client.arguments import MAX_TTL, lease_id
+from kvdb.cli.options import Count, Group, lease_argument
+from kvdb.cli.session import Job, Session, ShortJob
+from kvdb.client.arguments import MAX_TTL
 from kvdb.rest.json_fields import text_field
-
-
-def lease_argument(
-    context: click.Context, parameter: click.Parameter, value: str | None
-) -> str | None:
-    """The id of a lease on the command line, as a callback of Click."""
-    if value is None:
-        return None
-    try:
-        return lease_id("lease", value)
-    except ValueError:
-        text = f"{value!r} is not a lease id: 1 to 16 hexadecimal digits"
-        raise click.BadParameter(text, ctx=context, param=parameter) from None
-
 
 _ID = click.argument("lease", metavar="ID", callback=lease_argument)
 
@@ -49,7 +35,7 @@ def create(ttl: int) -> Job:
         else:
             session.line(made)
 
-    return job
+    return ShortJob(job)
 
 
 @lease.command("list")
@@ -65,7 +51,7 @@ def list_leases() -> Job:
         rows = [(one.id, one.ttl, f"{one.seconds_left:.1f}") for one in found]
         session.table(("ID", "SECONDS", "LEFT"), rows, ("SECONDS", "LEFT"))
 
-    return job
+    return ShortJob(job)
 
 
 @lease.command("show")
@@ -85,7 +71,7 @@ def show(lease: str) -> Job:
         for key in keys:
             session.line(escaped(key) if session.on_terminal else os.fsdecode(key))
 
-    return job
+    return ShortJob(job)
 
 
 @lease.command("renew")
@@ -100,7 +86,7 @@ def renew(lease: str) -> Job:
         else:
             session.line(f"it ends in {ttl} seconds")
 
-    return job
+    return ShortJob(job)
 
 
 @lease.command("end")
@@ -115,7 +101,7 @@ def end(lease: str) -> Job:
         else:
             session.line("it has ended, and its keys are deleted")
 
-    return job
+    return ShortJob(job)
 
 
 @lease.command("keep-alive")

@@ -13,9 +13,8 @@ import click
 from kvdb.cli.console import FAILED
 from kvdb.cli.options import Command, Count, key_argument
 from kvdb.cli.session import Job, Session
-from kvdb.client.arguments import MAX_TTL
+from kvdb.client.arguments import LOCK_SECONDS, MAX_TTL
 from kvdb.client.errors import LeaseLost
-from kvdb.client.locks import LOCK_SECONDS
 
 _TTL = click.option(
     "--ttl",

@@ -9,17 +9,13 @@ these parts.
 
 from __future__ import annotations
 
+import gc
 import os
-import shutil
-import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, BinaryIO, Final, NoReturn, TextIO
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, NoReturn, TextIO
 
 import click
-from attrs import define, field, frozen
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
 
 from kvdb.cli.commands import tree
 from kvdb.cli.console import (
@@ -32,7 +28,6 @@ from kvdb.cli.console import (
     NOT_WRITTEN,
     PIPE_CLOSED,
     REFUSED,
-    TERMINATED,
     UNAVAILABLE,
     UNEXPECTED,
     UNKNOWN,
@@ -40,11 +35,14 @@ from kvdb.cli.console import (
     error_json,
     note,
 )
-from kvdb.cli.options import is_json, make_client
-from kvdb.cli.processes import ChildProcess, StartProcess
-from kvdb.cli.session import Job, NotWritten, Readable, Session
+from kvdb.cli.options import is_json, make_client, uses_tls
+from kvdb.cli.session import Job, NotWritten, Readable, Session, ShortJob
+from kvdb.cli.signals import handle_signals, status_of
 from kvdb.client import errors
-from kvdb.client.client import Client
+
+if TYPE_CHECKING:
+    from kvdb.cli.processes import StartProcess
+    from kvdb.client.client import Client
 
 STATUSES: Final[Sequence[tuple[type[errors.ClientError], int]]] = (
     (errors.NotFound, FAILED),
@@ -58,11 +56,10 @@ STATUSES: Final[Sequence[tuple[type[errors.ClientError], int]]] = (
     (errors.ClientError, REFUSED),
 )
 
-MakeClient = Callable[[dict[str, Any], Any], Client]
+MakeClient = Callable[[dict[str, Any], Any], "Client"]
 
 
-@frozen(slots=True)
-class StandardStreams:
+class StandardStreams(NamedTuple):
     """
     The standard streams of a command.
 
@@ -94,8 +91,7 @@ class StandardStreams:
             pass  # there is nowhere else to report it
 
 
-@frozen(slots=True)
-class Asked:
+class Asked(NamedTuple):
     """A job, and its common options."""
 
     job: Job
@@ -229,139 +225,34 @@ _HINTS: Final[dict[type[errors.ClientError], str]] = {
 """Hints with the options of the command, instead of those of the library and server."""
 
 
-@define(slots=True, eq=False)
-class Input:
-    """
-    Standard input, with blocking reads.
-
-    @ivar is_waited_for: whether a read is blocking the process.
-    """
-
-    _file: BinaryIO
-    is_waited_for: bool = False
-
-    def read(self, size: int = -1) -> bytes:
-        """Read up to `size` bytes, or to the end."""
-        self.is_waited_for = True
-        try:
-            return self._file.read(size)
-        finally:
-            self.is_waited_for = False
-
-
-@define(slots=True, eq=False)
-class Run:
-    """
-    Runs a job in the process's reactor.  SIGINT and SIGTERM cancel it, or are passed on
-    to the process that it runs.
-    """
-
-    reactor: Any
-    _input: Input
-    _doing: Deferred[int] | None = None
-    _signalled: int = 0
-    _results: list[Any] = field(factory=list)
-    _process: ChildProcess | None = None
-    _held: list[int] | None = None
-
-    def start(
-        self, command: Sequence[str], environment: Mapping[str, str]
-    ) -> ChildProcess:
-        """Start a process; see `StartProcess`."""
-        if self._signalled:
-            raise CancelledError
-        held: list[int] = []
-        self._held = held  # a signal may come before the process is known here
-        try:
-            process = ChildProcess.start(self.reactor, command, environment)
-            process.ended.addBoth(self._process_ended)
-            self._process = process
-        finally:
-            self._held = None
-            for number in held:
-                self._signal(number, None)
-        return process
-
-    def _process_ended(self, status: Any) -> Any:
-        self._process = None
-        return status
-
-    def run(self, work: Callable[[], Any]) -> int:
-        """
-        Run `work`, and return its exit status.
-
-        @raise Exception: any error of `work`.
-        """
-        for number in (signal.SIGINT, signal.SIGTERM):
-            # Shells start background jobs with SIGINT ignored.
-            if signal.getsignal(number) is not signal.SIG_IGN:
-                signal.signal(number, self._signal)
-        self.reactor.callWhenRunning(self._begin, work)
-        self.reactor.run(installSignalHandlers=False)
-        [result] = self._results
-        if self._signalled:
-            return _status_of(self._signalled)
-        if isinstance(result, Failure):
-            result.raiseException()
-        return int(result)
-
-    def _begin(self, work: Callable[[], Any]) -> None:
-        self._doing = Deferred.fromCoroutine(work())
-        self._doing.addBoth(self._done)
-        if self._signalled:
-            self._cancel()
-
-    def _done(self, result: Any) -> None:
-        if isinstance(result, Failure) and result.check(CancelledError):
-            result = INTERRUPTED
-        self._results.append(result)
-        self.reactor.stop()
-
-    def _signal(self, number: int, frame: Any) -> None:
-        if self._held is not None:
-            self._held.append(number)
-            return
-        if self._process is not None:
-            self._process.pass_on(number)
-            return
-        if self._signalled:
-            os._exit(_status_of(number))  # the second signal: exit immediately
-        self._signalled = number
-        if self._input.is_waited_for:
-            raise CancelledError  # otherwise the blocking read would resume
-        self.reactor.callFromThread(self._cancel)
-
-    def _cancel(self) -> None:
-        if self._doing is not None:  # otherwise `_begin` cancels it
-            self._doing.cancel()
-
-
-def _status_of(number: int) -> int:
-    return INTERRUPTED if number == signal.SIGINT else TERMINATED
-
-
 def main() -> NoReturn:
     """Run `kvdbctl` in this process."""
     _open_what_is_closed()
-    given = Input(sys.stdin.buffer)
     on_terminal = sys.stdout.isatty()
     streams = StandardStreams(
-        given,
+        sys.stdin.buffer,
         sys.stdout.buffer,
         sys.stderr,
         on_terminal,
-        shutil.get_terminal_size().columns if on_terminal else None,
+        _terminal_width() if on_terminal else None,
         # See https://no-color.org.
         on_terminal
         and not os.environ.get("NO_COLOR")
         and os.environ.get("TERM") != "dumb",
     )
-    status = _main(sys.argv[1:], streams, given)
+    status = _main(sys.argv[1:], streams)
     # Other write errors were reported when they occurred.
     if isinstance(_flush(sys.stdout), BrokenPipeError):
         status = PIPE_CLOSED
     _flush(sys.stderr)
+    gc.freeze()  # or the interpreter searches all modules for garbage before it ends
     sys.exit(status)
+
+
+def _terminal_width() -> int:
+    import shutil
+
+    return shutil.get_terminal_size().columns
 
 
 def _flush(stream: TextIO) -> OSError | None:
@@ -391,20 +282,40 @@ def _open_what_is_closed() -> None:
             setattr(sys, name, open(os.open(os.devnull, flags), mode))
 
 
-def _main(arguments: Sequence[str], streams: StandardStreams, given: Input) -> int:
+def _main(arguments: Sequence[str], streams: StandardStreams) -> int:
     try:
         asked = read(arguments, streams)
         if isinstance(asked, int):
             return asked
-        # The only place that uses the global reactor.
-        from twisted.internet import reactor
-
-        def make(kept: dict[str, Any], reactor: Any) -> Client:
-            return make_client(kept, reactor, os.environ.get)
-
-        running = Run(reactor, given)
-        return running.run(
-            lambda: perform(asked, reactor, streams, make, running.start)
-        )
+        if isinstance(asked.job, ShortJob) and not uses_tls(asked.kept):
+            return _run_blocking(asked, streams)
+        return _run_in_reactor(asked, streams)
     except KeyboardInterrupt:
         return INTERRUPTED
+
+
+def _make_client(kept: dict[str, Any], reactor: Any) -> Client:
+    return make_client(kept, reactor, os.environ.get)
+
+
+def _run_blocking(asked: Asked, streams: StandardStreams) -> int:
+    from kvdb.cli import blocking
+
+    handle_signals(lambda number, _: os._exit(status_of(number)))
+    try:
+        return blocking.run(perform(asked, blocking.Clock(), streams, _make_client))
+    except blocking.NeedsReactor:
+        return _run_in_reactor(asked, streams)
+
+
+def _run_in_reactor(asked: Asked, streams: StandardStreams) -> int:
+    from twisted.internet import reactor  # the only place that uses the global one
+
+    from kvdb.cli.reactor_run import Input, Run
+
+    given = Input(streams.input)
+    streams = streams._replace(input=given)
+    running = Run(reactor, given)
+    return running.run(
+        lambda: perform(asked, reactor, streams, _make_client, running.start)
+    )

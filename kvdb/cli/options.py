@@ -11,15 +11,16 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
-from click.shell_completion import CompletionItem
 
-from kvdb.client.addresses import endpoint_urls
-from kvdb.client.client import Client
-from kvdb.client.tls import TLS
+from kvdb.client.arguments import lease_id
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+    from kvdb.client.client import Client
 
 ENDPOINTS: Final = "http://127.0.0.1:12380"
 TIMEOUT: Final = 5.0
@@ -84,6 +85,8 @@ class FileName(click.types.StringParamType):
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem
+
         return [CompletionItem(incomplete, type="file")]
 
 
@@ -192,6 +195,16 @@ def is_json(kept: dict[str, Any]) -> bool:
     return bool(kept.get("json"))
 
 
+_TLS_FILES: Final = ("cacert", "cert", "key")
+
+
+def uses_tls(kept: dict[str, Any]) -> bool:
+    """Whether the common options ask for TLS."""
+    return (
+        any(map(kept.get, _TLS_FILES)) or "https:" in kept.get("endpoints", "").lower()
+    )
+
+
 def make_client(
     kept: dict[str, Any], reactor: Any, environment: Callable[[str], str | None]
 ) -> Client:
@@ -200,10 +213,16 @@ def make_client(
 
     @raise click.UsageError: an option is invalid.
     """
+    from kvdb.cli.blocking import BlockingClient, Clock
+    from kvdb.client.addresses import endpoint_urls
+    from kvdb.client.client import Client
+
     try:
         tls = None
-        files = {name: kept.get(name) for name in ("cacert", "cert", "key")}
+        files = {name: kept.get(name) for name in _TLS_FILES}
         if any(files.values()):
+            from kvdb.client.tls import TLS
+
             tls = TLS.from_files(**files)
         token = _secret(kept, "token-file", environment("KVDB_TOKEN"))
         user = kept.get("user")
@@ -226,7 +245,8 @@ def make_client(
                 " --user, and --password-file or KVDB_PASSWORD"
             )
         endpoints = endpoint_urls(named, tls is not None)
-        return Client(
+        kind = BlockingClient if isinstance(reactor, Clock) else Client
+        return kind(
             reactor,
             endpoints,
             tls=tls,
@@ -251,7 +271,8 @@ def read_secret(option: str, path: str) -> str:
     @raise ValueError: it cannot be read.
     """
     try:
-        text = Path(path).read_text("utf-8")
+        with open(path, encoding="utf-8") as file:
+            text = file.read()
     except (OSError, UnicodeDecodeError) as error:
         why = error.strerror if isinstance(error, OSError) else "not valid UTF-8"
         raise ValueError(f"--{option}: {path} cannot be read: {why}") from None
@@ -268,3 +289,16 @@ def key_argument(text: str, or_all: bool = False) -> bytes:
     if not text and not or_all:
         raise click.UsageError("the key is empty")
     return os.fsencode(text)
+
+
+def lease_argument(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> str | None:
+    """The id of a lease on the command line, as a callback of Click."""
+    if value is None:
+        return None
+    try:
+        return lease_id("lease", value)
+    except ValueError:
+        text = f"{value!r} is not a lease id: 1 to 16 hexadecimal digits"
+        raise click.BadParameter(text, ctx=context, param=parameter) from None

@@ -2,7 +2,8 @@
 Processes that a command starts.
 
 Rules: they inherit the standard streams and the terminal; signals that this process
-gets are passed on while one runs (`kvdb.cli.main.Run`), so that it decides how to end.
+gets are passed on while one runs (`kvdb.cli.reactor_run`), so that it decides how to
+end.
 """
 
 from __future__ import annotations

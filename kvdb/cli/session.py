@@ -14,15 +14,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, BinaryIO, Protocol, TextIO
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, Protocol, TextIO, TypeVar
 
 import click
-from attrs import frozen
-from rich.console import Console
 
 from kvdb.cli.console import escaped, json_escape, note, printable, table
-from kvdb.cli.processes import StartProcess
-from kvdb.client.client import Client
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from kvdb.cli.processes import StartProcess
+    from kvdb.client.client import Client
+
+T = TypeVar("T")
 
 
 class Readable(Protocol):
@@ -40,8 +44,7 @@ class NotWritten(Exception):
         super().__init__(f"the output cannot be written: {why}")
 
 
-@frozen(slots=True)
-class Session:
+class Session(NamedTuple):
     """
     The context of a job.
 
@@ -69,7 +72,25 @@ class Session:
     @property
     def console(self) -> Console:
         """A console for progress bars and live figures."""
+        from rich.console import Console
+
         return Console(file=self.errors, highlight=False)
+
+    async def gather(self, works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+        """Run coroutines at the same time, and return their results."""
+        from kvdb.cli import blocking
+
+        if isinstance(self.reactor, blocking.Clock):
+            return blocking.gather(works)
+        from twisted.internet.defer import Deferred, gatherResults
+
+        return await gatherResults(map(Deferred.fromCoroutine, works))
+
+    async def sleep(self, seconds: float) -> None:
+        """Let time pass; not in a `ShortJob`."""
+        from twisted.internet.task import deferLater
+
+        await deferLater(self.reactor, seconds)
 
     def write(self, data: bytes) -> None:
         """
@@ -132,3 +153,16 @@ class Session:
 
 Job = Callable[[Session], Coroutine[Any, Any, int | None]]
 """The work of a command; returns its exit status, or None for success."""
+
+
+class ShortJob:
+    """
+    A job that waits for nothing but whole responses, and leaves nothing to clean up
+    after a signal.  It can run without a reactor: see `kvdb.cli.blocking`.
+    """
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+
+    def __call__(self, session: Session) -> Coroutine[Any, Any, int | None]:
+        return self.job(session)

@@ -2,8 +2,8 @@
 `shell`: reads commands, on a terminal with history and completion.
 
 Each line is carried out by a process of its own, which is forked from this one: the
-modules are imported only once, and yet each command has its own reactor, signals and
-exit status, as if it had been typed after `kvdbctl`.
+client is imported only once, and yet each command has its own reactor, signals and exit
+status, as if it had been typed after `kvdbctl`.
 
 Rules:
 
@@ -21,6 +21,7 @@ import signal
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -35,6 +36,13 @@ PROMPT: Final = "kvdb> "
 MAX_HISTORY: Final = 1000
 """Lines of history kept."""
 
+PRELOADED: Final = (
+    "kvdb.cli.blocking",
+    "kvdb.cli.reactor_run",
+    "kvdb.client.transport",
+)
+"""What each line would import again."""
+
 ENDS: Final = frozenset({"exit", "quit"})
 
 
@@ -47,6 +55,8 @@ def shell(context: click.Context) -> int:
     Common options that are given here apply to all of them.  The exit status is that of
     the last command.
     """
+    for module in PRELOADED:
+        import_module(module)
     given = [
         f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}")
         for name, value in context.ensure_object(dict).items()

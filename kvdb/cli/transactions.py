@@ -12,7 +12,7 @@ import click
 from kvdb.cli.console import CONFLICT, DONE
 from kvdb.cli.keys import entry_json, entry_line, read_input
 from kvdb.cli.options import FILE_NAME, Command, Count
-from kvdb.cli.session import Job, Session
+from kvdb.cli.session import Job, Session, ShortJob
 from kvdb.client.model import KeyValue, Omitted
 from kvdb.rest.json_fields import text_field
 
@@ -50,7 +50,7 @@ def txn(file: str, idempotency_key: str | None) -> Job:
                     session.line(_result_text(one))
         return DONE if done.succeeded else CONFLICT
 
-    return job
+    return ShortJob(job)
 
 
 def _result_json(result: int | KeyValue | Omitted | None) -> Any:
@@ -79,4 +79,4 @@ def compact(revision: int) -> Job:
         else:
             session.line(f"the history begins at revision {revision}")
 
-    return job
+    return ShortJob(job)

@@ -3,45 +3,51 @@ The client library.  See docs/using/client.md.
 
 Rules: it talks HTTP only, and imports nothing from other kvdb packages except the
 version number.  The one exception is `kvdb.client.testing`, which runs the members'
-own REST layer in memory.
+own REST layer in memory.  Names are imported when they are first used; see
+`kvdb.client.exchange`.
 """
 
-from kvdb.client.client import Client
-from kvdb.client.errors import (
-    BadRequest,
-    ClientError,
-    Compacted,
-    Conflict,
-    Forbidden,
-    LeaseLost,
-    NoSpace,
-    NotFound,
-    NotTrusted,
-    OutcomeUnknown,
-    Refused,
-    Unauthorized,
-    Unavailable,
-    UnexpectedAnswer,
-)
-from kvdb.client.leases import KeptLease
-from kvdb.client.locks import Lock
-from kvdb.client.model import (
-    Delete,
-    Deletion,
-    Event,
-    Health,
-    KeyValue,
-    Lease,
-    Member,
-    Omitted,
-    Page,
-    Put,
-    Status,
-    TxnResult,
-    Value,
-)
-from kvdb.client.tls import TLS
-from kvdb.client.watch import Watch
+from importlib import import_module
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kvdb.client.client import Client
+    from kvdb.client.errors import (
+        BadRequest,
+        ClientError,
+        Compacted,
+        Conflict,
+        Forbidden,
+        LeaseLost,
+        NoSpace,
+        NotFound,
+        NotTrusted,
+        OutcomeUnknown,
+        Refused,
+        Unauthorized,
+        Unavailable,
+        UnexpectedAnswer,
+    )
+    from kvdb.client.leases import KeptLease
+    from kvdb.client.locks import Lock
+    from kvdb.client.model import (
+        Delete,
+        Deletion,
+        Event,
+        Health,
+        KeyValue,
+        Lease,
+        Member,
+        Omitted,
+        Page,
+        Put,
+        Status,
+        TxnResult,
+        Value,
+    )
+    from kvdb.client.tls import TLS
+    from kvdb.client.watch import Watch
 
 __all__ = [
     "TLS",
@@ -77,3 +83,23 @@ __all__ = [
     "Value",
     "Watch",
 ]
+
+_MODULES = ("errors", "model", "client", "tls", "leases", "locks", "watch")
+"""Those that define the names above."""
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+if not TYPE_CHECKING:  # to which any name would be valid
+
+    def __getattr__(name: str) -> object:
+        if name in __all__:
+            for module in _MODULES:
+                found = getattr(import_module(f"{__name__}.{module}"), name, None)
+                if found is not None:
+                    return globals().setdefault(name, found)
+        if name.isidentifier() and find_spec(f"{__name__}.{name}") is not None:
+            return import_module(f"{__name__}.{name}")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

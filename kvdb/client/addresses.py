@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from ipaddress import IPv6Address
 from typing import Final
 from urllib.parse import quote_from_bytes, urlsplit
-
-from twisted.internet.abstract import isIPv6Address
 
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes, key_of
@@ -100,7 +99,10 @@ def endpoint_url(text: str, secure: bool = False) -> str:
 def _is_host(host: str) -> bool:
     """Whether `host` is a valid host name or address that can be resolved."""
     if ":" in host:
-        return "%" not in host and isIPv6Address(host)
+        try:
+            return IPv6Address(host).scope_id is None
+        except ValueError:
+            return False
     return len(host) <= MAX_NAME_CHARACTERS and _NAME.fullmatch(host) is not None
 
 

@@ -18,6 +18,9 @@ MAX_NUMBER: Final = 2**63 - 1
 MAX_TTL: Final = 9_000_000_000
 """The longest time of a lease, in seconds."""
 
+LOCK_SECONDS: Final = 10
+"""The default time of a lock's lease, as in `etcdctl`."""
+
 MAX_IDEMPOTENCY_KEY: Final = 254
 """Characters in an idempotency key."""
 

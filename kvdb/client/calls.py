@@ -14,11 +14,8 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
-
-from attrs import define, evolve, field
-from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError
-from twisted.internet.task import deferLater
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
 
 from kvdb.client import arguments
 from kvdb.client.errors import (
@@ -34,13 +31,10 @@ from kvdb.client.errors import (
     error_of,
     error_of_read,
 )
-from kvdb.client.transport import (
-    Body,
-    HTTPRequest,
-    HTTPResponse,
-    HTTPTransport,
-    NoResponse,
-)
+from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse, Slots, Transport
+
+if TYPE_CHECKING:
+    from kvdb.client.transport import Body
 
 FIRST_PAUSE: Final = 0.05
 LONGEST_PAUSE: Final = 1.0
@@ -59,7 +53,7 @@ LOOK_FIRST: Final = "Check the current state before retrying."
 """Hints for a write of unknown outcome, with and without an idempotency key."""
 
 
-@define(slots=True, eq=False)
+@dataclass(eq=False, repr=False)
 class Endpoints:
     """The endpoints, and which of them is in use."""
 
@@ -77,7 +71,7 @@ class Endpoints:
             self._next = (self._next + 1) % len(self.urls)
 
 
-@define(slots=True, eq=False)
+@dataclass(eq=False, repr=False)
 class Attempts:
     """
     The results of the attempts of one call.
@@ -95,8 +89,8 @@ class Attempts:
     unknown: bool = False
     hopeless: bool = False
     untrusted: bool = False
-    full: set[str] = field(factory=set)
-    last: dict[str, str] = field(factory=dict)
+    full: set[str] = field(default_factory=set)
+    last: dict[str, str] = field(default_factory=dict)
 
     @property
     def changes(self) -> bool:
@@ -169,7 +163,7 @@ class Attempts:
         )
 
 
-@define(slots=True, eq=False)
+@dataclass(eq=False, repr=False)
 class Calls:
     """
     Sends requests to the endpoints, with retries.
@@ -181,19 +175,19 @@ class Calls:
     """
 
     reactor: Any
-    transport: HTTPTransport
+    transport: Transport
     endpoints: Endpoints
     timeout: float
     attempt_timeout: float
     entropy: Callable[[int], bytes]
-    _slots: DeferredSemaphore = field(init=False)
+    _slots: Slots = field(init=False)
 
-    def __attrs_post_init__(self) -> None:
-        self._slots = DeferredSemaphore(MAX_REQUESTS)
+    def __post_init__(self) -> None:
+        self._slots = self.transport.slots(MAX_REQUESTS)
 
     def within(self, timeout: float, attempt_timeout: float) -> Calls:
         """The same with other timeouts, and without waiting for other requests."""
-        return evolve(self, timeout=timeout, attempt_timeout=attempt_timeout)
+        return replace(self, timeout=timeout, attempt_timeout=attempt_timeout)
 
     def new_idempotency_key(self) -> str:
         """A new random idempotency key."""
@@ -207,7 +201,7 @@ class Calls:
     async def write(self, request: HTTPRequest, token: str | None) -> HTTPResponse:
         """As `call`, for a write that is carried out once, with an idempotency key."""
         headers = {**request.headers, **self.idempotency(token)}
-        return await self.call(evolve(request, headers=headers))
+        return await self.call(request._replace(headers=headers))
 
     async def remove(self, path: str) -> None:
         """
@@ -252,12 +246,8 @@ class Calls:
         self, request: HTTPRequest, attempts: Attempts, deadline: float
     ) -> HTTPResponse | None:
         """The response to one attempt; None if another endpoint should be tried."""
-        turn: Deferred[Any] = self._slots.acquire()
-        turn.addTimeout(max(deadline - self.reactor.seconds(), 0), self.reactor)
-        try:
-            await turn
-        except TimeoutError:
-            raise attempts.given_up() from None
+        if not await self._slots.acquire(max(deadline - self.reactor.seconds(), 0)):
+            raise attempts.given_up()
         endpoint = self.endpoints.current
         try:
             seconds = self._seconds(attempts, deadline)
@@ -333,6 +323,9 @@ class Calls:
     async def _open(
         self, request: HTTPRequest, attempts: Attempts, deadline: float | None
     ) -> tuple[str, Body] | None:
+        from kvdb.client.transport import HTTPTransport
+
+        assert isinstance(self.transport, HTTPTransport), "streams need a reactor"
         endpoint = self.endpoints.current
         seconds = self._seconds(attempts, deadline)
         try:
@@ -358,7 +351,7 @@ class Calls:
         pause *= 1 - int.from_bytes(self.entropy(2), "big") / 2**17
         if deadline is not None:
             pause = min(pause, max(deadline - self.reactor.seconds(), 0))
-        await deferLater(self.reactor, pause)
+        await self.transport.sleep(pause)
 
 
 def _settled(answer: HTTPResponse, attempts: Attempts) -> HTTPResponse:

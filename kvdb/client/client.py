@@ -7,7 +7,8 @@ Rules:
 * arguments are validated before anything is sent (`kvdb.client.arguments`);
 * a write carries an Idempotency-Key, so it is carried out once however many attempts
   of it arrive;
-* `OutcomeUnknown` is the only error after which a write may have been carried out.
+* `OutcomeUnknown` is the only error after which a write may have been carried out;
+* what needs Twisted is imported where it is used; see `kvdb.client.exchange`.
 
 It talks HTTP only, and does not depend on how a member works.
 """
@@ -16,15 +17,15 @@ from __future__ import annotations
 
 import base64
 import json
-import secrets
+import os
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
-from twisted.web.iweb import IAgent
-
 from kvdb import __version__
-from kvdb.client import arguments, model
+from kvdb.client import arguments
+from kvdb.client import lazy_model as model
 from kvdb.client.addresses import (
     Key,
     endpoint_urls,
@@ -40,18 +41,15 @@ from kvdb.client.errors import (
     UnexpectedAnswer,
     revision_of_etag,
 )
+from kvdb.client.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.client.lease_calls import LeaseCalls
-from kvdb.client.model import (
-    Deletion,
-    KeyValue,
-    Page,
-    TxnResult,
-    Value,
-)
-from kvdb.client.tls import TLS
-from kvdb.client.transport import HTTPRequest, HTTPResponse, HTTPTransport
-from kvdb.client.txn import Compare, Operation, document_of
-from kvdb.client.watch import Watch
+
+if TYPE_CHECKING:
+    from twisted.web.iweb import IAgent
+
+    from kvdb.client.tls import TLS
+    from kvdb.client.txn import Compare, Operation
+    from kvdb.client.watch import Watch
 
 TIMEOUT: Final = 10.0
 """Seconds for a call, including all attempts."""
@@ -87,7 +85,7 @@ class Client(LeaseCalls, ClusterCalls):
         user: str | None = None,
         password: str | None = None,
         agent: IAgent | None = None,
-        entropy: Callable[[int], bytes] = secrets.token_bytes,
+        entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         """
         @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
@@ -105,8 +103,6 @@ class Client(LeaseCalls, ClusterCalls):
         timeout = arguments.seconds("timeout", timeout)
         attempt_timeout = arguments.seconds("attempt_timeout", attempt_timeout)
         arguments.function("entropy", entropy)
-        if not (tls is None or isinstance(tls, TLS)):
-            raise TypeError("tls: requires a TLS, or None")
         self._reactor = reactor
         self._watches: WeakSet[Watch] = WeakSet()
         self._is_secure = tls is not None
@@ -115,19 +111,19 @@ class Client(LeaseCalls, ClusterCalls):
             "User-Agent": f"kvdb-client/{__version__}",
             **_authorization(token, user, password),
         }
-        if agent is not None:
-            transport = HTTPTransport.over_agent(reactor, headers, agent)
-        else:
-            policy = None if tls is None else tls.policy()
-            transport = HTTPTransport.over_sockets(reactor, headers, policy)
         self._calls = Calls(
             reactor,
-            transport,
+            self._transport(headers, tls, agent),
             Endpoints(urls),
             timeout,
             min(attempt_timeout, timeout),
             entropy,
         )
+
+    def _transport(
+        self, headers: dict[str, str], tls: TLS | None, agent: IAgent | None
+    ) -> Transport:
+        return _reactor_transport()(self._reactor, headers, tls, agent)
 
     @property
     def endpoints(self) -> Sequence[str]:
@@ -154,7 +150,7 @@ class Client(LeaseCalls, ClusterCalls):
 
     async def get(
         self, key: Key, *, stale: bool = False, revision: int | None = None
-    ) -> Value:
+    ) -> model.Value:
         """
         Read a key.
 
@@ -172,7 +168,10 @@ class Client(LeaseCalls, ClusterCalls):
         answer = await self._calls.call(
             HTTPRequest("GET", key_path(key) + query(parameters))
         )
-        return Value(answer.body, self._revision(answer))
+        return self._value(answer.body, self._revision(answer))
+
+    def _value(self, value: bytes, revision: int) -> model.Value:
+        return model.Value(value, revision)
 
     async def put(
         self,
@@ -262,7 +261,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
-    ) -> AsyncIterator[Page]:
+    ) -> AsyncIterator[model.Page]:
         """
         List the keys that begin with `prefix`, in byte order, in pages.
 
@@ -320,7 +319,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
-    ) -> AsyncIterator[KeyValue]:
+    ) -> AsyncIterator[model.KeyValue]:
         """As `pages`, but yields single keys."""
         pages = self.pages(
             prefix,
@@ -356,7 +355,7 @@ class Client(LeaseCalls, ClusterCalls):
 
     async def delete_prefix(
         self, prefix: Key, *, idempotency_key: str | None = None
-    ) -> Deletion:
+    ) -> model.Deletion:
         """
         Delete all keys that begin with `prefix`, which may not be empty.
 
@@ -384,7 +383,7 @@ class Client(LeaseCalls, ClusterCalls):
         otherwise: Iterable[Operation] = (),
         *,
         idempotency_key: str | None = None,
-    ) -> TxnResult:
+    ) -> model.TxnResult:
         """
         Carry out the operations `then` if all `compares` hold, or else those in
         `otherwise`, at one revision.
@@ -394,12 +393,14 @@ class Client(LeaseCalls, ClusterCalls):
         @raise NotFound: a lease has ended; nothing was done.
         @raise OutcomeUnknown: it may have been carried out, or may yet be.
         """
+        from kvdb.client.txn import document_of
+
         document = document_of(compares, then, otherwise)
         return await self.txn_json(document, idempotency_key=idempotency_key)
 
     async def txn_json(
         self, document: Mapping[str, Any], *, idempotency_key: str | None = None
-    ) -> TxnResult:
+    ) -> model.TxnResult:
         """
         As `txn`, for a transaction in the JSON of the HTTP API.
 
@@ -446,6 +447,8 @@ class Client(LeaseCalls, ClusterCalls):
         @param previous: include the previous values, as `previous_value`.
         @param keys_only: omit the values.
         """
+        from kvdb.client.watch import Watch
+
         if arguments.flag("keys_only", keys_only) and previous is True:
             raise ValueError("previous and keys_only exclude each other")
         if key is not None and prefix is not None:
@@ -485,6 +488,13 @@ class Client(LeaseCalls, ClusterCalls):
                 hint="Check that the endpoint is a kvdb member.",
             )
         return revision
+
+
+@cache  # nothing can be imported while Python shuts down
+def _reactor_transport() -> Callable[..., Transport]:
+    from kvdb.client.transport import HTTPTransport
+
+    return HTTPTransport.for_client
 
 
 def _authorization(

@@ -8,13 +8,12 @@ import json
 from collections.abc import Callable, Sequence
 from typing import BinaryIO, Final
 
-from kvdb.client import arguments, model
+from kvdb.client import arguments
+from kvdb.client import lazy_model as model
 from kvdb.client.addresses import endpoint_url
-from kvdb.client.backups import EndCheck
 from kvdb.client.calls import Attempts, Calls
 from kvdb.client.errors import ClientError, Unavailable, error_of_read
-from kvdb.client.model import Health, Member, Status
-from kvdb.client.transport import HTTPRequest, HTTPResponse, NoResponse
+from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse
 
 STREAM_SECONDS: Final = 30.0
 """Seconds without data after which the stream of a snapshot counts as lost."""
@@ -26,7 +25,7 @@ class ClusterCalls:
     _calls: Calls
     _is_secure: bool
 
-    async def members(self, *, of_leader: bool = False) -> Sequence[Member]:
+    async def members(self, *, of_leader: bool = False) -> Sequence[model.Member]:
         """
         The members of the cluster, as reported by one of them.
 
@@ -52,7 +51,7 @@ class ClusterCalls:
                 return seen
         return found
 
-    def _members(self, answer: HTTPResponse) -> Sequence[Member]:
+    def _members(self, answer: HTTPResponse) -> Sequence[model.Member]:
         value = model.json_of(answer.body, "members", answer.endpoint)
         return model.members_of(value, answer.endpoint)
 
@@ -116,7 +115,7 @@ class ClusterCalls:
         value = model.json_of(answer.body, "leadership transfer", answer.endpoint)
         return model.leader_of(value, answer.endpoint)
 
-    async def status(self, endpoint: str | None = None) -> Status:
+    async def status(self, endpoint: str | None = None) -> model.Status:
         """
         The status that a member reports.
 
@@ -131,7 +130,7 @@ class ClusterCalls:
         value = model.json_of(answer.body, "status", answer.endpoint)
         return model.status_of(value, answer.endpoint)
 
-    async def health(self, endpoint: str | None = None) -> Health:
+    async def health(self, endpoint: str | None = None) -> model.Health:
         """
         Whether a member can serve a linearizable read.  A member that does not respond
         is not healthy.
@@ -146,7 +145,7 @@ class ClusterCalls:
                 url, HTTPRequest("GET", "/health"), self._calls.attempt_timeout
             )
         except NoResponse as error:
-            return Health(False, str(error))
+            return model.Health(False, str(error))
         if answer.status not in (200, 503):
             raise error_of_read(answer.status, answer.headers, answer.body, url)
         return model.health_of(model.json_of(answer.body, "health", url), url)
@@ -164,6 +163,8 @@ class ClusterCalls:
         @return: the size of the backup in bytes.
         @raise Unavailable: the stream was interrupted; the file is not a valid backup.
         """
+        from kvdb.client.backups import EndCheck  # and with it OpenSSL
+
         arguments.function("file.write", getattr(file, "write", None))
         arguments.function("progress", progress)
         request = HTTPRequest("GET", "/_/snapshot")

@@ -7,7 +7,7 @@ imports the global one, and thereby installs it; see `kvdb.host_endpoint`.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -20,10 +20,8 @@ from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
+from kvdb.client.exchange import CONNECT_SECONDS
 from kvdb.host_endpoint import HostEndpoint
-
-CONNECT_SECONDS: Final = 2.0
-"""The connection timeout."""
 
 
 @implementer(IAgentEndpointFactory)

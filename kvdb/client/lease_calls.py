@@ -1,5 +1,7 @@
 """
 The client's calls for leases, locks and elections.
+
+What needs Twisted is imported where it is used; see `kvdb.client.exchange`.
 """
 
 from __future__ import annotations
@@ -8,17 +10,17 @@ import json
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
-from kvdb.client import arguments, model
+from kvdb.client import arguments
+from kvdb.client import lazy_model as model
 from kvdb.client.addresses import Key, query
-from kvdb.client.arguments import Bytes, key_of, value_bytes
+from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, value_bytes
 from kvdb.client.calls import Calls
-from kvdb.client.leases import KeptLease
-from kvdb.client.locks import LOCK_SECONDS, Lock, owner_of
-from kvdb.client.model import KeyValue, Lease
-from kvdb.client.transport import HTTPRequest, HTTPResponse
+from kvdb.client.exchange import HTTPRequest, HTTPResponse
 
 if TYPE_CHECKING:
     from kvdb.client.client import Client
+    from kvdb.client.leases import KeptLease
+    from kvdb.client.locks import Lock
 
 
 class LeaseCalls:
@@ -70,7 +72,7 @@ class LeaseCalls:
         lease = arguments.lease_id("lease", lease)
         await self._calls.remove(f"/_/leases/{lease}")
 
-    async def lease(self, lease: str) -> Lease:
+    async def lease(self, lease: str) -> model.Lease:
         """
         The state of a lease.
 
@@ -92,14 +94,14 @@ class LeaseCalls:
 
     async def _lease_page(
         self, lease: str, start: bytes | None
-    ) -> tuple[Lease, list[bytes], bytes | None]:
+    ) -> tuple[model.Lease, list[bytes], bytes | None]:
         target = f"/_/leases/{lease}" + query({"start": start, "limit": _PAGE})
         answer = await self._calls.call(HTTPRequest("GET", target))
         value, endpoint = _json(answer), answer.endpoint
         keys, following = model.lease_keys_of(value, endpoint)
         return model.lease_of(value, endpoint), keys, following
 
-    async def leases(self) -> AsyncIterator[Lease]:
+    async def leases(self) -> AsyncIterator[model.Lease]:
         """All leases, by id."""
         following = None
         while True:
@@ -115,10 +117,14 @@ class LeaseCalls:
         """
         A new lease that is renewed during an `async with` block, and ended after it.
         """
+        from kvdb.client.leases import KeptLease
+
         return KeptLease(self, self._reactor, _ttl(ttl))
 
     def keep_alive(self, lease: str) -> KeptLease:
         """An existing lease that is renewed during an `async with` block."""
+        from kvdb.client.leases import KeptLease
+
         lease = arguments.lease_id("lease", lease)
         return KeptLease(self, self._reactor, 0, lease)
 
@@ -129,6 +135,8 @@ class LeaseCalls:
         @param name: locks of this name exclude each other, and those of `etcdctl`.
         @param ttl: seconds after which it is free if this process fails.
         """
+        from kvdb.client.locks import Lock
+
         return Lock(self, self.kept_lease(ttl), key_of("name", name))
 
     def elect(  # type: ignore[misc]
@@ -139,13 +147,17 @@ class LeaseCalls:
 
         @param value: what others read of the leader (`owner`), for example its address.
         """
+        from kvdb.client.locks import Lock
+
         lease = self.kept_lease(ttl)
         return Lock(self, lease, key_of("name", name), value_bytes(value))
 
-    async def owner(self: Client, name: Key) -> KeyValue | None:  # type: ignore[misc]
+    async def owner(self: Client, name: Key) -> model.KeyValue | None:  # type: ignore[misc]
         """
         The key of the client that has a lock or leads; None if nobody does.
         """
+        from kvdb.client.locks import owner_of
+
         return await owner_of(self, key_of("name", name))
 
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.internet.defer import Deferred
 
 from kvdb.client import txn
+from kvdb.client.arguments import LOCK_SECONDS as LOCK_SECONDS  # noqa: PLC0414
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import Compacted, LeaseLost
 from kvdb.client.leases import KeptLease
@@ -25,8 +26,6 @@ from kvdb.client.model import Delete, KeyValue
 if TYPE_CHECKING:
     from kvdb.client.client import Client
 
-LOCK_SECONDS: Final = 10
-"""The default time of a lock's lease, as in `etcdctl`."""
 
 CONTENDERS_IN_PAGE: Final = 1000
 

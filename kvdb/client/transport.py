@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import io
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -24,6 +24,7 @@ from treq.client import HTTPClient
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
+    DeferredSemaphore,
     TimeoutError,
     succeed,
 )
@@ -34,6 +35,7 @@ from twisted.internet.error import (
 )
 from twisted.internet.error import TimeoutError as ConnectionTimeout
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from twisted.web.client import (
     Agent,
@@ -48,11 +50,17 @@ from twisted.web.iweb import (
 )
 from zope.interface import implementer
 
-from kvdb.client.connecting import CONNECT_SECONDS, EndpointFactory
+from kvdb.client.connecting import EndpointFactory
+from kvdb.client.exchange import (
+    IDLE_SECONDS,
+    MAX_ANSWER_BYTES,
+    REASONS,
+    HTTPRequest,
+    HTTPResponse,
+    NoResponse,
+    TooLong,
+)
 from kvdb.client.tls import TLS, Untrusted
-
-IDLE_SECONDS: Final = 30.0
-"""Seconds until an idle connection is closed; members close it after 60."""
 
 IDLE_CONNECTIONS: Final = 32
 """Idle connections kept for each endpoint."""
@@ -62,60 +70,6 @@ CLOSE_SECONDS: Final = 1.0
 
 HIGH_BYTES: Final = 256 << 10
 """Bytes of a stream that are buffered before its sender is paused."""
-
-MAX_ANSWER_BYTES: Final = 64 << 20
-"""The maximum size of a response that is not streamed: a page of keys with values of
-8 MiB, in JSON."""
-
-
-class NoResponse(Exception):
-    """
-    An endpoint did not respond.
-
-    @ivar sent: whether the request may have reached it.
-    @ivar hopeless: whether a retry would fail too: its certificate is not trusted.
-    @ivar late: whether the attempt timed out.
-    """
-
-    def __init__(
-        self, why: str, sent: bool, hopeless: bool = False, late: bool = False
-    ) -> None:
-        super().__init__(why)
-        self.sent = sent
-        self.hopeless = hopeless
-        self.late = late
-
-
-class TooLong(NoResponse):
-    """The response has more than `MAX_ANSWER_BYTES`."""
-
-
-@frozen(slots=True)
-class HTTPRequest:
-    """
-    A request.
-
-    @ivar target: path and query, encoded.
-    """
-
-    method: str
-    target: str
-    body: bytes = b""
-    headers: dict[str, str] = field(factory=dict)
-
-
-@frozen(slots=True)
-class HTTPResponse:
-    """
-    A complete response.
-
-    @ivar headers: the last value of each header, by lower-case name.
-    """
-
-    endpoint: str
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
 
 
 class Body(Protocol):
@@ -223,10 +177,28 @@ class _Encoded(EncodedURL):
         return self
 
 
+@frozen(slots=True)
+class _Slots:
+    """See `kvdb.client.exchange.Slots`."""
+
+    _reactor: Any
+    _free: DeferredSemaphore
+
+    async def acquire(self, seconds: float) -> bool:
+        try:
+            await self._free.acquire().addTimeout(seconds, self._reactor)
+        except TimeoutError:
+            return False
+        return True
+
+    def release(self) -> None:
+        self._free.release()
+
+
 @define(slots=True, eq=False)
 class HTTPTransport:
     """
-    Sends requests.
+    A `kvdb.client.exchange.Transport` on a reactor, which also opens streams.
 
     @ivar headers: sent with each request.
     """
@@ -235,6 +207,21 @@ class HTTPTransport:
     headers: dict[str, str] = field(repr=False)  # contains credentials
     _http: HTTPClient
     _close: Callable[[], Deferred[Any]]
+
+    @classmethod
+    def for_client(
+        cls,
+        reactor: Any,
+        headers: dict[str, str],
+        tls: TLS | None,
+        agent: IAgent | None,
+    ) -> HTTPTransport:
+        """The transport for these arguments of a client."""
+        if not (tls is None or isinstance(tls, TLS)):
+            raise TypeError("tls: requires a TLS, or None")
+        if agent is not None:
+            return cls.over_agent(reactor, headers, agent)
+        return cls.over_sockets(reactor, headers, None if tls is None else tls.policy())
 
     @classmethod
     def over_sockets(
@@ -272,14 +259,15 @@ class HTTPTransport:
         self._close().addCallback(closed)
         return over
 
+    def slots(self, count: int) -> _Slots:
+        return _Slots(self.reactor, DeferredSemaphore(count))
+
+    async def sleep(self, seconds: float) -> None:
+        await deferLater(self.reactor, seconds)
+
     async def ask(
         self, endpoint: str, request: HTTPRequest, seconds: float
     ) -> HTTPResponse:
-        """
-        Send a request, and read the whole response.
-
-        @raise NoResponse: there was none in time.
-        """
         answer: HTTPResponse = await self._in_time(
             self._ask(endpoint, request), seconds
         )
@@ -324,8 +312,7 @@ class HTTPTransport:
         except (CancelledError, NoResponse) as error:
             if is_late:
                 sent = not isinstance(error, NoResponse) or error.sent
-                why = f"no response within {seconds:.2g} s"
-                raise NoResponse(why, sent, late=True) from None
+                raise NoResponse.within(seconds, sent) from None
             if is_cancelled:
                 raise CancelledError() from None
             raise
@@ -339,7 +326,7 @@ class HTTPTransport:
                 request.method,
                 _Encoded.from_text(endpoint + request.target),
                 headers=Headers(
-                    {k: [v] for k, v in (self.headers | request.headers).items()}
+                    {k: [v] for k, v in {**self.headers, **request.headers}.items()}
                 ),
                 data=io.BytesIO(request.body) if request.body else None,
                 allow_redirects=False,
@@ -419,20 +406,8 @@ def _no_answer(error: object) -> NoResponse:
     return NoResponse(text, True)
 
 
-_WORDS: Final = {
-    "ConnectionRefusedError": "connection refused",
-    "ConnectionDone": "connection closed",
-    "ConnectionLost": "connection lost",
-    "ConnectionAborted": "connection lost",
-    "DNSLookupError": "host not found",
-    "NoRouteError": "no route to host",
-    "ResponseNeverReceived": "connection closed before a response",
-    "TimeoutError": f"no connection within {CONNECT_SECONDS:g} s",
-}
-
-
 def _words(error: object) -> str:
-    known = _WORDS.get(type(error).__name__)
+    known = REASONS.get(type(error).__name__)
     if known is not None:
         return known
     if type(error) is SSL.Error and error.args:

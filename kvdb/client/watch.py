@@ -31,8 +31,9 @@ from kvdb.client.events import (
     EventTooLong,
     ServerSentEvent,
 )
+from kvdb.client.exchange import HTTPRequest, NoResponse
 from kvdb.client.model import Event, Put
-from kvdb.client.transport import Body, HTTPRequest, NoResponse
+from kvdb.client.transport import Body
 
 SILENT_SECONDS: Final = 25.0
 """Seconds without data after which a stream counts as lost: two missed `progress`."""

@@ -9,8 +9,6 @@ import json
 import os
 import re
 import stat
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -1173,22 +1171,16 @@ def test_shell_completion(
 # Commands of other packages.
 
 
-def test_offline_commands_are_imported_lazily(shell: Shell) -> None:
-    script = "import sys, kvdb.cli.commands; print('rocksdict' in sys.modules)"
-    done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, check=True
-    )
-    assert done.stdout == b"False\n"
-    found = 0
-    for group, words in ((commands.tree, []), (commands.snapshot, ["snapshot"])):
-        assert isinstance(group, commands.LazyGroup)
-        context = click.Context(group)
-        for name, load in group.later.items():
-            assert name in group.list_commands(context)
-            assert group.get_command(context, name) is load()
-            assert shell.run(*words, name, "--help")[0] == 0
-            found += 1
-    assert found == 7
+@pytest.mark.parametrize(
+    ("group", "words"), [(commands.tree, []), (commands.snapshot, ["snapshot"])]
+)
+def test_commands_are_listed_as_they_describe_themselves(shell, group, words):
+    for name, listed in group.commands.items():
+        _, command, _ = group.resolve_command(click.Context(group), [name])
+        assert command.callback is not None
+        assert command.name == name
+        assert command.get_short_help_str(200) == listed.get_short_help_str(200)
+        assert shell.run(*words, name, "--help")[0] == 0
 
 
 # Formatting.

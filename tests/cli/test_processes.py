@@ -16,7 +16,7 @@ from tests.support.processes import PATIENCE
 SCRIPT = """
 import io, sys
 from twisted.internet import reactor
-from kvdb.cli.main import Input, Run
+from kvdb.cli.reactor_run import Input, Run
 
 running = Run(reactor, Input(io.BytesIO()))
 

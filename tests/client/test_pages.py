@@ -76,7 +76,8 @@ def commands(
 ) -> list[tuple[str, click.Command]]:
     """All commands, as words."""
     found = []
-    for name, one in group.commands.items():
+    for name in group.commands:
+        _, one, _ = group.resolve_command(click.Context(group), [name])
         if isinstance(one, click.Group):
             found += commands(one, (*words, name))
         else:
@@ -86,6 +87,8 @@ def commands(
 
 def test_all_commands_and_options_are_documented() -> None:
     text = (DOCS / "kvdbctl.md").read_text()
+    for page in ("operations.md", "procedures.md"):  # offline commands
+        text += (DOCS.parent / "operating" / page).read_text()
     found = commands(tree)
     assert len(found) > 12
     for words, command in found:
