@@ -29,10 +29,13 @@ help:  ## List the targets.
 # Each stamp stands for what is installed: to run a cluster; to test; for everything else.
 # The environment takes pip from the one that makes it, where that is new enough, and
 # compiles a file when it is first imported: most never are.
-PIP = $(shell $(PYTHON) -m pip --python "$$(command -v $(PYTHON))" --version \
-	>/dev/null 2>&1 && echo $(PYTHON) -m pip --python $(BIN)/python || \
+PIP = $(shell $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)' \
+	2>/dev/null && echo $(PYTHON) -m pip --python $(BIN)/python || \
 	echo $(BIN)/python -m pip)
 INSTALL = $(PIP) install --quiet --disable-pip-version-check --no-compile
+# What nodes and kvdbctl always import is compiled now, on two processors.
+COMPILE = $(BIN)/python -c 'import kvdb.server.service' & $(BIN)/python -c \
+	'from kvdb.cli import main, blocking, cluster, keys; import klein, twisted.scripts.twistd'; wait
 
 # With COVERAGE=90, "make test" and "make slow" count lines, and the latter fails if they
 # ran less than so many percent of a package.  It takes as long as the tests themselves.
@@ -47,16 +50,19 @@ $(BIN)/python:
 $(RUNS): pyproject.toml | $(BIN)/python
 	@echo "Installing what a cluster needs in $(ENV)/ (once, about 15 seconds)."
 	@$(INSTALL) pip -e .
+	@$(COMPILE)
 	@touch $@
 
 $(TESTS): pyproject.toml | $(BIN)/python
 	@echo "Installing what tests need in $(ENV)/ (once, about half a minute)."
 	@$(INSTALL) pip -e '.[test]'
+	@$(COMPILE)
 	@touch $(RUNS) $@
 
 $(ALL): pyproject.toml | $(BIN)/python
 	@echo "Installing all tools of development in $(ENV)/ (once, about a minute)."
 	@$(INSTALL) pip -e '.[dev]'
+	@$(COMPILE)
 	@touch $(RUNS) $(TESTS) $@
 
 env: $(RUNS)

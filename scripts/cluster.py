@@ -80,18 +80,25 @@ class Node:
             if str(member["id"]) not in known
         }
 
-    def start(self) -> bool:
-        """Start the node; return whether it runs."""
+    def launch(self) -> subprocess.Popen[str] | None:
+        """Begin to start the node, unless it runs."""
         if self.pid() is not None:
+            return None
+        self.pid_file.unlink(missing_ok=True)
+        pipe = subprocess.PIPE
+        return subprocess.Popen(
+            self.command, cwd=ROOT, stdout=pipe, stderr=pipe, text=True
+        )
+
+    def has_started(self, process: subprocess.Popen[str] | None) -> bool:
+        """Wait for what `launch` began; return whether the node runs."""
+        if process is None:
             print(f"{self.name} is already running")
             return True
-        self.pid_file.unlink(missing_ok=True)
-        done = subprocess.run(
-            self.command, cwd=ROOT, capture_output=True, text=True, check=False
-        )
-        if done.returncode:
+        output, errors = process.communicate()
+        if process.returncode:
             print(f"{self.name} did not start:")
-            print((done.stderr or done.stdout).strip() or self.log_tail())
+            print((errors or output).strip() or self.log_tail())
             return False
         return True
 
@@ -146,7 +153,8 @@ def say_who_runs(nodes: list[Node]) -> None:
 def start(nodes: list[Node], everybody: bool) -> int:
     """Start `nodes` and print example commands; return the exit status."""
     RUN.mkdir(exist_ok=True)
-    started = [node for node in nodes if node.start()]
+    launched = [(node, node.launch()) for node in nodes]
+    started = [node for node, process in launched if node.has_started(process)]
     if len(started) < len(nodes):
         say_who_runs(nodes)
         return 1
