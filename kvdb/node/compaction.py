@@ -11,6 +11,9 @@ another snapshot, and so on for as long as there are writes.
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions; the space is freed in slices.  Clients can propose it too; if
 `history_revisions` is 0, only they do.
+
+On a full disk both give way to writes: the log keeps no tail, the leader cuts all
+history, and the engine is asked for the space of what was removed.
 """
 
 from __future__ import annotations
@@ -38,6 +41,10 @@ many."""
 HISTORY_SLACK: Final = 10
 """History is cut when it exceeds its bound by one part in this many."""
 
+RECLAIM_SECONDS: Final = 60.0
+"""For how long after the disk was full the engine is still asked for space: deletions
+go on after the first of them have made room."""
+
 
 @define(slots=True, eq=False)
 class Compaction(PumpObserver):
@@ -49,6 +56,8 @@ class Compaction(PumpObserver):
     _bytes_at_cut: int = 0
     _flushing: bool = False
     _compacting: bool = False
+    _reclaim_until: float = 0.0
+    _reclaimed: int | None = None  # the compacted revision at that time
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries += entries
@@ -57,14 +66,49 @@ class Compaction(PumpObserver):
         if not self._flushing and (
             self._entries >= settings.snapshot_count or grown >= settings.snapshot_bytes
         ):
-            self._entries = 0
-            self._bytes_at_cut = self.pump.replica.log.size_bytes
-            self._flushing = True
-            self.pump.replica.store.begin_flush()
+            self._begin_flush()
         if commands:
             store = self.pump.replica.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
             store.compact_slice(changes + changes // SWEEP_AHEAD)
+
+    def _begin_flush(self) -> None:
+        self._entries = 0
+        self._bytes_at_cut = self.pump.replica.log.size_bytes
+        self._flushing = True
+        self.pump.replica.store.begin_flush()
+
+    def _free_space(self) -> None:
+        """The disk is full: cut the log as far as possible."""
+        replica, disk = self.pump.replica, self.pump.disk
+        if self._flushing:
+            return
+        segment = self.pump.settings.segment_bytes
+        durable = replica.store.poll_flush()
+        first, last = replica.log.first_index(), replica.log.last_index()
+        if first <= durable <= last:
+            self._cut_behind(durable)
+        if not disk.has_reserve():
+            replica.log.release_reserve()
+            return
+        is_long = replica.log.size_bytes > segment and first > durable
+        # Of history that is swept by then, nothing is written.
+        store = replica.store
+        is_cut = not (self.pump.settings.history_revisions and store.history_bytes())
+        is_last_chance = disk.needs_flush() and is_cut and store.is_swept
+        if replica.store.applied_index > durable and (is_long or is_last_chance):
+            self._begin_flush()
+
+    def _reclaim(self) -> None:
+        store, now = self.pump.replica.store, self.pump.clock.seconds()
+        if self.pump.disk.full is not None:
+            self._reclaim_until = now + RECLAIM_SECONDS
+            self._free_space()
+        if now >= self._reclaim_until:
+            self._reclaimed = None
+        elif store.is_swept and self._reclaimed != store.compacted_revision:
+            self._reclaimed = store.compacted_revision
+            store.engine.reclaim()
 
     def ticked(self) -> None:
         """Poll the flush; delete a slice of history."""
@@ -72,7 +116,8 @@ class Compaction(PumpObserver):
             self._cut_log()
         store = self.pump.replica.store
         store.compact_slice(SLICE_EVENTS)
-        if self.pump.leading and not self._compacting:
+        self._reclaim()
+        if self.pump.leading and not self._compacting and self.pump.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:
                 self._compacting = True
@@ -88,6 +133,9 @@ class Compaction(PumpObserver):
         target = 0
         if not bound:
             return target
+        is_full = self.pump.disk.full or self.pump.gate.others_full
+        if is_full and store.history_bytes() and self.pump.disk.has_reserve():
+            return store.revision
         kept = store.revision - store.compacted_revision
         if kept > bound + bound // HISTORY_SLACK:
             target = store.revision - bound
@@ -116,7 +164,7 @@ class Compaction(PumpObserver):
         kept = min(settings.catch_up_entries, settings.snapshot_count)
         by_entries = durable - kept
         by_bytes = replica.log.first_within(durable, settings.catch_up_bytes) - 1
-        target = max(by_entries, by_bytes)
+        target = durable if self.pump.disk.full else max(by_entries, by_bytes)
         target = min(target, self._spare(durable))
         if target < replica.log.first_index():
             return

@@ -1,13 +1,24 @@
 """
 Disk health: the free space under the log and the store, and whether the disk responds.
 
-Rules: this module decides nothing; the log writer refuses entries (`room`), and the
-leader steps down (`check`).  Findings are logged when they begin and when they end.
+Each of the two may have a disk of its own.  As free space shrinks::
+
+    below                                          then
+    --low-space                                    an alarm
+    unflushed data + spare + what compactions need `full`: no data is proposed
+    unflushed data + spare                         no `room`: the log takes no data
+    unflushed data                                 no `has_reserve`: nor deletions
+
+Rules: this module decides nothing; `kvdb.node.write_gate` refuses proposals, the log
+writer entries, and the leader steps down (`check`).  Findings are logged when they
+begin and when they end.
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from attrs import define
@@ -15,13 +26,20 @@ from twisted.logger import Logger
 
 from kvdb.node.replica import Replica
 from kvdb.node.settings import NodeSettings
-from kvdb.wal.filesystem import DiskFull
+from kvdb.raft.messages import Entry, EntryType
+from kvdb.store.command_codec import decode_command, split_commands
+from kvdb.store.commands import adds_data
+from kvdb.store.engine.base import MAX_RESERVE_BYTES
+from kvdb.wal.filesystem import DiskFull, Space
 
 log = Logger(namespace="kvdb.node")
 
 SPARE_SEGMENTS: Final = 2
 """Space kept free in addition to what the store has yet to write, in segments: the log
 may take as much in one step, a segment and the one prepared after it."""
+
+UNDER_WAY: Final = 8
+"""One part in this many of that is kept again, for writes that are under way."""
 
 LOOK_SECONDS: Final = 10.0
 """Seconds between checks for low space."""
@@ -32,11 +50,13 @@ class DiskHealth:
     """
     @ivar stalled_for: seconds for which the disk has not responded, once that is longer
         than an election timeout; otherwise 0.
+    @ivar full: why no data is to be added, as of the last `room` or `check`.
     """
 
     _replica: Replica
     _settings: NodeSettings
     stalled_for: float = 0.0
+    full: DiskFull | None = None
     _next_look: float = 0.0
     _is_low: bool = False
 
@@ -47,23 +67,68 @@ class DiskHealth:
 
         @raise DiskFull: there is none.
         """
-        directory, space = self._replica.log.directory, self._replica.log.space()
-        if space is None:
-            return sys.maxsize
-        unflushed = self._replica.store.unflushed_bytes
-        needed = unflushed + SPARE_SEGMENTS * self._settings.segment_bytes
-        if space.free < needed:
-            raise DiskFull(
-                f"no space on the disk for {directory}: {space.free >> 20} MiB are"
-                f" free, and {-(-needed >> 20)} are reserved for what the store has"
-                " yet to write"
-            )
-        return space.free - needed
+        room = sys.maxsize
+        spare = SPARE_SEGMENTS * self._settings.segment_bytes
+        store = self._replica.store
+        self.full = None
+        for directory, space in self._spaces():
+            has_store = directory == store.engines.directory
+            needed = spare + has_store * store.unflushed_bytes
+            reserved = needed + spare // UNDER_WAY
+            if has_store and space.free < reserved + MAX_RESERVE_BYTES:
+                reserved += store.engine.compaction_bytes
+            if space.free < reserved:
+                self.full = self.full or DiskFull(
+                    f"no space on the disk for {directory}: {space.free >> 20} MiB are"
+                    f" free, and {-(-reserved >> 20)} are reserved for what the store"
+                    " has yet to write"
+                )
+            room = min(room, space.free - needed)
+        if room < 0:
+            raise DiskFull(str(self.full))
+        return room
+
+    def _spaces(self) -> Iterator[tuple[str, Space]]:
+        replica = self._replica
+        for directory in (replica.log.directory, replica.store.engines.directory):
+            space = replica.log.space(directory)
+            if space is not None:
+                yield directory, space
+
+    def fullest(self) -> tuple[str, Space] | None:
+        """The directory with the least free space; None if that is unknown."""
+        return min(self._spaces(), key=lambda found: found[1].free, default=None)
+
+    def has_reserve(self, times: int = 1) -> bool:
+        """Whether there is space for the store's unflushed data, so many times."""
+        store = self._replica.store
+        space = self._replica.log.space(store.engines.directory)
+        return space is None or space.free >= times * store.unflushed_bytes
+
+    def needs_flush(self) -> bool:
+        """Whether deletions, whose values go to the history, have used up half of the
+        reserve."""
+        is_much = (
+            self._replica.store.unflushed_bytes > self._settings.segment_bytes // 4
+        )
+        return is_much and not self.has_reserve(2)
+
+    def takes_from_reserve(self, entries: Sequence[Entry]) -> bool:
+        """Whether entries may be written although there is no `room`."""
+        return self.has_reserve() and not any(
+            adds_data(decode_command(data)[1])
+            for entry in entries
+            if entry.type is EntryType.NORMAL
+            for data in split_commands(entry.data)
+        )
 
     def check(self) -> bool:
         """
-        Check whether the disk responds; return whether it has just stopped responding.
+        Check the space, and whether the disk responds; return whether it has just
+        stopped responding.
         """
+        with suppress(DiskFull):
+            self.room()
         waited = self._replica.log.pending_sync_seconds()
         stalled = waited >= self._settings.election_timeout
         has_begun = stalled and not self.stalled_for
@@ -82,13 +147,26 @@ class DiskHealth:
 
     def low_space(self) -> str | None:
         """An alarm if free space is below the limit, otherwise None."""
-        bound, space = self._settings.low_space_bytes, self._replica.log.space()
-        if space is None or space.free >= bound:
+        bound, fullest = self._settings.low_space_bytes, self.fullest()
+        if fullest is None or not bound:
             return None
+        directory, space = fullest
+        # A large store refuses writes with more than that free.
+        store = self._replica.store
+        of_store = self._replica.log.space(store.engines.directory)
+        kept = ""
+        if space.free >= bound:
+            if of_store is None or of_store.free >= bound + MAX_RESERVE_BYTES:
+                return None
+            reserved = store.engine.compaction_bytes
+            if of_store.free >= bound + reserved:
+                return None
+            directory, space = store.engines.directory, of_store
+            kept = f", and the store reserves {reserved >> 20}"
         return (
-            f"{space.free >> 20} MiB are left on the disk under"
-            f" {self._replica.log.directory}, of {space.total >> 20}: free some space"
-            f" before writes are refused (--low-space {bound >> 20})"
+            f"{space.free >> 20} MiB are left on the disk under {directory}, of"
+            f" {space.total >> 20}{kept}: free some space before writes are refused"
+            f" (--low-space {bound >> 20})"
         )
 
     def log_low_space(self, now: float) -> None:

@@ -130,7 +130,7 @@ class Leadership(PumpObserver):
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
-        if not self.pump.leading or self.pump.writer.full is None:
+        if not self.pump.leading or self.pump.full is None:
             self._again_at = 0.0
         elif now >= self._again_at:
             self._again_at = now + AGAIN_SECONDS
@@ -152,7 +152,7 @@ class Leadership(PumpObserver):
 
     def _could_vote(self, node: int) -> bool:
         found = self.reports.latest(node)
-        return found is not None and found[1].takes_writes
+        return found is not None and found[1].takes_writes and not found[1].is_full
 
     def _reached(self, node: int) -> set[int]:
         """The members that `node` is connected to, and itself."""

@@ -101,6 +101,7 @@ class LogWriter:
     @ivar room: returns the bytes of entries for which the disk has space, in addition
         to what the store has yet to write.
         @raise DiskFull: there is none.
+    @ivar takes_from_reserve: whether entries are written without such room.
     @ivar slow_seconds: a sync that takes this long is logged: heartbeats do not wait
         for it, but votes and writes do.
     @ivar sync_interval: seconds for which entries may be acknowledged before they are
@@ -118,6 +119,7 @@ class LogWriter:
     slow_seconds: float
     sync_interval: float = 0.0
     room: Callable[[], int] | None = None
+    takes_from_reserve: Callable[[Sequence[Entry]], bool] = lambda _: False
     full: DiskFull | None = None
     took: Histogram = field(factory=Histogram)
     _hard_state: HardState = field(init=False)
@@ -247,7 +249,12 @@ class LogWriter:
         size = sum(len(entry.data) + ENTRY_BYTES for entry in entries if entry.data)
         if size > self._room_left:
             self._room_left = 0  # still so if `room` raises
-            self._room_left = max(size, min(room(), LOOK_BYTES))
+            try:
+                self._room_left = max(size, min(room(), LOOK_BYTES))
+            except DiskFull:
+                if self.takes_from_reserve(entries):
+                    return
+                raise
         self._room_left -= size
 
     def _may_be_early(self) -> bool:

@@ -88,7 +88,7 @@ class NodeNetwork(Protocol):
         """Stream a snapshot; fires once the receiver has all of it."""
 
 
-@define(slots=True, eq=False)
+@define(slots=True, eq=False, repr=False)
 class Node(LocalReads, PumpObserver):
     """
     @ivar stop: called with the reason and the exit status when the node stops by
@@ -173,12 +173,15 @@ class Node(LocalReads, PumpObserver):
             self.forget_moves,
         )
         self.membership.pump = self.snapshots.pump = self.pump
+        self.pump.gate.full_voters = self.reports.full_voters
+        self.snapshots.store_bytes_of = self.reports.store_bytes
         self.membership.leadership = self.leadership
         self.pump.observers = (
             self.admission,
             self.capabilities,
             self.membership,
             self.upkeep,
+            self.snapshots,
             self.failover,
             self.leadership,
             NoLeaderLog(
@@ -220,6 +223,7 @@ class Node(LocalReads, PumpObserver):
         self.end_watches()
         self.watches.stop()
         self.failover.stop()
+        self.snapshots.stop()
         self.pump.halt("the node is stopping")
 
     def _fail(self, failure: Failure) -> None:
@@ -310,7 +314,7 @@ class Node(LocalReads, PumpObserver):
         return node_id in self.membership.promoted
 
     def is_full(self) -> bool:
-        return self.pump.writer.full is not None
+        return self.pump.full is not None
 
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
         return self.leadership.transfer(to)

@@ -57,6 +57,7 @@ from kvdb.node.reads import Reads
 from kvdb.node.replica import Replica
 from kvdb.node.settings import NodeSettings
 from kvdb.node.timestamps import time_ms_of
+from kvdb.node.write_gate import WriteGate
 from kvdb.raft.config import PeerNotFound, ProposalDropped
 from kvdb.raft.log import AcknowledgedLost, CommittedConflict
 from kvdb.raft.messages import (
@@ -79,6 +80,7 @@ from kvdb.store.commands import Command, Outcome, may_be_long
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled
 from kvdb.store.store_state import FORMAT_VERSION
+from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 MAX_MESSAGE_BYTES: Final = 1 << 20
 """Entries in one append message, in bytes."""
@@ -178,6 +180,7 @@ class Pump:
     writer: LogWriter = field(init=False)
     applier: Applier = field(init=False)
     disk: DiskHealth = field(init=False)
+    gate: WriteGate = field(init=False)
     batching: Batching = field(init=False)
     running: bool = False
     leader_changes: int = 0
@@ -193,6 +196,8 @@ class Pump:
         self.reads = Reads(self.session, timeout)
         self.batching = Batching(self.clock, self.wake)
         self.disk = DiskHealth(self.replica, self.settings)
+        warnings = RateLimitedLog(self.clock, log)
+        self.gate = WriteGate(self.replica.store, self.disk, warnings)
         self.applier = Applier(
             self.replica.store,
             self.proposals,
@@ -212,6 +217,7 @@ class Pump:
             slow_seconds=self.settings.election_timeout / 2,
             sync_interval=self.settings.sync_interval,
             room=self.disk.room,
+            takes_from_reserve=self.disk.takes_from_reserve,
         )
         self.raw_node = RawNode(self._config(), self.replica)
 
@@ -239,6 +245,7 @@ class Pump:
     def start(self) -> None:
         """Start ticking."""
         self.running = True
+        self.disk.check()
         self._ticking = LoopingCall(self._tick)
         self._ticking.clock = self.clock
         self._ticking.start(self.settings.tick, now=False)
@@ -311,6 +318,7 @@ class Pump:
         if self.disk.check():
             self.raw_node.step_down()
         self.disk.log_low_space(now)
+        self.gate.ticked(self.settings.tick)
         if self.may_lead or self.leading:
             # A member that could not write its vote must not campaign, so its election
             # timer does not advance.
@@ -340,6 +348,11 @@ class Pump:
         """Whether the disk allows this member to lead."""
         return self.writer.full is None and not self.disk.stalled_for
 
+    @property
+    def full(self) -> Exception | None:
+        """Why this member's disk takes no more data, if so."""
+        return self.writer.full or self.disk.full
+
     def why_not(self) -> Unavailable:
         """Why requests are not completed."""
         if self.writer.full is not None:
@@ -349,7 +362,7 @@ class Pump:
         if self.leader == NO_NODE:
             return NoLeader(NO_LEADER, RETRY)
         why = f"the leader, member {self.leader}, did not respond in time"
-        return Unavailable(why, RETRY)
+        return Unavailable(self.gate.why_slow or why, RETRY)
 
     # Inputs.
 
@@ -357,7 +370,7 @@ class Pump:
         try:
             if self.replica.store.format_version < FORMAT_VERSION:
                 self.check(command)
-            sequence = self._next_sequence()
+            sequence = self._next_sequence(command)
         except DatabaseError as error:
             caller.errback(error)
             return
@@ -404,7 +417,7 @@ class Pump:
         self.wake()
         return done
 
-    def _next_sequence(self) -> int:
+    def _next_sequence(self, command: Command | None = None) -> int:
         if not self.running:
             self.proposals.failed["stopping"] += 1
             raise Stopping
@@ -413,6 +426,12 @@ class Pump:
             raise NoSpace(
                 str(self.writer.full), "Free some space, or ask another member."
             )
+        if command is not None and (self.disk.full or self.gate.others_full):
+            try:
+                self.gate.check(command)
+            except NoSpace:
+                self.proposals.failed["no-space"] += 1
+                raise
         return self.proposals.next_sequence()
 
     def read_for(self, caller: Completion[None]) -> None:
@@ -455,7 +474,7 @@ class Pump:
             log.warn(
                 "refused a leadership transfer: the disk is full or does not respond"
             )
-        else:
+        elif not (kind is MessageType.APP and self.gate.is_stalled):  # sent again
             self._step_core(message)
 
     def _step_core(self, message: Message) -> None:
@@ -524,6 +543,8 @@ class Pump:
 
     def _can_apply(self) -> bool:
         """Whether there are entries to apply that come before any snapshot."""
+        if self.gate.is_stalled:
+            return False
         # Once the core has accepted a snapshot it uses the snapshot's membership.
         # While a full disk delays the install, earlier changes would be applied to that
         # membership.
@@ -554,7 +575,7 @@ class Pump:
         else:
             self.forwarded.clear()
         waiting_bytes = self.forwarded.size_bytes + self.proposals.queued_bytes
-        if not waiting_bytes:
+        if not waiting_bytes or self.gate.allowance <= 0:
             return
         if self.leading and self.batching.should_wait(core.log, waiting_bytes):
             return
@@ -564,6 +585,8 @@ class Pump:
             self.batching.proposed(core.log.last_index())
         else:
             self.proposals.offer(self._pass_on, core.term, elsewhere=True)
+        left = self.forwarded.size_bytes + self.proposals.queued_bytes
+        self.gate.allowance -= waiting_bytes - left
 
     def _propose(self, entries: Sequence[Entry]) -> None:
         core = self.raw_node.raft

@@ -26,6 +26,7 @@ from kvdb import __version__
 from kvdb.node.pump import Pump
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import Role
+from kvdb.store.member_rules import can_commit, voters_of
 from kvdb.store.rolling_hash import MAX_WINDOWS
 
 log = Logger(namespace="kvdb.node")
@@ -94,7 +95,22 @@ class Reports:
             tuple(newest),
             pump.may_lead,
             not pump.settings.sync_interval,
+            pump.full is not None,
         )
+
+    def full_voters(self) -> list[int]:
+        """The other voters with full disks, if the rest is no majority."""
+        full = [n for n, (_, report, _) in self._latest.items() if report.is_full]
+        if not full:
+            return full
+        voters = voters_of(self.pump.replica.store.conf_state)
+        full = sorted(n for n in full if n in voters and self.latest(n) is not None)
+        return [] if can_commit(voters, voters.difference(full)) else full
+
+    def store_bytes(self, node: int) -> int:
+        """The size of a member's store; 0 if it is unknown."""
+        found = self.latest(node)
+        return 0 if found is None else found[1].store_bytes
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Another member's report."""

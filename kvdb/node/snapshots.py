@@ -7,26 +7,38 @@ point-in-time view while writes continue.  The receiver builds a new store besid
 own, which serves until the new one is complete, and only then notifies its core.
 
 Rules: one snapshot is received at a time; it replaces the store completely or not at
-all; a snapshot that the core no longer wants is discarded.
+all; a snapshot that the core no longer wants is discarded.  It is received no faster
+than the disk takes it, and takes no space that the store in use needs.  A member that
+has refused one is offered the next after a pause.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Protocol
+from typing import Final, Protocol
 
 from attrs import define, evolve, field
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.node.pump import Pump
-from kvdb.peer.snapshots import SnapshotRefused
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot
+from kvdb.store.engine.base import SLOW_BACKLOG
 from kvdb.store.snapshot import SnapshotReceiver
 from kvdb.store.store import Store
+from kvdb.wal.filesystem import DiskFull
 
 log = Logger(namespace="kvdb.node")
+
+PAUSE_SECONDS: Final = 10.0
+"""The longest pause between two offers to a member that refuses them; from a second on,
+each is twice the one before."""
+
+NO_ROOM_SECONDS: Final = 600.0
+"""The size of the sender's store includes old pairs, so a snapshot is tried with half
+as much room.  If that was too little, all of it is required for so long."""
 
 
 class SnapshotNetwork(Protocol):
@@ -39,11 +51,12 @@ class SnapshotNetwork(Protocol):
 
 
 @define(slots=True, eq=False)
-class Snapshots:
+class Snapshots(PumpObserver):
     """
     @ivar installed: called when the store was replaced.
     @ivar count_sent, count_failed: number of snapshots that arrived, and that did not.
     @ivar count_installed: number of snapshots installed here.
+    @ivar store_bytes_of: returns the size of a member's store, or 0.
     """
 
     store: Store
@@ -54,6 +67,27 @@ class Snapshots:
     count_failed: int = 0
     count_installed: int = 0
     _received: tuple[Snapshot, SnapshotReceiver] | None = None
+    store_bytes_of: Callable[[int], int] = lambda _: 0
+    _incoming: Incoming | None = None
+    _no_room_until: float = 0.0
+    _pause: float = 1.0
+    _paused_until: dict[int, float] = field(factory=dict)
+
+    def ticked(self) -> None:
+        if self._incoming is not None:
+            self._incoming.poll()
+        for node, until in list(self._paused_until.items()):
+            if self.pump.clock.seconds() >= until:
+                del self._paused_until[node]
+                self.pump.report_snapshot(node, False)
+
+    def stop(self) -> None:
+        """Discard a snapshot that waits for the disk."""
+        if self._incoming is not None and self._incoming.is_waiting:
+            self._incoming.abort()
+
+    def leader_changed(self) -> None:
+        self._paused_until.clear()
 
     # Sending.
 
@@ -84,7 +118,12 @@ class Snapshots:
                     else "arrived"
                 ),
             )
-            self.pump.report_snapshot(message.to, not failed)
+            if isinstance(result, Failure) and result.check(SnapshotDeclined):
+                self._paused_until[message.to] = self.pump.clock.seconds() + self._pause
+                self._pause = min(2 * self._pause, PAUSE_SECONDS)
+            else:
+                self._pause = 1.0
+                self.pump.report_snapshot(message.to, not failed)
 
         sent.addBoth(ended)
 
@@ -94,11 +133,38 @@ class Snapshots:
         """
         A member offers the snapshot that `message` describes.
 
-        @raise SnapshotRefused: the previous one is not installed yet.
+        @raise SnapshotRefused: the previous one is not installed yet, or there is no
+            room.
         """
         if self._received is not None:
             raise SnapshotRefused("the previous snapshot is still being installed")
-        return Incoming(self, message, self.store.receive_snapshot())
+        size = self.store_bytes_of(message.from_)
+        has_failed = self.pump.clock.seconds() < self._no_room_until
+        self._require_room(size if has_failed else size // 2)
+        self._incoming = Incoming(self, message, self.store.receive_snapshot())
+        return self._incoming
+
+    def _require_room(self, size: int) -> None:
+        store = self.store
+        try:
+            self.pump.disk.room()
+        except DiskFull as error:
+            raise SnapshotRefused(str(error)) from None
+        space = self.pump.replica.log.space(store.engines.directory)
+        if space is not None and space.free - store.unflushed_bytes < size:
+            raise SnapshotRefused(
+                f"no space on the disk for {store.engines.directory}:"
+                f" {space.free >> 20} MiB are free, and a snapshot requires at least"
+                f" {size >> 20}"
+            )
+
+    def check_room(self, size: int) -> None:
+        """@raise SnapshotRefused: there is none for so many more bytes of it."""
+        try:
+            self._require_room(size)
+        except SnapshotRefused:
+            self._no_room_until = self.pump.clock.seconds() + NO_ROOM_SECONDS
+            raise
 
     def received(self, message: Message, receiver: SnapshotReceiver) -> None:
         """A snapshot has arrived completely: the core decides whether to install it."""
@@ -140,14 +206,29 @@ class Incoming:
     _snapshots: Snapshots
     _message: Message
     _receiver: SnapshotReceiver
+    _waiting: tuple[Callable[[], bool], Deferred[None]] | None = None
 
-    def chunk(self, data: bytes) -> None:
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it waits for the disk."""
+        return self._waiting is not None
+
+    def chunk(self, data: bytes) -> Deferred[None]:
         """The next bytes of the stream."""
+        engine = self._receiver.engine
+        self._snapshots.check_room(engine.unflushed_bytes + len(data))
         self._receiver.write(data)
+        return self._when(lambda: engine.backlog < SLOW_BACKLOG)
 
-    def finish(self) -> None:
+    def finish(self) -> Deferred[None]:
         """The stream is complete."""
+        return Deferred.fromCoroutine(self._finish())
+
+    async def _finish(self) -> None:
+        engine = self._receiver.engine
         try:
+            engine.begin_flush()
+            await self._when(engine.flushed)
             self._receiver.finish()
         except Exception:
             self._receiver.abort()  # the caller does not
@@ -156,4 +237,26 @@ class Incoming:
 
     def abort(self) -> None:
         """The stream has ended early."""
+        self._waiting = None
         self._receiver.abort()
+
+    def _when(self, condition: Callable[[], bool]) -> Deferred[None]:
+        holds: Deferred[None] = Deferred()
+        self._waiting = condition, holds
+        self.poll()
+        return holds
+
+    def poll(self) -> None:
+        """Continue if the disk has done what was waited for."""
+        if self._waiting is None:
+            return
+        condition, holds = self._waiting
+        try:
+            if not condition():
+                return
+        except Exception:
+            self._waiting = None
+            holds.errback()
+        else:
+            self._waiting = None
+            holds.callback(None)

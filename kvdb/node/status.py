@@ -103,8 +103,8 @@ def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
     """Faults, each a sentence that says what to do."""
     yield from reports.alarms
     low = pump.disk.low_space()
-    if pump.writer.full is not None:
-        yield f"{pump.writer.full}; writes are refused until there is space again"
+    if pump.full is not None:
+        yield f"{pump.full}; writes are refused until there is space again"
     elif low is not None:
         yield low
     if pump.replica.store.alarms.active:
@@ -122,6 +122,8 @@ def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
 def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
     if not pump.replica.store.members:
         yield NOT_ADDED
+    if pump.gate.why_slow:
+        yield pump.gate.why_slow
     voters = len(pump.raw_node.raft.tracker.configuration.voters)
     if voters > 0 and voters % 2 == 0:
         yield (

@@ -91,6 +91,12 @@ class Overlay:
         """Nothing will be flushed."""
         return 0
 
+    compaction_bytes = 0
+    backlog = 0
+
+    def reclaim(self) -> None:
+        """Nothing is on a disk."""
+
     def close(self) -> None:
         """Does nothing: the caller closes the engine below."""
 

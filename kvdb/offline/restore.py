@@ -32,7 +32,7 @@ from kvdb.offline.directory import (
 )
 from kvdb.store.backup import BadBackup
 from kvdb.store.commands import Member
-from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.engine.base import FULL_BACKLOG, Engine, Pair
 from kvdb.store.pair_kinds import pairs_taken_over
 from kvdb.store.store import Store
 
@@ -141,6 +141,8 @@ def write_pairs(engine: Engine, pairs: Iterable[Pair]) -> None:
     batch: dict[bytes, bytes | None] = dict(pairs_taken_over(pairs))
     if batch:
         engine.write(batch)
+    if engine.backlog >= FULL_BACKLOG:
+        engine.flush()
 
 
 def moved_on(revision: int, step: int) -> int:

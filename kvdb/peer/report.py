@@ -16,12 +16,13 @@ version 2 on.  Body of REPORT (big-endian)::
         1  number of links, and for each the id (8) of a member it is connected to
         1  number of windows, and for each its last index (8) and its hash (8):
            see `kvdb.store.rolling_hash`
-        1  flags: 1 its disk takes no writes now, 2 it acknowledges before it syncs;
-           absent from earlier releases
+        1  flags: 1 its disk takes no writes now, 2 it acknowledges before it syncs,
+           4 its disk is full; absent from earlier releases
            (what follows is ignored: room for later versions)
 
 Rules: the windows detect diverged members; the links and the first flag guide
-leadership transfers.  Everything else is only displayed.  A report may be a second old.
+leadership transfers; the last flag has writes refused.  Everything else is only
+displayed.  A report may be a second old.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ MAX_LISTED: Final = 255
 
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
+_IS_FULL: Final = 4
 
 _FIXED: Final = struct.Struct(">BQQQQQQQQ")
 _ID: Final = struct.Struct(">Q")
@@ -60,6 +62,7 @@ class MemberReport:
     @ivar windows: last index and hash of the newest whole windows.
     @ivar takes_writes: whether its disk does: it is not full, and it responds.
     @ivar syncs_first: whether it syncs writes before it acknowledges them.
+    @ivar is_full: whether it refuses writes that add data.
     """
 
     role: str
@@ -77,6 +80,7 @@ class MemberReport:
     windows: Sequence[tuple[int, int]] = ()
     takes_writes: bool = True
     syncs_first: bool = True
+    is_full: bool = False
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -102,7 +106,7 @@ def encode_report(report: MemberReport) -> bytes:
     flags = _TAKES_NO_WRITES * (not report.takes_writes) | _SYNCS_LATER * (
         not report.syncs_first
     )
-    parts += [bytes([flags])]
+    parts += [bytes([flags | _IS_FULL * report.is_full])]
     return b"".join(parts)
 
 
@@ -148,4 +152,5 @@ def decode_report(body: bytes) -> MemberReport:
         tuple(windows),
         not flags & _TAKES_NO_WRITES,
         not flags & _SYNCS_LATER,
+        bool(flags & _IS_FULL),
     )

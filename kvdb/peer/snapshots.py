@@ -70,6 +70,10 @@ class SnapshotFailed(Exception):
     """A snapshot did not arrive, or was not installed; the text says why."""
 
 
+class SnapshotDeclined(SnapshotFailed):
+    """The receiver has refused it, or has failed: so it would with the next one."""
+
+
 class SnapshotRefused(Exception):
     """Raised by a node that does not accept a snapshot; the text says why."""
 
@@ -186,7 +190,9 @@ class SnapshotStreamSender:
             raise ProtocolError(f"a {kind.name} frame in the wrong direction")
         code, text = decode_result(body)
         if code is not ResultCode.INSTALLED:
-            self.abort(f"member {self.to} responded {code.name.lower()}: {text}")
+            why = f"member {self.to} responded {code.name.lower()}: {text}"
+            error = SnapshotFailed if code is ResultCode.BUSY else SnapshotDeclined
+            self._settle(Failure(error(why)))
         elif not self._ended:
             raise ProtocolError("a snapshot installed before it was sent")
         else:
@@ -314,8 +320,6 @@ class SnapshotStreamReceiver:
             return
         try:
             self._sink = self._begin(message)
-        except SnapshotRefused as refusal:
-            self._fail(ResultCode.REFUSED, str(refusal))
         except Exception:
             self._sink_failed(Failure())
 
@@ -364,6 +368,9 @@ class SnapshotStreamReceiver:
     def _sink_failed(self, failure: Failure) -> None:
         if self._sink is None and failure.check(CancelledError) is not None:
             return  # an aborted sink may cancel its pending work
+        if failure.check(SnapshotRefused) is not None:
+            self._fail(ResultCode.REFUSED, failure.getErrorMessage())
+            return
         log.failure(
             "the snapshot from member {node} failed", failure, node=self.from_id
         )

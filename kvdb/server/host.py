@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from threading import Thread
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
@@ -83,6 +84,11 @@ class Host(Protocol):
         """Release all resources."""
 
 
+def _in_own_thread(work: Callable[[], None]) -> None:
+    """For what may take minutes; the process does not end before it."""
+    Thread(target=work, name="discard").start()
+
+
 class RealHost:
     """
     The host for this process on this machine.
@@ -105,7 +111,7 @@ class RealHost:
         self._hangup: Any = None
 
     def engines(self, directory: str) -> Engines:
-        return RocksEngines(self.filesystem, directory)
+        return RocksEngines(self.filesystem, directory, _in_own_thread)
 
     def listen(self, port: int, factory: IProtocolFactory, address: str) -> Any:
         listening = ImmediateWritePort(port, factory, BACKLOG, address, self.reactor)

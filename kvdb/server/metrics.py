@@ -200,8 +200,9 @@ class _NodeCollector(Collector):
             "Seconds to apply a batch of log entries to the store.",
             pump.applier.latency,
         )
-        space = log.space()
-        if space is not None:
+        fullest = pump.disk.fullest()
+        if fullest is not None:
+            _, space = fullest
             yield _gauge(
                 "kvdb_disk_free_bytes",
                 "Free bytes on the disk of the data directory.",

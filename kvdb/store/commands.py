@@ -178,6 +178,14 @@ Command = (
 )
 
 
+def adds_data(command: Command) -> bool:
+    """Whether a full disk refuses a command.  The others free space, or keep the
+    cluster and its leases alive meanwhile."""
+    if isinstance(command, Transaction):
+        return command.sets_keys
+    return isinstance(command, Put | GrantLease)
+
+
 def may_be_long(command: Command) -> bool:
     """Whether a command may concern many more keys than it names."""
     if isinstance(command, Transaction):

@@ -31,7 +31,7 @@ from kvdb.bolt.records import (
     revision_key,
 )
 from kvdb.bolt.writer import BoltWriter, Bucket
-from kvdb.store.engine.base import Engine, Engines, View
+from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, View
 from kvdb.store.leases import decode_lease
 from kvdb.store.record_codec import decode_record
 from kvdb.wal.filesystem import DiskFull
@@ -120,6 +120,8 @@ class EtcdSnapshot:
                 order.write(batch)
                 batch, size = {}, 0
                 yield b""
+                while order.backlog >= FULL_BACKLOG:
+                    yield b""
         order.write(batch)
         order.begin_flush()  # otherwise closing it would wait for that
 

@@ -218,6 +218,12 @@ class SnapshotReceiver:
             assert self._engine is not None
             self._engine.write(batch)
 
+    @property
+    def engine(self) -> Engine:
+        """The engine that is written to."""
+        assert self._engine is not None, "a snapshot was taken, or aborted"
+        return self._engine
+
     def finish(self) -> None:
         """
         Make the new store durable, once all chunks were received.

@@ -520,9 +520,10 @@ class WriteAheadLog:
         """How long the current sync has taken so far; 0 if there is none."""
         return self._journal.pending_sync_seconds()
 
-    def space(self) -> Space | None:
-        """The space of the disk under the log; None if unknown."""
-        return self._journal.filesystem.space_of(self.directory)
+    def space(self, directory: str | None = None) -> Space | None:
+        """The space of the disk under the log, or under another directory; None if
+        unknown."""
+        return self._journal.filesystem.space_of(directory or self.directory)
 
     def release_reserve(self) -> None:
         """Free the space reserved for a full disk."""

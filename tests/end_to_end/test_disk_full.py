@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.processes import LocalCluster, ask, until
+from tests.support.processes import LocalCluster, ask, local_cluster, until
 
 SIZE = "96m"
 VALUE = os.urandom(500_000)
@@ -25,11 +27,11 @@ def small(tmp_path: Path) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def mounted(path: Path) -> Iterator[Path]:
+def mounted(path: Path, size: str = SIZE) -> Iterator[Path]:
     """Mount a file system of that size."""
-    path.mkdir()
+    path.mkdir(parents=True)
     done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "kvdb-test", str(path)],
+        ["mount", "-t", "tmpfs", "-o", f"size={size}", "kvdb-test", str(path)],
         capture_output=True,
         check=False,
     )
@@ -59,8 +61,7 @@ def test_a_full_disk_refuses_writes_and_recovers(small: Path, tmp_path: Path) ->
         while (answer := node.put(f"k{written}", VALUE)).status == 204:
             written += 1
             assert written < 1000, "the disk is never full"
-        # The write that filled the disk waits for space, and may still be applied.
-        assert answer.status in (504, 507), answer
+        assert answer.status == 507, answer
         answer = node.put("refused", VALUE)
         assert answer.status == 507, answer
         assert b"no space on the disk" in answer.body
@@ -130,3 +131,57 @@ def test_a_new_data_directory_needs_some_space(small: Path, tmp_path: Path) -> N
     assert "MiB free of 96: a new directory requires 64" in node.log
     assert "Traceback" not in node.log
     assert len(node.log.strip().splitlines()) == 1, node.log
+
+
+def fill(node, keys):
+    """Write over so many keys until it is refused; return the bytes that they hold."""
+    source, written = random.Random(1), set()
+    while (
+        response := node.put(key := f"k/{source.randrange(keys)}", VALUE)
+    ).status != 507:
+        assert response.status in (204, 503), response
+        written.add(key)
+    return len(written) * len(VALUE)
+
+
+def delete_all(node):
+    until(lambda: ask("DELETE", node.url + "/_/kv?prefix=/k/").status == 200, "deleted")
+
+
+def take_the_rest(place):
+    """As another program would, but for less than the log and the store reserve."""
+    with (place / "filler").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(place).free - (30 << 20))
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_deletes_alone_empty_a_full_disk(tmp_path, is_shared):
+    with (
+        mounted(tmp_path / "small", "700m") as place,
+        local_cluster(tmp_path, 1, "--data-dir", str(place / "data")) as cluster,
+    ):
+        [node] = cluster.nodes.values()
+        assert fill(node, 1200) > 150 << 20
+        if is_shared:
+            node.stop()
+            take_the_rest(place)
+            cluster.start()
+        delete_all(node)
+        until(lambda: node.status()["store_bytes"] < 100 << 20, "the space is free")
+        until(lambda: node.put("after", VALUE).status == 204, "it goes on")
+        assert fill(node, 1200) > (30 if is_shared else 150) << 20
+        assert node.process.poll() is None
+
+
+def test_a_store_on_a_disk_of_its_own(tmp_path):
+    data = tmp_path / "data"
+    with (
+        mounted(data / "store") as place,
+        local_cluster(tmp_path, 1, "--data-dir", str(data)) as cluster,
+    ):
+        [node] = cluster.nodes.values()
+        assert f"left on the disk under {place}" in node.status()["alarms"][0]
+        fill(node, 10**6)
+        assert f"no space on the disk for {place}" in node.status()["alarms"][0]
+        delete_all(node)
+        until(lambda: node.put("after", VALUE).status == 204, "it goes on")

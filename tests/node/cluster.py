@@ -19,6 +19,7 @@ from kvdb.node.replica import open_replica
 from kvdb.node.settings import NodeSettings
 from kvdb.peer.codec import decode_messages, encode_frames
 from kvdb.peer.handshake import Hello, MemberIdentity, Purpose, Refusal
+from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.store.commands import Member, Outcome, Put
@@ -153,9 +154,13 @@ class Wire:
         if machine is None or machine.node is None:
             done.errback(Failure(ConnectionError("cut")))
             return
-        sink = machine.node.snapshots.begin(decode_messages(frame)[0])
-        for chunk in chunks:
-            sink.chunk(chunk)
+        try:
+            sink = machine.node.snapshots.begin(decode_messages(frame)[0])
+            for chunk in chunks:
+                sink.chunk(chunk)
+        except SnapshotRefused as refusal:
+            done.errback(SnapshotDeclined(str(refusal)))
+            return
         sink.finish()
         self.cluster.snapshots += 1
         done.callback(None)

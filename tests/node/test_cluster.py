@@ -770,6 +770,7 @@ class Faults(SynchronousTestCase):
             return original(store, entries)
 
         def fill_the_disk() -> None:
+            disk.tells_space = False  # or the snapshot would be refused
             disk.space = 0
             append(learner_at + 1, snapshot.index - 1)
             disk.space = 0  # the reserve is lost as well
@@ -806,7 +807,7 @@ class Faults(SynchronousTestCase):
         cluster.isolate(behind.pump.node_id)
         for number in range(60):
             cluster.put(leader, b"k%d" % number, b"v")
-        machine.disk.space = 0
+        machine.disk.space, machine.disk.tells_space = 0, False  # as with a quota
         cluster.cut.clear()
         cluster.until(lambda: cluster.snapshots > 0)
         for _ in range(5):
@@ -860,7 +861,7 @@ class Faults(SynchronousTestCase):
             sink = node.begin_snapshot(message)
             for chunk in node.replica.store.open_snapshot().chunks():
                 sink.chunk(chunk)
-            self.assertRaises(DiskFull, sink.finish)
+            self.failureResultOf(sink.finish(), DiskFull)
         self.assertEqual(len(discarded), 2)
 
     def test_a_repeated_snapshot_does_not_block_the_next(self) -> None:

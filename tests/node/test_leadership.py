@@ -24,7 +24,7 @@ class FullDisks(SynchronousTestCase):
         for _ in range(2_000):
             for node in nodes:
                 self.cluster.machines[node.pump.node_id].disk.space = 0
-            if all(node.pump.writer.full for node in nodes):
+            if all(node.pump.full for node in nodes):
                 return
             leader.write(Put(b"big", b"x" * 100)).addErrback(lambda _: None)
             self.cluster.run(0.001)

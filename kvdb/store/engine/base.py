@@ -5,6 +5,8 @@ An engine maps bytes to bytes, in order of keys.  Writes need not be durable, as
 Raft log is.  But a crash may lose only the newest ones: what is left is the state after
 some whole batch.
 
+No write waits for the disk: whoever writes much has to look at `backlog`.
+
 Engines are kept in a directory, and one of them is current.  A snapshot is received
 into a new one, which then replaces the current one in one step.
 """
@@ -12,9 +14,16 @@ into a new one, which then replaces the current one in one step.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 Pair = tuple[bytes, bytes]
+
+MAX_RESERVE_BYTES: Final = 2 << 30
+"""Space that is kept free for compactions: the size of the store, up to this."""
+
+SLOW_BACKLOG: Final = 50
+FULL_BACKLOG: Final = 100
+"""From the first `Engine.backlog` on writes are to slow down; at the second, stop."""
 
 
 class EngineError(Exception):
@@ -65,6 +74,17 @@ class Engine(Protocol):
     @property
     def unflushed_bytes(self) -> int:
         """Approximate size of what is only in memory, and still needs disk space."""
+
+    @property
+    def compaction_bytes(self) -> int:
+        """Further disk space that it needs for a while, to free that of old pairs."""
+
+    @property
+    def backlog(self) -> int:
+        """How far the disk is behind the writes, in percent; see `SLOW_BACKLOG`."""
+
+    def reclaim(self) -> None:
+        """Start to free the disk space of all old pairs, and return immediately."""
 
     def close(self) -> None:
         """Close the engine."""

@@ -38,6 +38,7 @@ class MemoryEngine:
     """
 
     flush_polls: int = 0
+    backlog: int = 0
     _pairs: SortedDict[bytes, bytes] = field(factory=SortedDict)
     _undo: dict[bytes, bytes | None] = field(factory=dict)
     _flushing: dict[bytes, bytes | None] = field(factory=dict)
@@ -91,6 +92,13 @@ class MemoryEngine:
     def unflushed_bytes(self) -> int:
         """Always 0: it needs no disk space."""
         return 0
+
+    @property
+    def compaction_bytes(self) -> int:
+        return self.size_bytes
+
+    def reclaim(self) -> None:
+        """Nothing old is kept."""
 
     def close(self) -> None:
         pass

@@ -18,6 +18,9 @@ would be replaced by blocks that are read only once.
 
 Requests wait for the same disk and processors as RocksDB's threads.  So these have a
 low priority, and their files are written in small pieces (see `Writeback`).
+
+When these threads fall behind, RocksDB would make writes wait, and flushes too, even
+those that are not waited for.  So its limits are out of reach, and `backlog` has ours.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
@@ -44,7 +47,19 @@ from rocksdict import (
     WriteOptions,
 )
 
-from kvdb.store.engine.base import Engine, EngineError, Pair
+from kvdb.store.engine.base import (
+    FULL_BACKLOG,
+    MAX_RESERVE_BYTES,
+    Engine,
+    EngineError,
+    Pair,
+)
+from kvdb.store.engine.compactions import (
+    STEP_BYTES,
+    Compactions,
+    is_writing_files,
+    may_be_cramped,
+)
 from kvdb.store.engine.writeback import Writeback
 from kvdb.wal.filesystem import DiskFull, FileSystem, replace_file
 from kvdb.wal.instance import NAME as INSTANCE
@@ -54,7 +69,18 @@ WRITE_BUFFER_BYTES: Final = 64 << 20
 is discarded before that, and never written."""
 
 WRITE_BUFFERS: Final = 3
-"""Maximum number of write buffers: one being filled, the others being written out."""
+"""Write buffers at `FULL_BACKLOG`: one being filled, the others being written out."""
+
+LEVEL_0_FILES: Final = 24
+UNCOMPACTED_BYTES: Final = 64 << 30
+"""What waits for compactions at `FULL_BACKLOG`."""
+
+INFO_LOG_BYTES: Final = 256 << 10
+MANIFEST_BYTES: Final = 4 << 20
+"""Sizes at which RocksDB begins another `LOG`, of which it keeps two, and another
+list of its files."""
+
+_OUT_OF_REACH: Final = 1 << 20
 
 WRITE_BUFFER_FILTER: Final = 0.02
 """Part of a write buffer that is used to tell which keys are not in it."""
@@ -79,7 +105,13 @@ def _options() -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
-    options.set_max_write_buffer_number(WRITE_BUFFERS)
+    options.set_max_write_buffer_number(_OUT_OF_REACH)
+    options.set_level_zero_slowdown_writes_trigger(_OUT_OF_REACH)
+    options.set_level_zero_stop_writes_trigger(_OUT_OF_REACH)
+    options.set_soft_pending_compaction_bytes_limit(0)
+    options.set_hard_pending_compaction_bytes_limit(0)
+    options.set_max_compaction_bytes(STEP_BYTES)
+    options.set_avoid_unnecessary_blocking_io(True)  # a closed view removes no files
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(WRITE_BUFFER_FILTER)
     options.set_max_background_jobs(2)
@@ -89,6 +121,8 @@ def _options() -> Options:
     options.set_env(env)
     options.set_max_open_files(OPEN_FILES)
     options.set_keep_log_file_num(2)
+    options.set_max_log_file_size(INFO_LOG_BYTES)
+    options.set_max_manifest_file_size(MANIFEST_BYTES)
     options.set_stats_dump_period_sec(0)
     options.set_compression_type(DBCompressionType.lz4())
     options.set_level_compaction_dynamic_level_bytes(True)
@@ -124,11 +158,6 @@ def _scan(path: str, iterator: Any, low: bytes, high: bytes) -> Iterator[Pair]:
         raise _engine_error(path, error) from error
 
 
-def _is_writing_files(db: Rdict) -> bool:
-    names = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
-    return any(db.property_int_value(name) for name in names)
-
-
 @define(slots=True, eq=False)
 class RocksView:
     """
@@ -156,9 +185,13 @@ class RocksEngine:
     _db: Rdict = field(init=False)
     _write_options: Any = field(init=False)  # its stubs are wrong
     _writeback: Writeback = field(init=False)
+    _compactions: Compactions = field(init=False)
+    _flush_sequence: int = 0
 
     def __attrs_post_init__(self) -> None:
         options = _options()
+        is_cramped = may_be_cramped(self.path)
+        options.set_disable_auto_compactions(is_cramped)
         # Also passed by name: an existing column family would otherwise be opened with
         # its stored options, and without the cache.
         families = {"default": options}
@@ -168,7 +201,8 @@ class RocksEngine:
             raise _engine_error(self.path, error) from error
         self._write_options = WriteOptions()
         self._write_options.disable_wal = True
-        self._writeback = Writeback(self.path, partial(_is_writing_files, self._db))
+        self._writeback = Writeback(self.path, partial(is_writing_files, self._db))
+        self._compactions = Compactions(self.path, self._db, is_cramped)
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -200,10 +234,26 @@ class RocksEngine:
         return _scan(self.path, _up_to(self._db, high), low, high)
 
     def begin_flush(self) -> None:
+        self._flush_sequence = self._db.latest_sequence_number()
         self._flush(wait=False)
 
     def flushed(self) -> bool:
-        return not self._db.property_int_value("rocksdb.num-immutable-mem-table")
+        # Each change has a sequence number, and is an entry of a write buffer until its
+        # file is durable.  In this order, a buffer that is handed over counts twice.
+        buffered = self._number("num-entries-active-mem-table")
+        buffered += self._number("num-entries-imm-mem-tables")
+        if self._db.latest_sequence_number() - buffered >= self._flush_sequence:
+            return True
+        self._check_background()
+        return False
+
+    def _number(self, name: str) -> int:
+        return self._db.property_int_value(f"rocksdb.{name}") or 0
+
+    def _check_background(self) -> None:
+        """Raise the error of a flush that has failed, rather than wait for it."""
+        if self._number("background-errors"):
+            self.write({})
 
     def flush(self) -> None:
         self._flush(wait=True)
@@ -219,19 +269,46 @@ class RocksEngine:
 
     @property
     def size_bytes(self) -> int:
-        names = ("rocksdb.total-sst-files-size", "rocksdb.cur-size-all-mem-tables")
-        return sum(self._db.property_int_value(name) or 0 for name in names)
+        return self._number("total-sst-files-size") + self.unflushed_bytes
 
     @property
     def unflushed_bytes(self) -> int:
-        return self._db.property_int_value("rocksdb.cur-size-all-mem-tables") or 0
+        return self._number("cur-size-all-mem-tables")
+
+    @property
+    def compaction_bytes(self) -> int:
+        size = self._number("live-sst-files-size") + self.unflushed_bytes
+        return max(0, min(size, MAX_RESERVE_BYTES) - self._compactions.unfinished_bytes)
+
+    @property
+    def backlog(self) -> int:
+        part = (self.unflushed_bytes / WRITE_BUFFER_BYTES - 1) / (WRITE_BUFFERS - 1)
+        if part >= 1:
+            self._check_background()
+        if self._number("num-running-compactions"):  # or waiting would not help
+            files = int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
+            size = self._number("estimate-pending-compaction-bytes")
+            part = max(part, files / LEVEL_0_FILES, size / UNCOMPACTED_BYTES)
+        return max(0, int(FULL_BACKLOG * part))
+
+    def reclaim(self) -> None:
+        self._compactions.is_requested = True
 
     def close(self) -> None:
-        self._writeback.stop()
         try:
-            self._db.close()
-        except Exception as error:
-            raise _engine_error(self.path, error) from error
+            self.flush()
+        finally:
+            self._writeback.stop()
+            self._compactions.stop()
+            with suppress(Exception):  # of another flush, which is cancelled
+                self._db.close()
+
+    def remove(self) -> None:
+        """Close the engine, and remove its files."""
+        # Closing it flushes it, in vain: no error of that must prevent its removal.
+        with suppress(DiskFull, EngineError):
+            self.close()
+        shutil.rmtree(self.path, ignore_errors=True)
 
 
 def _engine_error(path: str, error: Exception) -> Exception:
@@ -344,16 +421,27 @@ class RocksReader:
         """Always 0: nothing is written."""
         return 0
 
+    compaction_bytes = 0
+    backlog = 0
+
+    def reclaim(self) -> None:
+        """Nothing is changed."""
+
     def close(self) -> None:
         self._db.close()
 
 
 @define(slots=True, eq=False)
 class RocksEngines:
-    """Implements `Engines`."""
+    """
+    Implements `Engines`.
+
+    @ivar in_background: closes and removes engines, which waits for the disk.
+    """
 
     filesystem: FileSystem
     directory: str
+    in_background: Callable[[Callable[[], None]], object] = lambda work: work()
     _current: RocksEngine | None = None
 
     def open(self) -> Engine:
@@ -415,7 +503,4 @@ class RocksEngines:
 
     def discard(self, staged: Engine) -> None:
         assert isinstance(staged, RocksEngine)
-        # Closing it flushes it, in vain: no error of that must prevent its removal.
-        with suppress(DiskFull, EngineError):
-            staged.close()
-        shutil.rmtree(staged.path, ignore_errors=True)
+        self.in_background(staged.remove)

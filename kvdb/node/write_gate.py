@@ -1,0 +1,90 @@
+"""
+Refuses writes when disks are full, and slows them down when the engine is behind.
+
+Both happen before a write is proposed.  Then its client can be told that nothing was
+done; and no entry that has to wait for space stands in the log before the deletions
+that would free some.
+
+Rules:
+
+* commands that add data are refused if this member's disk is full, or if those with
+  space are no majority;
+* as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
+  writes are hardly delayed; when it is full, nothing is proposed, appended or applied.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from attrs import define
+
+from kvdb.database import NoSpace
+from kvdb.node.disk_health import DiskHealth
+from kvdb.store.commands import Command, Delete, EndLease, adds_data
+from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
+from kvdb.store.store import Store
+from kvdb.store.transaction import Transaction
+from kvdb.telemetry.rate_limited_log import RateLimitedLog
+
+SLOW_BYTES_PER_SECOND: Final = 32 << 20
+"""The rate of proposals at `SLOW_BACKLOG`."""
+
+
+@define(slots=True, eq=False)
+class WriteGate:
+    """
+    @ivar full_voters: returns those with full disks, if the rest is no majority.
+    @ivar others_full: the same as a reason, as of the last tick; or empty.
+    @ivar allowance: bytes that may be proposed until the next tick.  The last proposals
+        may exceed it, which later ticks make up for.
+    @ivar is_stalled: whether the engine takes no writes.
+    """
+
+    _store: Store
+    _disk: DiskHealth
+    _warnings: RateLimitedLog
+    full_voters: Callable[[], Sequence[int]] = tuple
+    others_full: str = ""
+    allowance: float = math.inf
+    is_stalled: bool = False
+
+    def check(self, command: Command) -> None:
+        """@raise NoSpace: there is none for `command`."""
+        full = self._disk.full or self.others_full
+        if full and not self._disk.has_reserve():
+            raise NoSpace(str(full), "Free some space, or ask another member.")
+        if full and adds_data(command):
+            hint = "Delete keys or free some space, or ask another member."
+            raise NoSpace(str(full), hint)
+        if (
+            isinstance(command, Delete | Transaction | EndLease)
+            and self._disk.needs_flush()
+        ):
+            raise NoSpace(str(full), "Retry in a second, or free some space.")
+
+    @property
+    def why_slow(self) -> str:
+        """Why writes wait; empty if they do not."""
+        if self.allowance == math.inf:
+            return ""
+        return (
+            f"writes are slowed down: the store in {self._store.engines.directory} gets"
+            " them faster than its disk takes them"
+        )
+
+    def ticked(self, seconds: float) -> None:
+        """So many seconds have passed."""
+        voters = ", ".join(map(str, self.full_voters()))
+        self.others_full = voters and f"no space on the disks of members {voters}"
+        backlog = self._store.engine.backlog
+        self.is_stalled = backlog >= FULL_BACKLOG
+        if backlog < SLOW_BACKLOG:
+            self.allowance = math.inf
+            return
+        part = max(0.0, FULL_BACKLOG - backlog) / (FULL_BACKLOG - SLOW_BACKLOG)
+        more = SLOW_BYTES_PER_SECOND * seconds * part**2
+        self.allowance = min(self.allowance, 0) + more
+        self._warnings.warn("backlog", self.why_slow)

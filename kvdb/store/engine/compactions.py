@@ -1,0 +1,136 @@
+"""
+Keeps RocksDB's compactions within the free space of its disk.
+
+Only a compaction frees the space of old pairs, and it writes new files before it
+removes others.  One that runs out of space may make a flush fail too; and after it,
+RocksDB starts none whose input is larger than the free space, however little of that is
+still needed (`SstFileManagerImpl::EnoughRoomForCompaction`).
+
+Rules:
+
+* RocksDB's own compactions are paused while the next one might not fit;
+* all files are compacted on request: also then, if the pairs that are left fit;
+* that takes at most half of the time, and runs in a thread.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections import Counter
+from contextlib import suppress
+from threading import Event, Thread
+from typing import Any, Final
+
+from attrs import define, field
+from rocksdict import CompactOptions, Rdict
+
+from kvdb.store.engine.base import MAX_RESERVE_BYTES
+
+STEP_BYTES: Final = 512 << 20
+"""Input of one compaction, except of those from level 0, which take all its files."""
+
+LOOK_SECONDS: Final = 0.2
+
+
+def is_writing_files(db: Rdict) -> bool:
+    """Whether a flush or a compaction runs."""
+    names = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
+    return any(db.property_int_value(name) for name in names)
+
+
+def _table_bytes(path: str) -> int:
+    """The size of all table files in a directory, also of unfinished ones."""
+    size = 0
+    with suppress(OSError), os.scandir(path) as files:
+        for file in files:
+            if file.name.endswith(".sst"):
+                with suppress(FileNotFoundError):  # removed by a compaction
+                    size += file.stat().st_size
+    return size
+
+
+def may_be_cramped(path: str) -> bool:
+    """Whether an engine is to be opened with its compactions paused."""
+    size = min(_table_bytes(path), MAX_RESERVE_BYTES)
+    return size > 0 and shutil.disk_usage(path).free < size
+
+
+@define(slots=True, eq=False)
+class Compactions:
+    """@ivar is_requested: set to have all files compacted."""
+
+    _path: str
+    _db: Rdict
+    is_paused: bool
+    is_requested: bool = False
+    _stopping: Event = field(factory=Event, init=False)
+    _thread: Thread = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._thread = Thread(target=self._run, name="compactions", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread, and all of RocksDB's work in the background."""
+        self._stopping.set()
+        self._db.cancel_all_background(False)
+        self._thread.join()
+
+    @property
+    def unfinished_bytes(self) -> int:
+        """What running compactions and flushes have written so far."""
+        if not is_writing_files(self._db):
+            return 0
+        return max(0, _table_bytes(self._path) - self._number("total-sst-files-size"))
+
+    def _number(self, name: str) -> int:
+        return self._db.property_int_value(f"rocksdb.{name}") or 0
+
+    def _run(self) -> None:
+        rested_at = 0.0
+        while not self._stopping.wait(LOOK_SECONDS):
+            # rocksdict has no type for its errors.  Writes get those that last.
+            with suppress(Exception):
+                room = self._pause_without_room()
+                began = time.monotonic()
+                if self.is_requested and began >= rested_at:
+                    self.is_requested = False
+                    if not self.is_paused or self._pairs_fit(room):
+                        self._compact_all()
+                    rested_at = 2 * time.monotonic() - began
+
+    def _pause_without_room(self) -> int:
+        """Pause or resume compactions; return the bytes that they may use."""
+        room = shutil.disk_usage(self._path).free
+        room -= self._number("cur-size-all-mem-tables")
+        is_cramped = (
+            room < MAX_RESERVE_BYTES
+            and room + self.unfinished_bytes < self._largest_input()
+        )
+        if is_cramped != self.is_paused:
+            self.is_paused = is_cramped
+            self._db.set_options({"disable_auto_compactions": str(is_cramped).lower()})
+        return room
+
+    def _largest_input(self) -> int:
+        levels: Counter[int] = Counter()
+        for file in self._db.live_files():
+            levels[file["level"]] += file["size"]
+        below = min(levels.keys() - {0}, default=1)
+        from_level_0 = levels[0] and levels[0] + levels[below]
+        return min(levels.total(), max(from_level_0, STEP_BYTES))
+
+    def _pairs_fit(self, room: int) -> bool:
+        pairs: Any = self._db.items()
+        for key, value in pairs:
+            room -= len(key) + len(value)
+            if room < 0 or self._stopping.is_set():
+                return False
+        return room >= 0
+
+    def _compact_all(self) -> None:
+        options: Any = CompactOptions()
+        options.set_exclusive_manual_compaction(True)  # two might not fit
+        self._db.compact_range(None, None, options)

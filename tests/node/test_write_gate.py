@@ -1,0 +1,168 @@
+"""Writes and snapshots, on disks that are full or slow."""
+
+import pytest
+
+from kvdb.database import NoSpace, Unavailable
+from kvdb.key_range import ALL_KEYS
+from kvdb.peer.snapshots import SnapshotRefused
+from kvdb.raft.messages import Message, MessageType
+from kvdb.store.commands import (
+    Compact,
+    Delete,
+    EndLease,
+    GrantLease,
+    OutcomeStatus,
+    Put,
+    RenewLease,
+)
+from kvdb.store.engine.base import FULL_BACKLOG
+from kvdb.store.engine.memory import MemoryEngine, MemoryEngines
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
+from tests.node.cluster import Cluster
+
+MIB = 1 << 20
+
+
+def leave(cluster, space, *nodes):
+    """Set the free space, and let all members hear of it."""
+    for node in nodes:
+        cluster.machines[node.pump.node_id].disk.space = space
+    cluster.run(0.1)
+    for sender in cluster.nodes():
+        for node in set(cluster.nodes()) - {sender}:
+            node.report_received(sender.pump.node_id, sender.report())
+    cluster.run(0.1)
+
+
+def roles(cluster):
+    leader = cluster.leader()
+    return leader, *(node for node in cluster.nodes() if node is not leader)
+
+
+@pytest.mark.parametrize("space", [34 * MIB, MIB])
+def test_full_disks_refuse_only_what_adds_data(space):
+    cluster = Cluster(3)
+    leader, follower, _ = roles(cluster)
+    for command in (Put(b"a", b"v"), Put(b"b", b"v"), GrantLease(1, 60)):
+        cluster.result(leader.write(command))
+    leave(cluster, space, *cluster.nodes())
+    nested = Transaction(failure=[Transaction(success=[PutKey(b"k", b"")])])
+    for command in (Put(b"k", b""), GrantLease(2, 60), nested):
+        with pytest.raises(NoSpace):
+            cluster.result(leader.write(command), 0)
+    everything = Transaction(success=[DeleteKeys(ALL_KEYS)])
+    for command in (Delete(b"a"), everything, RenewLease(1), EndLease(1), Compact(4)):
+        assert cluster.result(follower.write(command)).status is OutcomeStatus.DONE
+
+
+def test_a_member_with_space_refuses_for_a_majority_without():
+    cluster = Cluster(3)
+    leader, one, other = roles(cluster)
+    leave(cluster, MIB, one)
+    cluster.put(leader, b"k", b"v")
+    leave(cluster, MIB, other)
+    with pytest.raises(NoSpace, match="disks of members"):
+        cluster.put(leader, b"k", b"w")
+    assert cluster.result(leader.write(Delete(b"k"))).status is OutcomeStatus.DONE
+
+
+@pytest.mark.parametrize("history", [0, 1000])
+def test_history_gives_way_unless_all_of_it_is_to_be_kept(history):
+    cluster = Cluster(1, history_revisions=history)
+    node = cluster.leader()
+    for _ in range(8):
+        cluster.put(node, b"k", bytes(MIB))
+    leave(cluster, 34 * MIB, node)
+    cluster.run(1)
+    assert node.store.compacted_revision == (node.store.revision if history else 0)
+
+
+def test_an_engine_that_is_behind_delays_long_writes():
+    cluster = Cluster(1)
+    node = cluster.leader()
+    node.store.engine.backlog = 75
+    cluster.run(0.1)
+    took = []
+    for size in (100, MIB):
+        began = cluster.clock.seconds()
+        for _ in range(9):
+            cluster.put(node, b"k", bytes(size))
+        took.append(cluster.clock.seconds() - began)
+    assert took == [pytest.approx(0, abs=0.1), pytest.approx(1, abs=0.2)]
+
+
+def test_a_stalled_leader_leads_and_says_why_nothing_is_written():
+    cluster = Cluster(3)
+    leader = cluster.leader()
+    cluster.put(leader, b"k", b"v")
+    cluster.run(1)
+    leader.store.engine.backlog = FULL_BACKLOG
+    cluster.run(0.1)
+    with pytest.raises(Unavailable, match="writes are slowed down"):
+        cluster.put(leader, b"k", b"w")
+    assert leader.pump.leading
+    leader.store.engine.backlog = 0
+    assert cluster.read(leader, b"k") == b"v"
+    cluster.put(leader, b"k", b"x")
+
+
+def test_a_stalled_follower_gathers_nothing_and_catches_up():
+    cluster = Cluster(3)
+    leader, follower, _ = roles(cluster)
+    follower.store.engine.backlog = FULL_BACKLOG
+    cluster.run(0.1)
+    before = follower.replica.last_index(), follower.store.applied_index
+    cluster.put(leader, b"k", b"v")
+    cluster.run(3)
+    assert (follower.replica.last_index(), follower.store.applied_index) == before
+    follower.store.engine.backlog = 0
+    assert cluster.read(follower, b"k") == b"v"
+
+
+def test_a_member_without_room_is_rarely_offered_a_snapshot():
+    cluster = Cluster(3, snapshot_count=20, catch_up_entries=2)
+    leader, behind, _ = roles(cluster)
+    cluster.isolate(behind.pump.node_id)
+    for _ in range(60):
+        cluster.put(leader, b"k", b"v")
+    leave(cluster, MIB, behind)
+    cluster.cut.clear()
+    cluster.run(10)
+    assert (cluster.snapshots, leader.snapshots.count_failed) == (0, 4)
+    leave(cluster, None, behind)
+    cluster.settle()
+    assert cluster.snapshots == 1
+
+
+def test_a_snapshot_that_did_not_fit_is_not_begun_again():
+    cluster = Cluster(1)
+    node = cluster.leader()
+    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    node.snapshots.store_bytes_of = lambda _: 100 * MIB
+    leave(cluster, 60 * MIB, node)
+    sink = node.begin_snapshot(message)
+    leave(cluster, MIB, node)
+    with pytest.raises(SnapshotRefused):
+        sink.chunk(b"")
+    leave(cluster, 60 * MIB, node)
+    with pytest.raises(SnapshotRefused, match="requires at least 100"):
+        node.begin_snapshot(message)
+
+
+def test_a_snapshot_is_received_as_fast_as_the_disk_takes_it(monkeypatch):
+    cluster = Cluster(1)
+    node = cluster.leader()
+    staged = MemoryEngine(flush_polls=3, backlog=FULL_BACKLOG)
+    monkeypatch.setattr(MemoryEngines, "stage", lambda _: staged)
+    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    sink = node.begin_snapshot(message)
+    first, *rest = node.store.open_snapshot().chunks()
+    taken = sink.chunk(first)
+    cluster.run(1)
+    assert not taken.called
+    staged.backlog = 0
+    cluster.result(taken)
+    assert all(sink.chunk(chunk).called for chunk in rest)
+    finished = sink.finish()
+    assert not finished.called
+    cluster.result(finished)

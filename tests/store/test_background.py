@@ -1,0 +1,73 @@
+"""What RocksDB does beside the writes: flushes, compactions, its own log."""
+
+import os
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kvdb.store.engine import compactions, rocks
+from kvdb.store.engine.base import FULL_BACKLOG
+from kvdb.store.engine.rocks import RocksEngine
+from tests.support.processes import until
+
+
+@pytest.fixture
+def engine(tmp_path, monkeypatch):
+    monkeypatch.setattr(rocks, "WRITE_BUFFER_BYTES", 1 << 20)
+    monkeypatch.setattr(rocks, "INFO_LOG_BYTES", 16 << 10)
+    with closing(RocksEngine(f"{tmp_path}/engine")) as opened:
+        yield opened
+
+
+def write(engine, count):
+    for number in range(count):
+        engine.write({b"%d" % number: os.urandom(100_000)})
+
+
+def size_of(engine):
+    return sum(file["size"] for file in engine._db.live_files())
+
+
+def test_buffers_that_wait_hold_up_neither_writes_nor_an_earlier_flush(engine):
+    write(engine, 1)
+    engine.begin_flush()
+    until(engine.flushed, "it is flushed")
+    assert size_of(engine) > 100_000
+    assert engine.backlog == 0
+    threads = rocks.Env()
+    threads.set_high_priority_background_threads(0)  # as with a disk that hangs
+    threads.set_low_priority_background_threads(0)
+    try:
+        write(engine, 100)
+        assert engine.flushed()
+        assert engine.backlog >= FULL_BACKLOG
+        engine.begin_flush()
+        assert not engine.flushed()
+    finally:
+        threads.set_high_priority_background_threads(1)
+        threads.set_low_priority_background_threads(1)
+    until(lambda: engine.flushed() and engine.backlog == 0, "it catches up")
+
+
+def test_its_own_log_is_bounded(engine):
+    for _ in range(15):
+        engine.write({b"k": b"v"})
+        engine.flush()
+    assert len(list(Path(engine.path).glob("LOG*"))) == 2, "one was ended, and is kept"
+
+
+def test_space_is_reclaimed_once_what_is_left_fits(engine, monkeypatch):
+    write(engine, 50)
+    engine.flush()
+    disk = SimpleNamespace(free=2 << 20)
+    monkeypatch.setattr(compactions.shutil, "disk_usage", lambda _: disk)
+    until(lambda: engine._compactions.is_paused, "compactions are paused")
+    assert compactions.may_be_cramped(engine.path)
+    assert not engine._compactions._pairs_fit(disk.free)
+    engine.write({b"%d" % number: None for number in range(1, 50)})
+    engine.reclaim()
+    until(lambda: size_of(engine) < 200_000, "the space is free")
+    until(lambda: not engine._compactions.is_paused, "they go on")
+    assert len(engine.get(b"0")) == 100_000
