@@ -12,8 +12,8 @@ Rules:
   `sync_later`, `allocate_later`, `sync_directory_later`.  The blocking variants are for
   opening the log, and for what happens once in a node's life; all other calls go no
   further than the page cache;
-* a sync runs in the reactor thread only where the caller permits it, and only while the
-  disk is quick: handing it over costs more than such a sync;
+* the reactor thread waits for a sync only where the caller permits it, while the disk
+  is quick, and for `QUICK_SECONDS`: a disk that hangs does not hold it;
 * a lack of space is always `DiskFull`; a failed sync is `SyncFailed`, and must not be
   retried: the kernel may have dropped the data that it could not write, and reports
   that only once.
@@ -27,12 +27,12 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
+from threading import Lock as ThreadLock
 from threading import Thread
 from typing import Any, Final, Protocol
 
 from attrs import define, field, frozen
-from twisted.internet.defer import Deferred, execute
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 
@@ -161,7 +161,8 @@ def replace_file(filesystem: FileSystem, path: str, data: bytes) -> None:
 
 
 QUICK_SECONDS: Final = 0.002
-"""How long a sync in the reactor thread may take."""
+"""How long the reactor thread waits for a sync.  That costs less than being woken for
+its result."""
 
 FIRST_PAUSE_SECONDS: Final = 0.02
 LONGEST_PAUSE_SECONDS: Final = 64.0
@@ -183,67 +184,71 @@ class SyncThread(Protocol):
 
 
 @define(slots=True, eq=False)
-class QuickDisk:
-    """Runs syncs in the reactor thread, while they are quick."""
+class _Job:
+    """
+    @ivar ended: released once the work is done.
+    @ivar claim: taken by the thread when it is done, or by the caller when it waits no
+        longer.  Whichever comes second has `done` fired.
+    """
 
-    clock: IReactorTime
-    _pause: float = FIRST_PAUSE_SECONDS
-    _paused_until: float = 0.0
-
-    @property
-    def is_quick(self) -> bool:
-        """Whether the next sync is expected to be."""
-        return self.clock.seconds() >= self._paused_until
-
-    def run(self, work: Callable[[], None]) -> Deferred[None]:
-        """Run `work` before returning, and note how long it takes."""
-        began = self.clock.seconds()
-        done = execute(work)
-        now = self.clock.seconds()
-        if now - began > QUICK_SECONDS:
-            self._paused_until = now + self._pause
-            self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
-        else:
-            self._pause = FIRST_PAUSE_SECONDS
-        return done
+    work: Callable[[], None]
+    done: Deferred[None] = field(factory=Deferred)
+    failure: Failure | None = None
+    ended: ThreadLock = field(factory=ThreadLock)
+    claim: ThreadLock = field(factory=ThreadLock)
 
 
 @define(slots=True, eq=False)
 class OneThread:
     """
-    A dedicated thread that runs syncs in order, started on first use; those that may be
-    waited for are left to `QuickDisk` while the thread has nothing to do.
+    A dedicated thread that runs syncs in order, started on first use.
 
     @ivar reactor: its thread gets the results.
     """
 
     reactor: Any
-    _disk: QuickDisk = field(init=False)
     _queued: int = 0
-    _queue: SimpleQueue[tuple[Callable[[], None], Deferred[None]] | None] = field(
-        factory=SimpleQueue
-    )
+    _queue: SimpleQueue[_Job | None] = field(factory=SimpleQueue)
     _thread: Thread | None = None
-
-    def __attrs_post_init__(self) -> None:
-        self._disk = QuickDisk(self.reactor)
+    _pause: float = FIRST_PAUSE_SECONDS
+    _paused_until: float = 0.0
 
     def run(
         self, work: Callable[[], None], *, may_wait: bool = False
     ) -> Deferred[None]:
-        if may_wait and not self._queued and self._disk.is_quick:
-            return self._disk.run(work)
         if self._thread is None:
             self._thread = Thread(target=self._work, name="sync", daemon=True)
             self._thread.start()
-        done: Deferred[None] = Deferred()
+        job = _Job(work)
+        job.ended.acquire()
+        waits = (
+            may_wait
+            and not self._queued
+            and self.reactor.seconds() >= self._paused_until
+        )
+        if not waits:
+            job.claim.acquire()
         self._queued += 1
-        self._queue.put((work, done))
-        return done.addBoth(self._done)
+        self._queue.put(job)
+        if waits:
+            self._wait(job)
+        return job.done
 
-    def _done(self, result: Any) -> Any:
+    def _wait(self, job: _Job) -> None:
+        job.ended.acquire(timeout=QUICK_SECONDS)
+        if job.claim.acquire(blocking=False):
+            self._paused_until = self.reactor.seconds() + self._pause
+            self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
+        else:
+            self._pause = FIRST_PAUSE_SECONDS
+            self._done(job)
+
+    def _done(self, job: _Job) -> None:
         self._queued -= 1
-        return result
+        if job.failure is None:
+            job.done.callback(None)
+        else:
+            job.done.errback(job.failure)
 
     def stop(self) -> None:
         """End the thread after the work already queued."""
@@ -253,13 +258,14 @@ class OneThread:
 
     def _work(self) -> None:
         while (job := self._queue.get()) is not None:
-            work, done = job
             try:
-                work()
+                job.work()
             except BaseException:
-                self.reactor.callFromThread(done.errback, Failure())
+                job.failure = Failure()
+            if job.claim.acquire(blocking=False):
+                job.ended.release()
             else:
-                self.reactor.callFromThread(done.callback, None)
+                self.reactor.callFromThread(self._done, job)
 
 
 def _full(path: str, error: OSError) -> DiskFull:

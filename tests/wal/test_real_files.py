@@ -7,13 +7,14 @@ import os
 import stat
 import threading
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import Clock
-from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.raft.messages import HardState
@@ -30,6 +31,7 @@ from kvdb.wal.filesystem import (
 )
 from kvdb.wal.journal import SMALL_BYTES
 from kvdb.wal.log import WalIdentity, WriteAheadLog
+from tests.support.processes import PATIENCE
 from tests.support.timeouts import timed
 from tests.wal.disk import AtOnce, content, make_entries
 
@@ -233,63 +235,67 @@ async def test_syncs_run_in_a_thread(tmp_path: Path) -> None:
 
 
 class Disk:
-    """Work that takes time, in the reactor thread only."""
+    """A disk whose syncs are quick, or hang until their caller has gone on."""
 
-    def __init__(self) -> None:
-        clock: Any = Clock()
-        clock.callFromThread = lambda call, value: self.back.append((call, value))
-        self.clock = clock
-        self.back: list[tuple[Callable[[object], None], object]] = []
+    def __init__(self, monkeypatch):
+        self.back = SimpleQueue()
+        self.clock = Clock()
+        self.clock.callFromThread = lambda *call: self.back.put(call)
         self.thread = OneThread(self.clock)
-        self.seconds = 0.0
-
-    def sync(self, *, may_wait: bool = True) -> bool:
-        """Whether it was done before `run` returned."""
-        done = self.thread.run(
-            lambda: self.clock.advance(self.seconds), may_wait=may_wait
+        self.wait_for = partial(
+            monkeypatch.setattr, "kvdb.wal.filesystem.QUICK_SECONDS"
         )
-        return done.called
+        self.wait_for(PATIENCE)
 
-    def finish(self) -> None:
+    def sync(self, *, may_wait=True):
+        """Whether it was done before `run` returned."""
+        return self.thread.run(lambda: None, may_wait=may_wait).called
+
+    def hang(self):
+        self.wait_for(QUICK_SECONDS)
+        gone_on = threading.Event()
+        done = self.thread.run(gone_on.wait, may_wait=True)
+        assert not done.called
+        gone_on.set()
+        self.finish()
+        assert done.called
+        self.wait_for(PATIENCE)
+
+    def finish(self):
         """Wait for the thread."""
-        self.thread.stop()
         while self.thread._queued:
-            for call, value in self.back:
-                call(value)
-            self.back = []
+            call, value = self.back.get(timeout=PATIENCE)
+            call(value)
 
 
-def test_quick_syncs_run_in_the_reactor_thread() -> None:
-    disk = Disk()
+def test_only_quick_syncs_are_waited_for(monkeypatch):
+    disk = Disk(monkeypatch)
     assert not disk.sync(may_wait=False)
     assert not disk.sync(), "earlier work is not finished"
     disk.finish()
     assert disk.sync()
-    disk.seconds = 2 * QUICK_SECONDS
     pause = FIRST_PAUSE_SECONDS
     for _ in range(15):
-        assert disk.sync(), "the disk is tried again"
+        disk.hang()
         disk.clock.advance(pause - 0.01)
-        disk.seconds, before = 0.0, disk.seconds
         assert not disk.sync()
         disk.finish()
-        disk.seconds = before
         disk.clock.advance(0.02)
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
-    disk.seconds = 0.0
     assert disk.sync()
-    disk.seconds = 2 * QUICK_SECONDS
-    assert disk.sync()
+    disk.hang()
     disk.clock.advance(FIRST_PAUSE_SECONDS)
     assert disk.sync(), "it was quick again"
+    disk.thread.stop()
 
 
-def test_failures_of_quick_syncs() -> None:
-    def work() -> None:
+def test_failures_of_quick_syncs(monkeypatch):
+    def work():
         raise SyncFailed("now")
 
-    failed: list[Failure] = []
-    Disk().thread.run(work, may_wait=True).addErrback(failed.append)
+    failed, thread = [], Disk(monkeypatch).thread
+    thread.run(work, may_wait=True).addErrback(failed.append)
+    thread.stop()
     assert failed[0].check(SyncFailed)
 
 
