@@ -24,12 +24,13 @@ from kvdb.store.command_codec import (
     split_commands,
 )
 from kvdb.wal.log import WriteAheadLog
+from kvdb.wal.moves import FORMER_URLS
 from kvdb.wal.moves import NAME as MOVES
 from kvdb.wal.records import BadRecord
 from kvdb.wal.segment import CorruptLog, TornEnd, decode_batch, find_batch
 from kvdb.wal.unsynced import LOST, MARK, REMEDY, UnsyncedMarker
 
-_OTHERS: Final = frozenset({"lock", "reserve", MARK, MOVES})
+_OTHERS: Final = frozenset({"lock", "reserve", MARK, MOVES, FORMER_URLS})
 """Files beside the segments."""
 
 SYNC: Final = "start the node, which syncs them, before the machine is shut down"

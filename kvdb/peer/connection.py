@@ -188,6 +188,12 @@ class PeerConnection(FrameProtocol):
         self._fault = ""
         self._ours = False
 
+    @property
+    def host(self) -> str:
+        """The address of the other side."""
+        peer = self.transport.getPeer()
+        return str(getattr(peer, "host", peer))
+
     def connectionMade(self) -> None:
         """Begin the handshake."""
         if ITCPTransport.providedBy(self.transport):
@@ -368,11 +374,9 @@ class AcceptedConnection(PeerConnection):
     @property
     def who(self) -> str:
         """The other side and its address, for the log."""
-        peer = self.transport.getPeer()
-        host = str(getattr(peer, "host", peer))
         if self.hello is None:
-            return host
-        return f"member {self.hello.identity.node_id} at {host}"
+            return self.host
+        return f"member {self.hello.identity.node_id} at {self.host}"
 
     def note(self, fault: str) -> None:
         """Log it too: before the handshake there is no channel to notify."""

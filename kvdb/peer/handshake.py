@@ -105,6 +105,7 @@ class RefusalCode(enum.IntEnum):
     UNSUPPORTED_VERSION = 6
     WRONG_CERTIFICATE = 7
     ROLLED_BACK = 8
+    STILL_CONNECTED = 9
 
 
 @frozen(slots=True)

@@ -51,6 +51,7 @@ from kvdb.peer.connection import (
     Owner,
     PeerConnection,
 )
+from kvdb.peer.former_urls import FormerURLs
 from kvdb.peer.framing import FrameType, ProtocolError
 from kvdb.peer.handshake import Purpose
 from kvdb.peer.report import MemberReport, decode_report, encode_report
@@ -131,6 +132,7 @@ class LinkOwner(Owner, Protocol):
     clock: IReactorTime
     random: Random
     dial: Dial
+    former_urls: FormerURLs
 
     def report(self) -> MemberReport:
         """This node's report."""
@@ -159,7 +161,8 @@ class Link:
     @ivar node_id: the member's id.
     @ivar url: its URL in the membership, where it is dialled.
     @ivar other_url: where it says that it listens, while it is connected to this node;
-        dialled by turns with `url`, at which it may listen from its next start.
+        dialled by turns with `url`, at which it may listen from its next start, and
+        with its former URL.
     @ivar dialled_url: where it was dialled last.
     @ivar version: the protocol version last negotiated with that member, on a
         connection in either direction; 0 if none was.
@@ -337,8 +340,9 @@ class Link:
         connection = DialledConnection(
             self._owner, self, self.node_id, Purpose.MESSAGES
         )
-        is_other = self.other_url is not None and self._attempts % 2
-        self.dialled_url = (self.other_url if is_other else None) or self.url
+        former = self._owner.former_urls.of(self.node_id)
+        urls = list(dict.fromkeys((self.url, self.other_url or self.url, *former)))
+        self.dialled_url = urls[self._attempts % len(urls)]
         try:
             endpoint = self._owner.dial(self.dialled_url)
         except ValueError as error:  # an earlier release may have accepted it

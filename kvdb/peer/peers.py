@@ -14,7 +14,7 @@ Rules:
 * A peer that is admitted without being a member here (this node may be behind, or
   joining) is dialled at the URL that it gave, for as long as its own connection lasts.
 * A member whose URL has changed keeps its connections, over which it learns that; it is
-  dialled at the new URL once they are lost.
+  dialled at the new URL and the former one once they are lost.
 * A refusal or a failure is logged when it differs from the last one of the same peer,
   not at each attempt.
 * Once `stopService` is called the handler is not called any more.
@@ -50,6 +50,8 @@ from kvdb.peer.connection import (
     PeerConnection,
     PeerSettings,
 )
+from kvdb.peer.copies import Copies, Probe
+from kvdb.peer.former_urls import FormerURLs
 from kvdb.peer.handshake import (
     NO_CLUSTER,
     Hello,
@@ -191,6 +193,7 @@ class Peers(Service):
         dial: Dial,
         settings: PeerSettings | None = None,
         vouch: Vouch = accept_any,
+        former_urls: FormerURLs | None = None,
     ) -> None:
         """
         @param random: randomizes the delays between attempts to connect.
@@ -200,6 +203,7 @@ class Peers(Service):
         self.clock = clock
         self.random = random
         self.dial = dial
+        self.former_urls = former_urls or FormerURLs()
         self.settings = settings or PeerSettings()
         self.port: IListeningPort | None = None
         self._handler = handler
@@ -212,6 +216,8 @@ class Peers(Service):
         self._sending: dict[int, SnapshotStreamSender] = {}
         self._receiving: SnapshotStreamReceiver | None = None
         self._connections: dict[PeerConnection, None] = {}
+        self._copies = Copies(self._connections, self._probe)
+        self._probing: list[Deferred[Any]] = []
         self._unreachable: dict[int, None] = {}
         self._warned: dict[str, str] = {}
         self._reporting: IDelayedCall | None = None
@@ -242,6 +248,8 @@ class Peers(Service):
         self._gone = gone
         for sender in list(self._sending.values()):
             sender.abort("this node is stopping")
+        for connecting in list(self._probing):
+            connecting.cancel()
         for link in self._links.values():
             link.stop()
         for connection in list(self._connections):
@@ -265,6 +273,7 @@ class Peers(Service):
         @param urls: peer URLs by node id; this node's own is ignored.
         """
         own_id = self._handler.identity.node_id
+        self.former_urls.changed(self._members, urls)
         self._members = {n: url for n, url in sorted(urls.items()) if n != own_id}
         self._judge_again()
         for node, link in list(self._links.items()):
@@ -397,12 +406,17 @@ class Peers(Service):
 
     def vouch(self, connection: PeerConnection, theirs: Hello) -> Refusal | None:
         """
-        Verify the identity of a peer that dialled, by its URL in the membership, or by
-        the URL that it gave if it is not a member yet.
+        Verify the identity of a peer that dialled, by its URL in the membership or its
+        former one, or by the URL that it gave if it is not a member yet.  A copy of a
+        member is not that member.
         """
         peer = theirs.identity
         url = self._members.get(peer.node_id, peer.url)
-        return self._vouch(connection.transport, peer.node_id, url)
+        for known in (*self.former_urls.of(peer.node_id), url):
+            refusal = self._vouch(connection.transport, peer.node_id, known)
+            if refusal is None:
+                return self._copies.judge(peer, connection.host)
+        return refusal
 
     def channel_for(self, connection: PeerConnection, hello: Hello) -> Channel:
         """The channel of a connection that a peer made."""
@@ -455,6 +469,8 @@ class Peers(Service):
     def link_opened(self, link: Link) -> None:
         """Messages can be sent."""
         self._warned.pop(f"member {link.node_id}", None)
+        if link.dialled_url == link.url:
+            self.former_urls.reached(link.node_id)
         log.info(
             "connected to member {node} at {url}",
             node=link.node_id,
@@ -521,6 +537,19 @@ class Peers(Service):
         if self.running:
             link.start()
         return link
+
+    def _probe(self, node: int, probe: Probe) -> None:
+        try:
+            endpoint = self.dial(self._links[node].dialled_url)
+        except (KeyError, ValueError):
+            probe.closed("it has no valid URL", True)
+            return
+        # A connection for messages would replace the one that it has.
+        connection = DialledConnection(self, probe, node, Purpose.SNAPSHOT)
+        connecting = endpoint.connect(OneConnection(connection))
+        self._probing.append(connecting)
+        connecting.addErrback(lambda f: probe.closed(f.getErrorMessage(), False))
+        connecting.addCallback(lambda _: self._probing.remove(connecting))
 
     def _cut(self, node: int) -> None:
         self._links.pop(node).stop()

@@ -44,6 +44,7 @@ from kvdb.http.site import Site
 from kvdb.http.web_pages import Hosts, Origins
 from kvdb.node.node import Node
 from kvdb.peer.addresses import parse_peer_url, tcp_dial, url_of
+from kvdb.peer.former_urls import FormerURLs
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.peers import Peers
 from kvdb.rest.server import RestSettings, make_site
@@ -71,7 +72,7 @@ from kvdb.tls.reload import InvalidFile
 from kvdb.wal.filesystem import DirectoryInUse, DiskFull, SyncFailed
 from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WalFormatError
-from kvdb.wal.moves import InvalidMoves, MovesFile, moved_url
+from kvdb.wal.moves import FORMER_URLS, InvalidMoves, MovesFile, moved_url
 from kvdb.wal.segment import CorruptLog
 from kvdb.wal.unsynced import PowerWasLost
 
@@ -232,6 +233,7 @@ class NodeService(Service):
             listen,
             security.dial(tcp_dial(reactor)),
             vouch=security.vouch(url),
+            former_urls=FormerURLs(evolve(file, name=FORMER_URLS)),
         )
         node.attach(self.peers)
         self.node = node

@@ -25,6 +25,9 @@ from kvdb.wal.filesystem import FileSystem, replace_file
 
 NAME: Final = "moves"
 
+FORMER_URLS: Final = "former-urls"
+"""A file of the same form, for `kvdb.peer.former_urls`."""
+
 MAX_FILE_BYTES: Final = 16 << 20
 """The longest file that is read."""
 
@@ -66,11 +69,12 @@ class MovesFile:
 
     filesystem: FileSystem
     directory: str
+    name: str = NAME
 
     @property
     def path(self) -> str:
         """The path of the file."""
-        return f"{self.directory}/{NAME}"
+        return f"{self.directory}/{self.name}"
 
     def read(self) -> dict[int, Move]:
         """

@@ -451,7 +451,7 @@ class Again(Pair):
         self.crash(self.b)
         self.network.run(0.5)
         tried = {to for own, to, _ in self.network.attempts[before:] if own == host(1)}
-        self.assertEqual(tried, {host(7)})
+        self.assertEqual(tried, {host(2), host(7)})
 
     def test_a_member_is_dialled_where_it_listens_until_it_is_restarted(self) -> None:
         self.start()

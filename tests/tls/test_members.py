@@ -213,6 +213,7 @@ async def test_certificates_are_checked_again_after_a_membership_change(
     b = Member(2, authority.issue(HERE), authority)
     async with running(a, b):
         await until(both_ways(a, b))
+        a.peers.set_members({1: a.url})
         a.peers.set_members({1: a.url, 2: f"https://localhost:{b.port}"})
         await until(lambda: bool(b.refusals))
         assert b.refusals[0].code is RefusalCode.WRONG_CERTIFICATE
@@ -282,3 +283,19 @@ async def test_closed_port(authority: Authority) -> None:
         a.peers.set_members({2: f"https://{HERE}:1"})
         await until(lambda: ("process gone", 2) in a.events)
         assert "onnection was refused" in a.warnings
+
+
+@timed
+async def test_a_certificate_for_the_former_url(authority):
+    a = Member(1, authority.issue(HERE), authority)
+    b = Member(2, authority.issue(HERE), authority)
+    async with running(a, b):
+        await until(both_ways(a, b))
+        moved = {2: b.url.replace(HERE, "127.0.0.9")}
+        a.peers.set_members(moved)
+        b.peers.send(1, [heartbeat(2, 1)])
+        await until(lambda: a.received or b.refusals)
+        assert not b.refusals
+        a.peers.former_urls.reached(2)
+        a.peers.set_members(moved)
+        await until(lambda: b.refusals)

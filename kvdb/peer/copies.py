@@ -1,0 +1,115 @@
+"""
+Tells a copy of a running member from that member after a restart.
+
+Both have the member's data directory with one more start (`kvdb.wal.starts`).  If the
+copy were admitted, the original would be refused from then on, as the older one.
+
+Rules:
+
+* while one start of a member is connected, another one has to wait;
+* an open connection proves nothing: a machine that lost its power closes none.  So the
+  member is dialled anew.  If the connected start responds, it has run at the same time
+  as the newcomer, which is then refused for good;
+* if the newcomer responds, or the connected start falls silent, it is judged as usual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from attrs import define, field
+
+from kvdb.peer.connection import ConnectionState, PeerConnection
+from kvdb.peer.framing import FrameType
+from kvdb.peer.handshake import MemberIdentity, Refusal, RefusalCode
+from kvdb.wal.starts import Start
+
+MAX_COPIES: Final = 256
+"""Starts of copies that are remembered."""
+
+
+@define(slots=True, eq=False)
+class Probe:
+    """A `Channel` for nothing but its handshake, which tells who responds."""
+
+    _responded: Callable[[MemberIdentity], None]
+    _ended: Callable[[], None]
+
+    def opened(self, connection: PeerConnection) -> None:
+        assert connection.hello is not None, "it was greeted"
+        connection.close()
+        self._responded(connection.hello.identity)
+
+    def frame_received(self, kind: FrameType, body: bytes) -> None:
+        """There are none."""
+
+    def tick(self, now: float) -> None:
+        """Nothing to do."""
+
+    def closed(self, reason: str, ours: bool) -> None:
+        self._ended()
+
+
+@define(slots=True, eq=False)
+class Copies:
+    """
+    @ivar connections: all of this node.
+    @ivar dial: connects a probe to a member; closes it if that fails.
+    """
+
+    connections: Collection[PeerConnection]
+    dial: Callable[[int, Probe], None]
+    _refused: dict[Start, Refusal] = field(factory=dict)
+    _probed: set[int] = field(factory=set)
+
+    def judge(self, peer: MemberIdentity, host: str) -> Refusal | None:
+        """Why a peer that has dialled from `host` is refused; None if it is not."""
+        start, node = peer.starts.newest, peer.node_id
+        if start is None:
+            return None
+        if start in self._refused:
+            return self._refused[start]
+        connected = self._connected(peer)
+        if not connected or start in connected.values():
+            return None
+        if node not in self._probed:
+            self._probed.add(node)
+            probe = Probe(
+                lambda found: self._responded(found, start, host),
+                lambda: self._probed.discard(node),
+            )
+            self.dial(node, probe)
+        return Refusal(
+            RefusalCode.STILL_CONNECTED,
+            f"member {node} is still connected from {next(iter(connected)).host}; its"
+            f" new start at {host} is admitted once that process is gone",
+        )
+
+    def _connected(self, peer: MemberIdentity) -> dict[PeerConnection, Start]:
+        """The open connections with that data directory, and their starts."""
+        return {
+            one: start
+            for one in self.connections
+            if one.state is ConnectionState.OPEN
+            and one.hello is not None
+            and one.hello.identity.node_id == peer.node_id
+            and one.hello.identity.instance_id == peer.instance_id
+            and (start := one.hello.identity.starts.newest) is not None
+        }
+
+    def _responded(self, found: MemberIdentity, newcomer: Start, host: str) -> None:
+        running = found.starts.newest
+        for connection, start in self._connected(found).items():
+            if start != running:
+                connection.abort()
+        if running is None or found.starts.remembers(newcomer):
+            return
+        self._refused[newcomer] = Refusal(
+            RefusalCode.ROLLED_BACK,
+            f"member {found.node_id} runs at {found.url}, and the process at {host} has"
+            " a copy of its data directory: a copy cannot join.  To use its data, make"
+            " a cluster of its own with kvdbctl recover",
+        )
+        if len(self._refused) > MAX_COPIES:
+            del self._refused[next(iter(self._refused))]
