@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from kvdb.database import (
     CompactedRevision,
+    DatabaseError,
     MembershipRefused,
     NoLeader,
     NoSpace,
@@ -32,6 +33,7 @@ from kvdb.database import (
     Unavailable,
     UnknownMember,
 )
+from kvdb.http.responses import drop_tracebacks
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -201,6 +203,8 @@ def key_too_long(length: int, limit: int) -> EtcdError:
 def error_of(failure: Failure) -> EtcdError:
     """Map the exception with which a call failed."""
     error = failure.value
+    if isinstance(error, EtcdError | DatabaseError):
+        drop_tracebacks(failure)
     match error:
         case EtcdError():
             return error

@@ -36,6 +36,12 @@ _TRAILER: Final = Problem(
     "there are fields after the body, which are not read; nothing was done",
     "Send them before the body.",
 )
+_TOO_MANY: Final = Problem(
+    503,
+    "too many connections are open on this member",
+    "Close connections, or use another member.",
+    {b"retry-after": b"5"},
+)
 _NO_ROOM: Final = Problem(
     503,
     "the memory for request bodies is exhausted; nothing was done",
@@ -185,7 +191,13 @@ class BoundedRequest(server.Request):
         shown = None if origin is None else origin.decode("latin-1")
         for name, value in self._origins.headers(shown).items():
             self.setHeader(name, value)
-        if self._no_room:
+        channel: Any = self.channel
+        if channel.refuses is not None:
+            self.setHeader(b"connection", b"close")
+            channel.persistent = False
+        if channel.refuses is not None and channel.refuses(self.uri):
+            self.write_and_finish(_TOO_MANY.response())
+        elif self._no_room:
             self.write_and_finish(_NO_ROOM.response())
         elif max(self.received, self._claimed or 0) > self.max_body:
             self.write_and_finish(self._too_large().response())

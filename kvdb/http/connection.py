@@ -41,6 +41,7 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from twisted.internet.protocol import connectionDone
@@ -158,6 +159,7 @@ class HTTPConnection(http.HTTPChannel):
     See the module's docstring.
 
     @ivar fast_path: None if it is disabled.
+    @ivar refuses: `Site.refuses`, if this is a spare connection.
     @ivar held_bytes: length of the received data that was not processed yet.
     @ivar begun: when the last plain request began, if its latency is measured; else 0.
     @ivar waiting: a body waits to be admitted, and is not read.
@@ -167,6 +169,7 @@ class HTTPConnection(http.HTTPChannel):
     requests: list[Any]
     site: Any
     fast_path: FastPath | None = None
+    refuses: Callable[[bytes], bool] | None = None
     state = READING
     waiting = False
     held_bytes = 0

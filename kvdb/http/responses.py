@@ -126,9 +126,23 @@ def problem_of(error: DatabaseError) -> Problem:
     return Problem(status, str(error), error.hint, headers)
 
 
+def drop_tracebacks(failure: Failure) -> None:
+    """
+    For a refusal.  Its frames hold the body of the request, and often the error again:
+    such a cycle would stay until the garbage collector runs.
+    """
+    failure.tb = None
+    error = failure.value
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__
+
+
 def response_to(failure: Failure) -> Response:
     """The response to a request that failed."""
     error = failure.value
+    if isinstance(error, Problem | DatabaseError):
+        drop_tracebacks(failure)
     if isinstance(error, Problem):
         return error.response()
     if isinstance(error, DatabaseError):

@@ -8,6 +8,8 @@ Rules, checked once per `SWEEP_SECONDS` for each connection:
 * A client must read its last response within `LINGER_SECONDS`, and others within
   `UNREAD_SECONDS`.
 * When the number of connections nears its limit, idle ones are closed early.
+* Connections beyond that limit are *spare*: they serve only probes and operators, and
+  do not stay.  The newest always gets in.
 
 The number of connections is limited by `--max-connections`, bodies by
 `kvdb.http.bounded_request` and `kvdb.http.body_quota`, unsent responses by
@@ -22,7 +24,6 @@ from heapq import nsmallest
 from typing import Any, Final, Protocol
 
 from attrs import evolve
-from twisted.internet import protocol
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
@@ -73,6 +74,9 @@ first that have been idle for longest, and at least for `CROWDED_SECONDS`."""
 
 CROWDED_SECONDS: Final = 5.0
 
+SPARE_CONNECTIONS: Final = 128
+"""Beyond `--max-connections`; with one more, the oldest is closed."""
+
 FINISH_SECONDS: Final = 2.0
 """How long requests may take to finish when the server stops."""
 
@@ -100,17 +104,6 @@ class Calls(Protocol):
         """Their durations, by method."""
 
 
-class RejectedConnection(protocol.Protocol):
-    """A connection beyond `--max-connections`."""
-
-    transport: Any
-
-    def connectionMade(self) -> None:
-        """Respond with 503 and close it."""
-        self.transport.write(_TOO_MANY)
-        self.transport.loseConnection()
-
-
 class Site(server.Site):
     """
     There is no access log: it would cost a quarter of the throughput.
@@ -120,6 +113,7 @@ class Site(server.Site):
     @ivar http2: serves connections that begin with the preface of HTTP/2; None if they
         are refused like other invalid requests.
     @ivar calls: counts the calls of gRPC, if it is served.
+    @ivar is_urgent: whether a request's target is served on a spare connection.
     @param label_of: maps a request's target to its route label in metrics.
     @param streams: labels of routes whose durations are not measured.
     """
@@ -151,13 +145,14 @@ class Site(server.Site):
         self.turns = turns
         self.unsent = UnsentQuota(self._too_much_unsent)
         self.open: dict[Any, None] = {}
+        self.is_urgent: Callable[[bytes], bool] = lambda _: False
+        self._spare: dict[Any, None] = {}
         self.counts: Counter[Counted] = Counter()
         self._took: dict[str, Histogram] = {}
 
-    @property
-    def is_full(self) -> bool:
-        """Whether `--max-connections` is reached; logs it if so."""
-        if len(self.open) < self._max_connections:
+    def refuses(self, target: bytes) -> bool:
+        """Whether a request on a spare connection is refused; logs it if so."""
+        if self.is_urgent(target):
             return False
         self._warnings.warn(
             "full",
@@ -182,22 +177,31 @@ class Site(server.Site):
 
     def buildProtocol(self, addr: Any) -> Any:
         """Register the connection until it is lost."""
-        if self.is_full:
-            return RejectedConnection()
         if self._sweeping is None:
             self._sweeping = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         channel: Any = super().buildProtocol(addr)
-        channel.fast_path = self._fast_path
+        if len(self.open) - len(self._spare) < self._max_connections:
+            channel.fast_path = self._fast_path
+        else:
+            channel.refuses = self.refuses
+            if len(self._spare) >= SPARE_CONNECTIONS:
+                oldest = min(self._spare, key=_is_served)
+                del self._spare[oldest], self.open[oldest]
+                oldest.transport.abortConnection()
         self._register(channel, channel)
         return channel
 
     def _register(self, channel: Any, connection: Any) -> None:
         """`connection` is open until that of `channel` is lost, its transport's own."""
         self.open[connection] = None
+        if channel.refuses is not None:
+            connection.refuses = channel.refuses
+            self._spare[connection] = None
         lost = connection.connectionLost
 
         def connection_lost(reason: Any) -> None:
             self.open.pop(connection, None)
+            self._spare.pop(connection, None)
             if not self.open and self._sweeping is not None:
                 self._sweeping.cancel()
                 self._sweeping = None
@@ -209,7 +213,8 @@ class Site(server.Site):
         """Pass a connection to HTTP/2, with the data that has arrived."""
         assert self.http2 is not None, "HTTP/2 is not served"
         connection = self.http2.accept()
-        del self.open[channel]
+        self.open.pop(channel, None)
+        self._spare.pop(channel, None)
         self._register(channel, connection)
         channel.dataReceived = connection.dataReceived
         connection.makeConnection(channel.transport)
@@ -248,6 +253,8 @@ class Site(server.Site):
                     channel.transport.abortConnection()
             elif channel.unread and seconds >= UNREAD_SECONDS:
                 channel.transport.abortConnection()
+            elif not channel.busy and channel in self._spare:
+                channel.loseConnection()
             elif not channel.busy:
                 idle.append((-seconds, len(idle), channel))
         staying = sum(not channel.closing for channel in self.open)
@@ -293,14 +300,10 @@ class Site(server.Site):
             yield "key, plain", self._fast_path.latency
 
 
-_TOO_MANY: Final = plain_response(
-    Problem(
-        503,
-        "too many connections are open on this member",
-        "Close connections, or use another member.",
-        {b"retry-after": b"5"},
-    ).response()
-)
+def _is_served(connection: Any) -> bool:
+    return bool(connection.busy and not connection.arriving)
+
+
 _TOO_SLOW: Final = plain_response(
     Problem(408, "the request took too long to arrive; nothing was done").response()
 )

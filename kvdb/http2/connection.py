@@ -28,6 +28,7 @@ Rules:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -43,6 +44,7 @@ from kvdb.http2.stream import (
     ENHANCE_YOUR_CALM,
     FULL_BYTES,
     NO_ERROR,
+    REFUSED_STREAM,
     Headers,
     StreamHandler,
 )
@@ -373,6 +375,7 @@ class HTTP2Connection(Protocol):
     _counts = False  # in the quota for unsent responses
     _heard = True  # something was received since the last check
     _since = 0.0  # the connection is idle, or its transport full
+    refuses: Callable[[bytes], bool] | None = None  # see `kvdb.http.site.Site`
     _is_new = True  # no stream has begun
     _acknowledgement = b""  # of a PING, not sent yet
 
@@ -461,6 +464,10 @@ class HTTP2Connection(Protocol):
         self.streams[number] = stream
         if len(self.streams) > UNCOUNTED_STREAMS:
             stream.count(STREAM_BYTES)
+        if self.refuses is not None and self.refuses(dict(headers).get(b":path", b"")):
+            stream.reset(REFUSED_STREAM)
+            self.server.clock.callLater(0, self.loseConnection)
+            return
         handler = self.server.service(stream)
         if number in self.streams:  # not ended yet
             stream.handler = handler

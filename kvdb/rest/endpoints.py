@@ -235,6 +235,15 @@ PROBES: Final = frozenset({"health", "live", "ready"})
 LOCAL: Final = frozenset({"members", "metrics", "rates", "status", "whoami"})
 """Labels of reads that concern this member, and need no leader."""
 
+URGENT: Final = PROBES | LOCAL | {"leader", "snapshot", "version"}
+URGENT_CALLS: Final = (
+    b"/grpc.health.v1.Health/Check",
+    b"/etcdserverpb.Auth/Authenticate",
+    b"/etcdserverpb.Cluster/",
+    b"/etcdserverpb.Maintenance/",
+)
+"""Labels, and methods of gRPC, that are served beyond `--max-connections`."""
+
 
 def _by_path() -> Mapping[str, Mapping[str, Endpoint]]:
     found: dict[str, dict[str, Endpoint]] = {}

@@ -26,7 +26,14 @@ from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService
 from kvdb.rest.backup import BackupResource
 from kvdb.rest.compaction import CompactionResource
-from kvdb.rest.endpoints import STREAMS, Exposition, Rates, Resources
+from kvdb.rest.endpoints import (
+    STREAMS,
+    URGENT,
+    URGENT_CALLS,
+    Exposition,
+    Rates,
+    Resources,
+)
 from kvdb.rest.fast_path import KeyFastPath
 from kvdb.rest.history import HistoryResource
 from kvdb.rest.keys import KeyResource
@@ -129,6 +136,7 @@ def make_site(
         timeout=settings.idle_seconds,
         reactor=clock,
     )
+    site.is_urgent = _is_urgent
     site.calls = calls = GrpcService(services, clock, turns)
     http2 = HTTP2Server(
         streams or calls.begin,
@@ -141,6 +149,10 @@ def make_site(
     database.add_batch_listener(http2)
     site.http2 = http2
     return site
+
+
+def _is_urgent(target: bytes) -> bool:
+    return target.startswith(URGENT_CALLS) or label_of(target) in URGENT
 
 
 def _longest_body(longest_value: int, target: bytes) -> int:

@@ -184,9 +184,7 @@ class Security(Service):
         # Only gRPC is served over HTTP/2, and its clients offer nothing else; browsers
         # offer both.
         protocols = () if site.http2 is None else (b"http/1.1", b"h2")
-        return self._server(
-            self.tls, named, site, what, _plain_client, lambda: site.is_full, protocols
-        )
+        return self._server(self.tls, named, site, what, _plain_client, protocols)
 
     @property
     def scheme(self) -> str:
@@ -256,7 +254,6 @@ class Security(Service):
         factory: Any,
         what: str,
         plain_answer: Callable[[bytes], bytes],
-        is_full: Callable[[], bool] = lambda: False,
         protocols: Sequence[bytes] = (),
     ) -> IProtocolFactory:
         from kvdb.tls.transport import Server
@@ -269,7 +266,6 @@ class Security(Service):
             self._warnings,
             what,
             plain_answer,
-            is_full,
             protocols,
         )
 

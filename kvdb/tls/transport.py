@@ -301,7 +301,6 @@ class Server(SecuredFactory):
     @ivar what: what listens, for the log.
     @ivar plain_answer: makes the response to a client that begins with these bytes,
         which are not TLS.
-    @param is_full: whether the limit on connections is reached.
     @param protocols: what is spoken over TLS, the preferred one first (ALPN, RFC 7301);
         clients that offer none of them are accepted.
     """
@@ -317,13 +316,11 @@ class Server(SecuredFactory):
         warnings: RateLimitedLog,
         what: str,
         plain_answer: Callable[[bytes], bytes],
-        is_full: Callable[[], bool] = lambda: False,
         protocols: Sequence[bytes] = (),
     ) -> None:
         super().__init__(self, False, wrapped, clock)
         self.what = what
         self.plain_answer = plain_answer
-        self._is_full = is_full
         self._material = material
         self._client_cert_auth = client_cert_auth
         self._warnings = warnings
@@ -331,9 +328,7 @@ class Server(SecuredFactory):
         self._selecting: SSL.Context | None = None
 
     def buildProtocol(self, addr: Any) -> Any:
-        """Refuse a connection above the limit before its handshake."""
-        if self._is_full():
-            return None
+        """A connection that the wrapped factory refuses gets no handshake."""
         wrapped = self.wrappedFactory.buildProtocol(addr)
         return None if wrapped is None else self.protocol(self, wrapped)
 

@@ -15,8 +15,8 @@ from kvdb.http.site import (
     CROWDED_SECONDS,
     IDLE_SECONDS,
     LINGER_SECONDS,
+    SPARE_CONNECTIONS,
     SWEEP_SECONDS,
-    RejectedConnection,
     Site,
 )
 from kvdb.http.web_pages import Hosts
@@ -161,7 +161,7 @@ class ManyConnections(SynchronousTestCase):
 
     def test_too_many_connections(self) -> None:
         talks = self.connect(11)
-        self.assertIsInstance(talks[10].protocol, RejectedConnection)
+        talks[10].say(b"GET /k HTTP/1.1\r\nHost: n\r\n\r\n")
         [reply] = talks[10].replies()
         self.assertEqual((reply.status, reply.headers["retry-after"]), (503, "5"))
         self.assertIn("too many connections", json.loads(reply.body)["detail"])
@@ -170,6 +170,18 @@ class ManyConnections(SynchronousTestCase):
         [talk] = self.connect(1)
         talk.say(b"GET /k HTTP/1.1\r\nHost: n\r\n\r\n")
         self.assertEqual([reply.status for reply in talk.replies()], [404])
+
+    def test_probes_and_operators_always_get_in(self):
+        silent = self.connect(10 + 2 * SPARE_CONNECTIONS)
+        self.assertEqual(len(self.site.open), 10 + SPARE_CONNECTIONS)
+        self.assertFalse(any(talk.transport.disconnecting for talk in silent[:10]))
+        for path in (b"/_/live", b"/_/ready", b"/health", b"/_/status", b"/_/members"):
+            [talk] = self.connect(1)
+            talk.say(b"GET %s HTTP/1.1\r\nHost: n\r\n\r\n" % path)
+            self.assertEqual([reply.status for reply in talk.replies()], [200])
+            self.assertTrue(talk.transport.disconnecting)
+        self.server.clock.pump([SWEEP_SECONDS] * 10)
+        self.assertTrue(all(talk.transport.disconnecting for talk in silent[10:]))
 
     def test_idle_connections_close_early_under_load(self) -> None:
         idle, busy, used, watching, late = self.connect(5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -147,3 +148,15 @@ async def test_unsent_bytes_are_freed_with_the_connection() -> None:
         assert not transport.dataBuffer
         assert not transport._tempDataBuffer
         reader.transport.abortConnection()  # type: ignore[union-attr]
+
+
+@timed
+async def test_the_kernel_looks_for_dead_clients():
+    reader = Reader()
+    async with connected(reader) as talker:
+        option = talker.transport.getHandle().getsockopt
+        assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert option(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 30
+        assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 120_000
+        talker.transport.loseConnection()
+        await reader.done

@@ -257,8 +257,13 @@ def test_idle_connections_close_early_when_many_are_open() -> None:
     server.pass_time(10)
     assert [client.closed for client in clients].count(True) == 1
     assert not clients[0].closed
-    refused = Conversation(server.site)
-    assert refused.transport.value().startswith(b"HTTP/1.1 503")
+    for is_urgent in (False, True):
+        server.site.is_urgent = lambda _, is_urgent=is_urgent: is_urgent
+        spare = Client(server).exchange()
+        spare.call()
+        spare.exchange()
+        server.pass_time(1)
+        assert spare.closed != is_urgent
 
 
 def test_requests_finish_when_the_server_stops() -> None:

@@ -89,7 +89,6 @@ class Listening:
         auth: bool = False,
         wrapped: Any = None,
         plain_answer: Callable[[bytes], bytes] = lambda data: b"speak TLS",
-        is_full: Callable[[], bool] = lambda: False,
         protocols: Sequence[bytes] = (),
     ) -> None:
         self.clock = Clock()
@@ -103,7 +102,6 @@ class Listening:
             RateLimitedLog(self.clock, log),
             "the port",
             plain_answer,
-            is_full,
             protocols,
         )
 

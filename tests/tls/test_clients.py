@@ -31,7 +31,6 @@ class Talk:
             found,
             wrapped=self.site,
             plain_answer=_plain_client,
-            is_full=lambda: self.site.is_full,
         )
         self.listening.clock = self.listening.factory.clock = server.clock
         self.found = found
@@ -119,9 +118,8 @@ def test_an_unfinished_handshake_leaves_no_state(tmp_path: Path) -> None:
 
 
 def test_too_many_connections(tmp_path: Path) -> None:
-    talk = Talk(Server(RestSettings(max_connections=1)), tmp_path).connect()
-    assert talk.listening.factory.buildProtocol(None) is None
-    assert talk.say(GET).startswith(b"HTTP/1.1 404")
+    talk = Talk(Server(RestSettings(max_connections=0)), tmp_path).connect()
+    assert talk.say(GET).startswith(b"HTTP/1.1 503")
 
 
 def test_plain_http_to_the_tls_port() -> None:

@@ -246,7 +246,8 @@ def test_a_missing_close_notify_times_out(authority: Authority) -> None:
 
 def test_too_many_connections_get_no_handshake(authority: Authority) -> None:
     found = material(authority.issue(HOST), None)
-    full = Listening(found, is_full=lambda: True)
+    full = Listening(found)
+    full.factory.wrappedFactory.buildProtocol = lambda _: None
     assert full.factory.buildProtocol(None) is None
 
 
