@@ -5,7 +5,9 @@ Rules:
 
 * Only keys whose value differs are written, so the command can be repeated, and a
   repetition after an interruption goes on where it is needed.
-* Nothing is deleted, and nothing is changed at the source.
+* No key is deleted, and nothing is changed at the source.
+* Keys that keep their names get revisions far beyond those of the source, and older
+  ones count as compacted: programs that resume a watch here are told to list again.
 * A write is bounded in keys and bytes; a longer value is written alone.
 """
 
@@ -26,10 +28,11 @@ from kvdb.cli.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.session import Job, Session
 from kvdb.client import txn
 from kvdb.client.addresses import endpoint_url
-from kvdb.client.errors import BadRequest
+from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.model import KeyValue
 from kvdb.client.tls import TLS
 from kvdb.client.transport import HTTPTransport
+from kvdb.store.commands import REVISION_STEP
 
 MAX_WRITE_KEYS: Final = 100
 """Keys in one transaction; members accept 128."""
@@ -72,6 +75,11 @@ class Summary:
     "--dest-prefix", help="Replaces --prefix in the copies.  By default, it is kept."
 )
 @click.option("--leased", is_flag=True, help="Copy keys with a lease too, without it.")
+@click.option(
+    "--keep-history",
+    is_flag=True,
+    help="Do not advance the revision beyond the source's, which discards the history.",
+)
 @click.option("--source-cacert", type=FILE_NAME, help="Trusted CA certificates, PEM.")
 @click.option("--source-cert", type=FILE_NAME, help="Client certificate, PEM.")
 @click.option(
@@ -86,6 +94,7 @@ def import_keys(
     prefix: str,
     dest_prefix: str | None,
     leased: bool,
+    keep_history: bool,
     source_cacert: str | None,
     source_cert: str | None,
     source_key: str | None,
@@ -103,6 +112,7 @@ def import_keys(
     of_copy = of_source
     if dest_prefix is not None:
         of_copy = key_argument(dest_prefix, or_all=True)
+    advance = of_copy == of_source and not keep_history
     if (source_user is None) != (source_password_file is None):
         raise click.UsageError(
             "--source-user and --source-password-file require each other"
@@ -114,7 +124,9 @@ def import_keys(
         async def read_file(session: Session) -> None:
             with _open(source) as file:
                 keys = EtcdFile(printable(source), file)
-                done = await copy_keys(session, keys, of_source, of_copy, leased)
+                done = await copy_keys(
+                    session, keys, of_source, of_copy, leased, advance
+                )
             tell(session, done)
 
         return read_file
@@ -133,7 +145,7 @@ def import_keys(
         transport = HTTPTransport.over_sockets(session.reactor, {}, policy)
         server = EtcdSource(session.reactor, url, transport, source_user, password)
         try:
-            done = await copy_keys(session, server, of_source, of_copy, leased)
+            done = await copy_keys(session, server, of_source, of_copy, leased, advance)
         finally:
             await transport.close()
         tell(session, done)
@@ -163,17 +175,25 @@ def _open(path: str) -> BinaryIO:
 
 
 async def copy_keys(
-    session: Session, source: KeySource, prefix: bytes, of_copy: bytes, leased: bool
+    session: Session,
+    source: KeySource,
+    prefix: bytes,
+    of_copy: bytes,
+    leased: bool,
+    advance: bool = False,
 ) -> Summary:
     """
     Copy all keys that begin with `prefix`, which becomes `of_copy`.
 
     @param leased: copy those with a lease too, without it.
+    @param advance: first advance the revision beyond that of the source.
     """
     done = Summary()
     total = 0
     told = session.reactor.seconds()
     async for page in source.pages(prefix):
+        if advance and not done.revision:
+            await _advance(session, page.revision)
         done.revision = page.revision
         total = total or page.left
         wanted = []
@@ -192,6 +212,18 @@ async def copy_keys(
                 told = session.reactor.seconds()
                 session.note(f"{done.read} of {total} keys")
     return done
+
+
+async def _advance(session: Session, of_source: int) -> None:
+    # Rounded, so that a repetition discards no history again.
+    revision = (of_source // REVISION_STEP + 2) * REVISION_STEP
+    try:
+        await session.client.compact(revision, advance=True)
+    except (BadRequest, Forbidden, Refused, Unauthorized) as error:
+        session.note(
+            f"the revision is not advanced ({error}): programs that resume a watch here"
+            f" miss changes, until an admin runs kvdbctl compact --advance {revision}"
+        )
 
 
 def _batches(entries: Sequence[SourceKey]) -> Iterator[Sequence[SourceKey]]:

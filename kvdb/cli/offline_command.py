@@ -45,10 +45,10 @@ from kvdb.cli.console import (
     printable,
 )
 from kvdb.offline.directory import UnusableDirectory
-from kvdb.offline.restore import MAX_REVISION, REVISION_STEP
 from kvdb.server.options import parse_cluster
 from kvdb.store.backup import BadBackup
 from kvdb.store.command_codec import UnknownCommand
+from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 from kvdb.store.engine.base import EngineError
 from kvdb.store.store import StoreFormatError
 from kvdb.wal.filesystem import DirectoryInUse, DiskFull, SyncFailed
@@ -250,7 +250,7 @@ json_option = click.option(
 NODE_ID: Final = click.IntRange(1, 2**63 - 1)
 step_option = click.option(
     "--revision-step",
-    type=click.IntRange(1, MAX_REVISION),
+    type=click.IntRange(1, MAX_FIRST_REVISION),
     default=REVISION_STEP,
     show_default=True,
     help="How far to advance revisions.",

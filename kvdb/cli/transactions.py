@@ -69,11 +69,14 @@ def _result_text(result: int | Omitted | None) -> str:
 
 @click.command("compact", cls=Command)
 @click.argument("revision", type=Count(1))
-def compact(revision: int) -> Job:
+@click.option(
+    "--advance", is_flag=True, help="Continue at REVISION, if it is in the future."
+)
+def compact(revision: int, advance: bool) -> Job:
     """Discard the history before REVISION.  Current values are kept."""
 
     async def job(session: Session) -> None:
-        await session.client.compact(revision)
+        await session.client.compact(revision, advance=advance)
         if session.as_json:
             session.json({"revision": revision})
         else:

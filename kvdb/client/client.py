@@ -415,13 +415,18 @@ class Client(LeaseCalls, ClusterCalls):
         value = model.json_of(answer.body, "a transaction", answer.endpoint)
         return model.txn_of(value, answer.endpoint)
 
-    async def compact(self, revision: int) -> None:
+    async def compact(self, revision: int, *, advance: bool = False) -> None:
         """
         Discard the history before `revision`.  Current values are kept.
 
+        @param advance: if `revision` is in the future, continue there; never raises
+            `Compacted`.
         @raise Compacted: that was done before.
         """
-        body = json.dumps({"revision": arguments.number("revision", revision, 1)})
+        fields = {"revision": arguments.number("revision", revision, 1)}
+        if arguments.flag("advance", advance):
+            fields["advance"] = True
+        body = json.dumps(fields)
         kind = {"Content-Type": "application/json"}
         request = HTTPRequest("POST", "/_/compact", body.encode(), kind)
         attempts = Attempts(request)

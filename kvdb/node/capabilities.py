@@ -96,11 +96,12 @@ class Capabilities(PumpObserver):
 
     def applied(self, entries: int, commands: int) -> None:
         recorded = self._version()
-        if recorded > self._recorded:
+        if recorded == MAX_VERSION > self._recorded:
             log.info(
                 "all members are upgraded: what this release adds is available, and"
                 " earlier releases cannot read the data any more"
             )
+        if recorded > self._recorded:
             # An earlier release says so when it opens the store.
             self.store.engine.begin_flush()
         self._recorded = recorded

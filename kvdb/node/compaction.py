@@ -80,23 +80,23 @@ class Compaction(PumpObserver):
 
     def _free_space(self) -> None:
         """The disk is full: cut the log as far as possible."""
-        replica, disk = self.pump.replica, self.pump.disk
+        store, wal = self.pump.replica.store, self.pump.replica.log
+        settings, disk = self.pump.settings, self.pump.disk
         if self._flushing:
             return
-        segment = self.pump.settings.segment_bytes
-        durable = replica.store.poll_flush()
-        first, last = replica.log.first_index(), replica.log.last_index()
-        if first <= durable <= last:
+        durable = store.poll_flush()
+        if wal.first_index() <= durable <= wal.last_index():
             self._cut_behind(durable)
         if not disk.has_reserve():
-            replica.log.release_reserve()
+            wal.release_reserve()
             return
-        is_long = replica.log.size_bytes > segment and first > durable
+        is_long = (
+            wal.size_bytes > settings.segment_bytes and wal.first_index() > durable
+        )
         # Of history that is swept by then, nothing is written.
-        store = replica.store
-        is_cut = not (self.pump.settings.history_revisions and store.history_bytes())
-        is_last_chance = disk.needs_flush() and is_cut and store.is_swept
-        if replica.store.applied_index > durable and (is_long or is_last_chance):
+        is_cut = not (settings.history_revisions and store.history_bytes())
+        is_due = disk.needs_flush() and is_cut and store.is_swept
+        if store.applied_index > durable and (is_long or is_due):
             self._begin_flush()
 
     def _reclaim(self) -> None:
@@ -164,7 +164,9 @@ class Compaction(PumpObserver):
         kept = min(settings.catch_up_entries, settings.snapshot_count)
         by_entries = durable - kept
         by_bytes = replica.log.first_within(durable, settings.catch_up_bytes) - 1
-        target = durable if self.pump.disk.full else max(by_entries, by_bytes)
+        target = max(by_entries, by_bytes)
+        if self.pump.disk.full is not None:
+            target = durable
         target = min(target, self._spare(durable))
         if target < replica.log.first_index():
             return

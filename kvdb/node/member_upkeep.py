@@ -9,8 +9,8 @@ URL, and the leader those of all.
 Rules:
 
 * a task that failed is retried at the next tick, and runs only once at a time;
-* names and URLs are recorded once all members can apply that.  The first record opens
-  the cluster to what its release adds (`kvdb.node.capabilities`).
+* names and URLs are recorded once all members can apply that;
+* once all have this release, the leader records it (`kvdb.node.capabilities`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvdb.raft.messages import NO_NODE, ConfChangeType
 from kvdb.raft.progress import ProgressState
 from kvdb.store.commands import RegisterInstance, SetMember
 from kvdb.store.member_rules import CAUGHT_UP_ENTRIES, can_commit
-from kvdb.store.releases import COMMANDS
+from kvdb.store.releases import COMMANDS, MAX_VERSION, NEWEST
 from kvdb.wal.starts import NO_INSTANCE
 
 log = Logger(namespace="kvdb.node")
@@ -54,6 +54,7 @@ class MemberUpkeep(PumpObserver):
         if self.pump.leading:
             self.promote_learners()
             self._register_instances()
+            self._record_upgrade()
         if self.pump.leader != NO_NODE:
             self._record_itself()
             self._record_moves()
@@ -106,6 +107,12 @@ class MemberUpkeep(PumpObserver):
             if member.instance_id == NO_INSTANCE and instance != NO_INSTANCE:
                 command = RegisterInstance(member.id, instance)
                 self._once("register", member.id, partial(self.pump.write, command))
+
+    def _record_upgrade(self) -> None:
+        membership = self.membership
+        is_recorded = membership.store.known_version >= MAX_VERSION
+        if not is_recorded and membership.capabilities.has(MAX_VERSION):
+            self._once("upgrade", self.pump.node_id, partial(self.pump.write, NEWEST))
 
     def _record_itself(self) -> None:
         """Record this member's name, and where it serves clients."""

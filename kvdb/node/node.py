@@ -55,6 +55,7 @@ from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import NO_NODE, Message
 from kvdb.store.commands import Command, Outcome
 from kvdb.store.range_view import RangeView
+from kvdb.store.releases import LOG_FORMATS
 from kvdb.store.store import Store
 from kvdb.wal.moves import Move
 
@@ -402,8 +403,16 @@ class Node(LocalReads, PumpObserver):
         term = self.pump.raw_node.raft.term if self.pump.leading else None
         self.lease_expiry.ticked(term)
         self.reports.ticked()
+        self._raise_log_format()
         if not self._caught_up and self.pump.leader != NO_NODE:
             self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+
+    def _raise_log_format(self) -> None:
+        identity = self.replica.log.identity
+        if identity is None or not identity.is_format_1 or self.is_full():
+            return
+        if self.pump.running and self.store.known_version >= LOG_FORMATS[2]:
+            self._record(is_format_1=False)
 
     def _note_caught_up(self, _: None) -> None:
         self._caught_up = True

@@ -36,11 +36,11 @@ from kvdb.offline.directory import (
     write_log,
 )
 from kvdb.offline.files import ReadOnlyFileSystem
-from kvdb.offline.restore import REVISION_STEP, moved_on, write_pairs
+from kvdb.offline.restore import moved_on, write_pairs
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import EntryType
 from kvdb.store.command_codec import decode_command, split_commands
-from kvdb.store.commands import Member
+from kvdb.store.commands import REVISION_STEP, Member
 from kvdb.store.engine.base import Pair
 from kvdb.store.pair_kinds import RECORDS, all_taken_over
 from kvdb.store.store import Store

@@ -18,7 +18,6 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterable, Mapping
-from typing import Final
 
 from attrs import frozen
 
@@ -31,17 +30,10 @@ from kvdb.offline.directory import (
     write_log,
 )
 from kvdb.store.backup import BadBackup
-from kvdb.store.commands import Member
+from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP, Member
 from kvdb.store.engine.base import FULL_BACKLOG, Engine, Pair
 from kvdb.store.pair_kinds import pairs_taken_over
 from kvdb.store.store import Store
-
-REVISION_STEP: Final = 10**9
-"""How far revisions are advanced by default: more than a cluster writes between its
-last backup and its loss."""
-
-MAX_REVISION: Final = 2**53
-"""The highest integer that JSON parsers in JavaScript represent exactly."""
 
 
 @frozen(slots=True, kw_only=True)
@@ -149,11 +141,11 @@ def moved_on(revision: int, step: int) -> int:
     """
     The initial revision of a new cluster.
 
-    @raise UnusableDirectory: it would exceed `MAX_REVISION`.
+    @raise UnusableDirectory: it would exceed `MAX_FIRST_REVISION`.
     """
-    if revision + step > MAX_REVISION:
+    if revision + step > MAX_FIRST_REVISION:
         raise UnusableDirectory(
-            f"revision {revision} plus --revision-step {step} exceeds {MAX_REVISION}:"
-            " use a smaller step"
+            f"revision {revision} plus --revision-step {step} exceeds"
+            f" {MAX_FIRST_REVISION}: use a smaller step"
         )
     return revision + step

@@ -17,7 +17,13 @@ from kvdb.http.responses import Problem, Response, json_response
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.parsing import MAX_REVISION
 from kvdb.rest.refusals import refused
-from kvdb.store.commands import Compact, Outcome, OutcomeStatus
+from kvdb.store.commands import (
+    MAX_FIRST_REVISION,
+    AdvanceRevision,
+    Compact,
+    Outcome,
+    OutcomeStatus,
+)
 
 
 @frozen(slots=True)
@@ -28,15 +34,22 @@ class CompactionResource:
 
     @inlineCallbacks
     def post(self, call: ApiRequest) -> Generator[Deferred[Any], Any, Response]:
-        """`POST /_/compact` with `{"revision": N}`: discards the history before N."""
+        """
+        `POST /_/compact` with `{"revision": N}`: discards the history before N.  With
+        `"advance": true`, N may be in the future, and the store continues there.
+        """
         check_query(call.args, ())
         fields = json_object((yield call.read()))
-        revision = fields.get("revision")
-        if type(revision) is not int or fields.keys() != {"revision"}:
+        revision, advance = fields.get("revision"), fields.get("advance", False)
+        if type(revision) is not int or fields.keys() - {"revision", "advance"}:
             raise Problem(400, 'the body must be {"revision": NUMBER}')
-        if not 1 <= revision <= MAX_REVISION:
-            raise Problem(400, f"revision must be a number from 1 to {MAX_REVISION}")
-        outcome: Outcome = yield self.database.write(Compact(revision))
+        if not isinstance(advance, bool):
+            raise Problem(400, "advance must be true or false")
+        most = MAX_FIRST_REVISION if advance else MAX_REVISION
+        if not 1 <= revision <= most:
+            raise Problem(400, f"revision must be a number from 1 to {most}")
+        command = AdvanceRevision(revision) if advance else Compact(revision)
+        outcome: Outcome = yield self.database.write(command)
         if outcome.status is not OutcomeStatus.DONE:
             raise refused(outcome)
         return json_response(200, {"revision": revision})

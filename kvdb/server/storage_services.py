@@ -93,7 +93,8 @@ class LogService(Service):
                 f"{settings.data_dir} holds the data of member {identity.node_id}, not"
                 f" of member {settings.node_id}: use another --id or --data-dir"
             )
-        self._count_start(self.log, identity)
+        if not identity.is_format_1:
+            self._count_start(self.log, identity)
 
     def _count_start(self, opened: WriteAheadLog, identity: WalIdentity) -> None:
         """Record this start before any peer learns of it."""

@@ -31,6 +31,7 @@ from kvdb.store.account_change import (
 from kvdb.store.commands import (
     ALWAYS,
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     Condition,
@@ -64,6 +65,7 @@ class CommandType(enum.IntEnum):
     CHANGE_ACCOUNTS = 10
     SET_MEMBER = 11
     SET_ALARM = 12
+    ADVANCE_REVISION = 13
 
 
 class UnknownCommand(Exception):
@@ -165,7 +167,9 @@ def encode_command(
     return envelope + _encode_numbers(command)
 
 
-def _encode_numbers(command: RegisterInstance | LeaseCommand) -> bytes:
+def _encode_numbers(
+    command: RegisterInstance | AdvanceRevision | LeaseCommand,
+) -> bytes:
     """Encode a command whose arguments are numbers."""
     if isinstance(command, RegisterInstance):
         numbers = _PAIR.pack(command.node_id, command.instance_id)
@@ -173,6 +177,8 @@ def _encode_numbers(command: RegisterInstance | LeaseCommand) -> bytes:
     if isinstance(command, AdvanceLeaseClock):
         numbers = _PAIR.pack(command.term, command.milliseconds)
         return bytes([CommandType.ADVANCE_LEASE_CLOCK]) + numbers
+    if isinstance(command, AdvanceRevision):
+        return bytes([CommandType.ADVANCE_REVISION]) + _ONE.pack(command.revision)
     lease = command.lease_id
     if isinstance(command, GrantLease):
         return bytes([CommandType.GRANT_LEASE]) + _PAIR.pack(lease, command.ttl)
@@ -253,6 +259,8 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
     envelope = Envelope(session, sequence, time_ms, body)
     if operation == CommandType.COMPACT:
         return envelope, Compact(*_ONE.unpack(body))
+    if operation == CommandType.ADVANCE_REVISION:
+        return envelope, AdvanceRevision(*_ONE.unpack(body))
     if operation == CommandType.REGISTER_INSTANCE:
         return envelope, RegisterInstance(*_PAIR.unpack(body))
     if operation == CommandType.GRANT_LEASE:

@@ -22,6 +22,13 @@ from kvdb.store.transaction import Transaction
 NO_REVISION: Final = 0
 """The revision of a missing key."""
 
+REVISION_STEP: Final = 10**9
+"""How far revisions are advanced by default: more than a cluster writes between its
+last backup and its loss."""
+
+MAX_FIRST_REVISION: Final = 2**53
+"""How far they may be advanced: the highest integer that is exact in JavaScript."""
+
 MAX_IDEMPOTENCY_KEY_BYTES: Final = 256
 
 
@@ -79,6 +86,16 @@ class Compact:
     """
     Discard the history before `revision`; current records are kept.  Refused if that is
     not newer than the last compaction, or in the future.
+    """
+
+    revision: int
+
+
+@frozen(slots=True)
+class AdvanceRevision:
+    """
+    Continue at `revision`, unless the store is beyond it, and discard the history
+    before it: a revision of another store then counts as compacted.
     """
 
     revision: int
@@ -169,6 +186,7 @@ Command = (
     Put
     | Delete
     | Compact
+    | AdvanceRevision
     | RegisterInstance
     | SetMember
     | SetAlarm

@@ -8,6 +8,7 @@ numbers below are those versions::
     1, 2   before release 0.1.0
     3      release 0.1.0
     4      transactions, leases, users, alarms, names of members
+    5      revisions that are advanced
 
 A member stops at a command that it does not know, and cannot open a later format.  So
 a command is proposed, and a format used, only once all members know it
@@ -33,6 +34,7 @@ from typing import Final
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import (
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     ConditionKind,
@@ -56,7 +58,7 @@ from kvdb.store.transaction import (
 )
 
 MIN_VERSION: Final = 1
-MAX_VERSION: Final = 4
+MAX_VERSION: Final = 5
 """The versions of the peer protocol that this release speaks."""
 
 COMMANDS: Final[Mapping[type[Command], int]] = {
@@ -72,7 +74,11 @@ COMMANDS: Final[Mapping[type[Command], int]] = {
     ChangeAccounts: 4,
     SetMember: 4,
     SetAlarm: 4,
+    AdvanceRevision: 5,
 }
+
+NEWEST: Final = AdvanceRevision(0)
+"""A command of the newest version that changes nothing but the store's format."""
 
 OPERATIONS: Final[Mapping[type[Operation], int]] = {
     PutKey: 4,
@@ -141,7 +147,7 @@ JUDGED_VERSION: Final = 3
 """Membership entries record what they were judged on, and the hashes in reports leave
 out why something was refused."""
 
-STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4}
+STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5}
 """Formats of the store, and so of snapshots and backups, which contain one."""
 
 SNAPSHOT_FORMATS: Final[Mapping[int, int]] = {1: 1}

@@ -57,6 +57,7 @@ from kvdb.store.command_codec import (
 )
 from kvdb.store.commands import (
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     Condition,
@@ -409,6 +410,8 @@ class Store(StoreReads):
                 return self.leases.advance(self._batch, command.milliseconds)
             case Compact():
                 return self._compact(command.revision)
+            case AdvanceRevision():
+                return self._advance(command.revision)
             case RegisterInstance():
                 return self._members.register_instance(self._batch, command)
             case ChangeAccounts():
@@ -464,6 +467,15 @@ class Store(StoreReads):
         elif revision <= self.compacted_revision:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.COMPACTED_REVISION)
         self._history.compact(revision)
+        return Outcome(OutcomeStatus.DONE, revision)
+
+    def _advance(self, revision: int) -> Outcome:
+        if revision > self.revision:
+            # The events of one pair have consecutive revisions.
+            self._history.end_entry(self._batch, self.revision)
+            self._keys.revision = revision
+        if revision > self.compacted_revision:
+            self._history.compact(revision)
         return Outcome(OutcomeStatus.DONE, revision)
 
     def compact_slice(self, max_events: int) -> bool:

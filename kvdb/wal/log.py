@@ -75,7 +75,7 @@ READ_BYTES: Final = 256 << 10
 
 FORMAT_VERSION: Final = 2
 """Format 2 records the starts of the member, and those it has seen of its peers.  A log
-of format 1 is read, and continued in format 2."""
+of format 1 keeps it until all members are upgraded."""
 
 _IDENTITY = struct.Struct(">QQQHB")
 _VERSION_FIELD: Final = 3
@@ -102,6 +102,8 @@ class WalIdentity:
         older copy.
     @ivar starts: those of this directory, see `kvdb.wal.starts`.
     @ivar installing: a snapshot is replacing the store, which may be ahead of this log.
+    @ivar is_format_1: the log is continued so that the release that made it can read
+        it: without starts.
     """
 
     cluster_id: int
@@ -111,6 +113,7 @@ class WalIdentity:
     diverged: bool = False
     starts: Starts = Starts()
     installing: bool = False
+    is_format_1: bool = False
 
 
 @define(slots=True, eq=False)
@@ -424,6 +427,8 @@ class WriteAheadLog:
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.
         """
+        if self.identity is not None and self.identity.is_format_1:
+            return self.sync()
         self._journal.write([_encode_peer_starts(peer_starts)], urgent=True)
         self.peer_starts = dict(peer_starts)
         return self.sync()
@@ -549,6 +554,7 @@ def _decode_identity(body: bytes, version: int) -> WalIdentity:
         diverged=bool(end & _DIVERGED),
         starts=starts,
         installing=bool(end & _INSTALLING),
+        is_format_1=version == 1,
     )
 
 
@@ -557,12 +563,13 @@ def _encode_identity(identity: WalIdentity) -> bytes:
         identity.cluster_id,
         identity.node_id,
         identity.instance_id,
-        FORMAT_VERSION,
+        1 if identity.is_format_1 else FORMAT_VERSION,
         _REMOVED * identity.removed
         | _DIVERGED * identity.diverged
         | _INSTALLING * identity.installing,
     )
-    body += encode_starts(identity.starts)
+    if not identity.is_format_1:
+        body += encode_starts(identity.starts)
     return encode_record(RecordType.IDENTITY, body)
 
 

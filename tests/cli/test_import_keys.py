@@ -13,7 +13,7 @@ from twisted.internet import reactor
 from kvdb.cli.etcd_source import EtcdSource
 from kvdb.cli.import_keys import MAX_WRITE_KEYS, Summary, copy_keys, tell
 from kvdb.cli.session import Session
-from kvdb.client.errors import BadRequest, Refused
+from kvdb.client.errors import BadRequest, Compacted, Refused
 from kvdb.client.testing import FakeCluster
 from kvdb.client.transport import HTTPTransport
 from kvdb.etcd.messages import METHODS
@@ -44,12 +44,12 @@ class Pair:
             cluster.run(client.put(key, value))
 
     def copy(
-        self, prefix: bytes = b"", of_copy: bytes = b"", leased: bool = False
+        self, prefix: bytes = b"", of_copy: bytes = b"", leased: bool = False, **more
     ) -> Summary:
         transport = self.source.client()._calls.transport
         [url] = self.source.endpoints
         source = EtcdSource(self.source.reactor, url, transport)
-        work = copy_keys(self.session, source, prefix, of_copy, leased)
+        work = copy_keys(self.session, source, prefix, of_copy, leased, **more)
         return self.source.run(work)
 
     def there(self) -> dict[bytes, bytes | None]:
@@ -76,6 +76,30 @@ def test_only_differences_are_written(pair: Pair) -> None:
     revision = pair.here.store.revision
     assert pair.copy() == Summary(revision=121, unchanged=120)
     assert pair.here.store.revision == revision
+
+
+def test_watches_of_the_source_are_told_to_list_again(pair):
+    pair.put(pair.source, a=b"1", b=b"2")
+    done = pair.copy(advance=True)
+    store = pair.here.store
+    assert store.get(b"a").create_revision > done.revision + 10**9
+    watch = pair.session.client.watch(since=done.revision)
+    with pytest.raises(Compacted):
+        pair.source.run(anext(watch))
+    before = store.revision, store.compacted_revision
+    pair.put(pair.source, a=b"1")
+    pair.copy(advance=True)
+    assert (store.revision, store.compacted_revision) == before
+
+
+def test_keys_are_copied_although_the_revision_may_not_be_advanced(pair):
+    async def refuse(revision, advance):
+        raise Refused("not available until all members are upgraded")
+
+    pair.session.client.compact = refuse
+    pair.put(pair.source, a=b"1")
+    assert pair.copy(advance=True).written == 1
+    assert "kvdbctl compact --advance 2000000000" in pair.session.errors.getvalue()
 
 
 def test_a_prefix_is_replaced(pair: Pair) -> None:

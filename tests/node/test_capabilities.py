@@ -35,8 +35,8 @@ ADDED: list[Command] = [
 ]
 """Commands that release 0.1.0 does not know."""
 
-HALF_WAY = {1: 4, 2: 4, 3: 3}
-UPGRADED = {1: 4, 2: 4, 3: 4}
+HALF_WAY = {1: 5, 2: 5, 3: 3}
+UPGRADED = {1: 5, 2: 5, 3: 5}
 
 
 def serve(*nodes: Node) -> None:
@@ -96,9 +96,10 @@ class Upgrades(SynchronousTestCase):
         self.assertIn("member 3 has not been connected", str(error))
 
     def test_an_added_member_counts_as_earlier(self) -> None:
-        cluster = self.begin(UPGRADED)
+        cluster = self.begin(HALF_WAY)
         node = cluster.leader()
         cluster.result(node.add_member(4, url(4)))
+        cluster.versions = UPGRADED
         error = self.refusal(cluster, node, ADDED[0])
         self.assertIn("member 4 has not been connected", str(error))
 
@@ -107,8 +108,8 @@ class Upgrades(SynchronousTestCase):
         cluster.versions = UPGRADED
         for command in ADDED[:3]:
             cluster.result(cluster.node(2).write(command))
-        cluster.settle()
-        self.assertEqual([n.store.format_version for n in cluster.nodes()], [2] * 3)
+        cluster.run(0.5)
+        self.assertEqual([n.store.format_version for n in cluster.nodes()], [3] * 3)
         self.assertEqual(cluster.node(1).status().warnings, [])
 
     def test_a_member_that_is_down_blocks_nothing_that_it_is_known_to_have(
@@ -118,7 +119,7 @@ class Upgrades(SynchronousTestCase):
         cluster = self.begin(UPGRADED)
         serve(*cluster.nodes())
         cluster.until(
-            lambda: all(n.store.format_version == 2 for n in cluster.nodes()), 2.0
+            lambda: all(n.store.format_version == 3 for n in cluster.nodes()), 2.0
         )
         for machine in cluster.machines.values():
             machine.stop()

@@ -6,6 +6,7 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 from attrs import define, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -24,7 +25,7 @@ from kvdb.node import watches as module
 from kvdb.node.watches import StoreWatch, Watches, WatchState
 from kvdb.raft.messages import Entry
 from kvdb.store.command_codec import encode_command, join_commands
-from kvdb.store.commands import Command, Compact, Delete, Member, Put
+from kvdb.store.commands import AdvanceRevision, Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
 
@@ -456,3 +457,41 @@ class WatchesTests(SynchronousTestCase):
                 if revision > since and key in selected.keys
             ]
             self.assertEqual(heard.revisions, expected)
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+@pytest.mark.parametrize("since", [1, 2, 3, 4])
+def test_a_watch_that_is_placed_while_the_store_is_ahead(since, is_resumed):
+    """Clients get responses, and snapshots are installed, before watches are told."""
+    world = World()
+    world.put(b"a")
+    if is_resumed:
+        heard = world.listen(since)
+        heard.watch.pause()
+    world.carry_out(Put(b"b", b""), Put(b"c", b""), told=False)
+    if is_resumed:
+        heard.watch.resume()
+    else:
+        heard = world.listen(since)
+    assert since == 4 or not heard.watch.is_current
+    world.turns()
+    assert (heard.revisions, heard.watch.is_current) == ([2, 3, 4][since - 1 :], True)
+
+
+def test_a_revision_that_is_advanced_within_an_entry():
+    world = World()
+    live, waiting = world.listen(), world.listen(50)
+    commands = (
+        Put(b"a", b"1"),
+        AdvanceRevision(100),
+        Put(b"a", b"2"),
+        AdvanceRevision(7),
+    )
+    world.carry_out(*commands)
+    assert (live.revisions, waiting.revisions) == ([2, 101], [101])
+    with pytest.raises(CompactedRevision):
+        world.listen(50)
+    assert not world.store.compact_slice(100)
+    late = world.listen(100, replaced=True)
+    world.turns()
+    assert [change.replaced.value for change in late.changes] == [b"1"]

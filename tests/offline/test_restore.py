@@ -22,7 +22,7 @@ from kvdb.offline.directory import (
     real_disk,
 )
 from kvdb.offline.fsck import fsck
-from kvdb.offline.restore import MAX_REVISION, NewCluster, restore
+from kvdb.offline.restore import MAX_FIRST_REVISION, NewCluster, restore
 from kvdb.store.backup import BackupHeader, BadBackup, backup_pieces
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
@@ -156,7 +156,7 @@ def test_an_id_that_is_not_in_the_cluster(tmp_path: Path, backup: Path) -> None:
 
 
 def test_too_large_revision_step(tmp_path: Path, backup: Path) -> None:
-    far = evolve(NEW, revision_step=MAX_REVISION)
+    far = evolve(NEW, revision_step=MAX_FIRST_REVISION)
     with pytest.raises(UnusableDirectory, match="smaller step"):
         restore(real_disk(), str(backup), str(tmp_path / "1"), 1, far, nothing)
     assert os.listdir(tmp_path) == ["backup"]

@@ -29,6 +29,7 @@ from kvdb.store.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     MAX_IDEMPOTENCY_KEY_BYTES,
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     Delete,
@@ -136,6 +137,7 @@ def largest() -> Iterator[Command]:
     yield RegisterInstance(1, 2**64 - 1)
     for number in range(MAX_ALARMS):
         yield SetAlarm(2**64 - 1 - number, is_active=True)
+    yield AdvanceRevision(2**53)
     urls = ("http://" + "c" * 1000,) * (MAX_MEMBER_BYTES // 1024)
     yield SetMember(1, "http://" + "a" * 63 + ":1", "é" * 255, urls[1:])
     for kind, command in {

@@ -22,6 +22,7 @@ from kvdb.store.account_change import AccountChange, ChangeAccounts
 from kvdb.store.command_codec import CommandType, encode_command
 from kvdb.store.commands import (
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     Delete,
@@ -66,6 +67,7 @@ EXAMPLES: Final[dict[type[Command], Command]] = {
         Put(b"k", b"v"),
         Delete(b"k"),
         Compact(1),
+        AdvanceRevision(9),
         RegisterInstance(1, 2),
         Transaction(success=[DeleteKeys(ALL_KEYS)]),
         GrantLease(1, 60),
@@ -121,6 +123,7 @@ class Rows(SynchronousTestCase):
         self.assertEqual(
             STORE_FORMATS[store_state.FORMAT_VERSION], max(COMMANDS.values())
         )
+        self.assertEqual(since(releases.NEWEST), MAX_VERSION)
         self.assertLessEqual(max(COMMANDS.values()), MAX_VERSION)
 
     def test_a_command_is_as_new_as_its_newest_part(self) -> None:

@@ -38,6 +38,7 @@ from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, K
 from kvdb.store.command_codec import encode_member_change
 from kvdb.store.commands import (
     AdvanceLeaseClock,
+    AdvanceRevision,
     Command,
     Compact,
     Condition,
@@ -123,6 +124,7 @@ def _keys() -> list[Command]:
     exists = Compare(one_key(b"/old/1"), Target.VERSION, Relation.GREATER, 0)
     is_new = Condition(ConditionKind.ABSENT)
     return [
+        AdvanceRevision(2),
         GrantLease(3, TTL),
         GrantLease(4, TTL),
         GrantLease(5, TTL),
