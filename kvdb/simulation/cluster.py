@@ -121,6 +121,7 @@ class Cluster:
     @ivar counts: events of the run, by name.
     @ivar destroyed: members whose data are lost, to be replaced.
     @ivar mended: whether the phase with faults is over.
+    @ivar at_rest: what is done after the checks of a run.
     @ivar broken: the first violation.
     @ivar trace: called with each line of the trace.
     @ivar traces_logs: whether the trace includes the nodes' logs.
@@ -143,6 +144,7 @@ class Cluster:
     destroyed: set[int] = field(factory=set)
     left: set[int] = field(factory=set)
     mended: bool = False
+    at_rest: list[Callable[[], None]] = field(factory=list)
     broken: Violation | None = None
     network: SimulatedNetwork = field(init=False)
     observer: Observer = field(init=False)
@@ -537,6 +539,19 @@ class Operator:
     def transfer(self, to: int) -> None:
         """Request a transfer of leadership, once."""
         self._ask("POST", "/_/leader", f'{{"id": {to}}}', "", lambda reply: None)
+
+    def update(self, node_id: int, url: str, then: Callable[[], None]) -> None:
+        """Change the peer URL of a member."""
+        self.cluster.trace(f"the operator moves member {node_id} to {url}")
+        body = f'{{"url": "{url}"}}'
+        self._ask("PUT", f"/_/members/{node_id}", body, "", lambda _: then())
+
+    def status_of(self, method: str, path: str, body: str = "") -> int:
+        """Send a request, and run the cluster until it has a status; 0 for none."""
+        replies: list[Reply | None] = []
+        self._ask(method, path, body, "", replies.append)
+        self.cluster.run_until(lambda: bool(replies), 2 * OPERATOR_SECONDS)
+        return replies[0].status if replies and replies[0] is not None else 0
 
     # Operations in addition to the clients': sent once, recorded in the history.
 

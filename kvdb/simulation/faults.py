@@ -19,6 +19,7 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.simulation.cluster import Cluster
+from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.machine import (
     BAD_READS,
     BIT_FLIPPED,
@@ -585,7 +586,8 @@ def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule the faults."""
 
     def strike(fault: Fault) -> None:
-        if not cluster.mended and KINDS[fault.kind](cluster, Random(fault.seed)):
+        inject = (KINDS | CROSSINGS)[fault.kind]
+        if not cluster.mended and inject(cluster, Random(fault.seed)):
             cluster.counts[f"fault: {fault.kind}"] += 1
             cluster.trace(f"fault: {fault.kind}")
 

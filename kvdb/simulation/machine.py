@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import math
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from random import Random
 from typing import Any, Final
 
@@ -272,6 +273,12 @@ class Machine:
         """Copy the disk of this machine, which must be off."""
         assert self.service is None, "cannot copy the disk of a running machine"
         return SimulatedDisk(self.filesystem.durable(), self.memory.copy())
+
+    def copy_while_running(self) -> SimulatedDisk:
+        """Copy what a loss of power would leave at least."""
+        memory = deepcopy(self.memory)
+        memory.crash()
+        return SimulatedDisk(self.filesystem.durable(), memory)
 
     def put_back(self, disk: SimulatedDisk) -> None:
         """Restore the disk of this machine, which must be off, from a copy."""

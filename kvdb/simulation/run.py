@@ -146,6 +146,8 @@ def _run(cluster: Cluster, case: Case) -> None:
     serializability.check(
         cluster.chronicle, cluster.history, cluster.requests, cluster.leases
     )
+    for finish in cluster.at_rest:
+        finish()
     definite = sum(o.is_definite for o in cluster.history)
     if definite < LEAST_OPERATIONS and case.seconds >= 30:
         # The faults left no majority nearly all the time.

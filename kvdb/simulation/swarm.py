@@ -17,7 +17,8 @@ from attrs import evolve
 from kvdb.node.settings import NodeSettings
 from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Plan
-from kvdb.simulation.faults import KINDS, draw_schedule
+from kvdb.simulation.crossings import CROSSINGS
+from kvdb.simulation.faults import KINDS, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
 
 SECONDS: Final = 36.0
@@ -27,7 +28,11 @@ REACH_SEEDS: Final = 200
 """A set of at least this many seeds must reach all of `REACHED`."""
 
 REACHED: Final = (
-    *(f"fault: {kind}" for kind in sorted(KINDS)),
+    *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS)),
+    "backups restored",
+    "copies refused",
+    "full disks emptied",
+    "networks cut after URLs were updated",
     "answers 404",
     "compactions by clients: done",
     "gRPC progress responses",
@@ -125,8 +130,15 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
     )
     every = random.choice([0.4, 1.0, 3.0])
     last = FIRST_FAULT + seconds * 0.8
+    faults = draw_schedule(random, chosen, FIRST_FAULT, last, every)
+    more = Random(f"{seed} crossings")
+    faults += [
+        Fault(more.uniform(FIRST_FAULT, last), kind, more.getrandbits(32))
+        for kind in CROSSINGS
+        if more.random() < 0.15
+    ]
     return Case(
         plan=plan,
-        faults=draw_schedule(random, chosen, FIRST_FAULT, last, every),
+        faults=sorted(faults, key=lambda fault: fault.at),
         seconds=seconds,
     )

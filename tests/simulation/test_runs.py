@@ -18,7 +18,9 @@ import pytest
 from attrs import evolve
 
 from kvdb.simulation.__main__ import main
+from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster
+from kvdb.simulation.faults import Fault
 from kvdb.simulation.run import Case, RunReport, run, shrink
 from kvdb.simulation.swarm import draw_case, not_reached
 
@@ -200,3 +202,19 @@ def test_output_of_many_runs() -> None:
 def test_unreached_events_are_reported() -> None:
     assert "fault: kill" in not_reached(Counter())
     assert "fault: kill" not in not_reached(Counter({"fault: kill": 1}))
+
+
+@pytest.mark.parametrize(
+    ("kind", "event"),
+    [
+        ("backup", "backups restored"),
+        ("URLs updated", "networks cut after URLs were updated"),
+        ("machine copied", "copies refused"),
+        ("disks fill", "full disks emptied"),
+    ],
+)
+def test_crossings(kind, event):
+    workload = Workload(clients=2, pause=1.0, lease_clients=1)
+    plan = evolve(short(1).plan, size=3, workload=workload)
+    report = run(Case(plan=plan, faults=[Fault(4.0, kind, 1)], seconds=10.0))
+    assert (report.violation, report.counts[event]) == (None, 1)

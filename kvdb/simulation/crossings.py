@@ -1,0 +1,248 @@
+"""
+What operators do beside the faults: they restore backups, move members, start copies of
+machines, and empty full disks.
+
+Rule: each begins among the faults.  What it promises only for a healthy cluster is
+checked once that is at rest (`Cluster.at_rest`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from random import Random
+from typing import Final
+
+from attrs import evolve
+
+from kvdb.key_range import ALL_KEYS
+from kvdb.node.disk_health import SPARE_SEGMENTS
+from kvdb.offline.restore import write_pairs
+from kvdb.simulation.clients import Workload
+from kvdb.simulation.cluster import Cluster
+from kvdb.simulation.linearizability import Violation
+from kvdb.simulation.machine import (
+    DATA,
+    DISK_FULL,
+    PEER_PORT,
+    Machine,
+    SimulatedDisk,
+    address,
+    peer_url,
+)
+from kvdb.store.backup import BackupReader
+from kvdb.store.commands import REVISION_STEP, EndLease, Member, Record
+from kvdb.store.snapshot import SnapshotReader
+from kvdb.store.store import Store
+from kvdb.wal.log import WalIdentity, WriteAheadLog
+
+PATIENCE: Final = 20.0
+"""Seconds for what a cluster at rest has to do."""
+
+COPY_HOST: Final = "10.9.0.1"
+RESTORED_CLUSTER: Final = 0xBAC
+
+MAX_KEYS: Final = 1 << 20
+"""More than a run writes."""
+
+
+def _require(cluster: Cluster, condition: Callable[[], bool], what: str) -> None:
+    cluster.run_until(condition, PATIENCE)
+    if not condition():
+        raise Violation(f"not within {PATIENCE:g} s: {what}")
+
+
+# Backups.
+
+
+def _backup(cluster: Cluster, random: Random) -> bool:
+    """It is read only at the end: nothing that happens meanwhile may be in it."""
+    nodes = [m.node for m in cluster.up() if m.node and m.node.store.members]
+    if not nodes:
+        return False
+    backup = random.choice(nodes).open_backup()
+    size = random.choice([1, 3])
+    cluster.at_rest.append(
+        partial(_restore, cluster, backup.pieces, backup.revision, size)
+    )
+    return True
+
+
+def _restore(old: Cluster, pieces: Iterator[bytes], revision: int, size: int) -> None:
+    expected: dict[bytes, Record | None] = {}
+    for one in range(revision + 1):
+        expected.update(old.chronicle.changes(one))
+    records = {key: record for key, record in expected.items() if record is not None}
+    workload = Workload(clients=0, watchers=0)
+    new = Cluster(evolve(old.plan, size=size, workload=workload), old.trace)
+    data = b"".join(pieces)
+    for machine in new.machines.values():
+        _restore_member(machine, data)
+        machine.observe = lambda _: None  # the observer knows only empty beginnings
+        new.start(machine)
+    nodes = [machine.node for machine in new.machines.values() if machine.node]
+
+    def have(wanted: dict[bytes, Record]) -> bool:
+        return all(dict(n.store.range(ALL_KEYS, MAX_KEYS)) == wanted for n in nodes)
+
+    if not have(records):
+        raise Violation(f"a restored backup differs from revision {revision}")
+    _require(new, lambda: all(n.is_ready() for n in nodes), "a restored cluster serves")
+    for lease in list(nodes[0].store.leases.by_id):
+        nodes[0].write(EndLease(lease))
+    lasting = {key: record for key, record in records.items() if not record.lease}
+    _require(new, partial(have, lasting), "restored keys end with their leases")
+    if new.operator.status_of("PUT", "/restored") != 204:
+        raise Violation("a restored cluster takes no writes")
+    old.counts["backups restored"] += 1
+
+
+def _restore_member(machine: Machine, data: bytes) -> None:
+    backup, snapshot = BackupReader(), SnapshotReader()
+    for chunk in backup.feed(data):
+        write_pairs(machine.memory.open(), snapshot.take(chunk))
+    revision = backup.finish().revision + REVISION_STEP
+    members = [Member(node, peer_url(node)) for node in machine.founders]
+    Store.open(machine.memory).begin_anew(RESTORED_CLUSTER, members, revision)
+    size = machine.node_settings.segment_bytes
+    log = WriteAheadLog.open(machine.filesystem, f"{DATA}/log", machine.reactor, size)
+    log.set_identity(WalIdentity(RESTORED_CLUSTER, machine.node_id, machine.node_id))
+    log.close()
+
+
+# Addresses.
+
+
+def _urls_updated(cluster: Cluster, random: Random) -> bool:
+    """Then all connections are lost.  Only other faults restart the members."""
+    members = cluster.members()
+    hosts = [address(node) for node in members]
+    ways = [(a, b) for a in hosts for b in hosts if a != b]
+
+    def go_on() -> None:
+        if cluster.mended:
+            return
+        if members:
+            node = members.pop(random.randrange(len(members)))
+            url = f"http://{address(node)}:{PEER_PORT + 1}"
+            cluster.operator.update(node, url, go_on)
+        else:
+            cluster.network.cut.update(ways)
+            cluster.timeline.after(5 + 2 * random.random(), cluster.network.heal, *ways)
+            cluster.counts["networks cut after URLs were updated"] += 1
+
+    go_on()
+    return bool(hosts)
+
+
+# Copies.
+
+
+def _copied(cluster: Cluster, random: Random) -> bool:
+    """A machine is copied while it runs."""
+    machines = [
+        m for m in cluster.up() if not m.excuses and m.node and m.node.store.members
+    ]
+    if not machines:
+        return False
+    machine = random.choice(machines)
+    disk = machine.copy_while_running()
+    cluster.at_rest.append(partial(_start_copy, cluster, machine, disk))
+    return True
+
+
+def _start_copy(cluster: Cluster, original: Machine, disk: SimulatedDisk) -> None:
+    members = cluster.members()
+    known = set(Store.open(disk.memory).members) & set(members)
+    if original.node_id not in known or len(known) < 2:
+        return
+    nodes = [m.node for m in cluster.up() if m.node and m.node_id in members]
+    _require(
+        cluster,
+        lambda: all(len(n.network.connected()) >= len(members) - 1 for n in nodes),
+        "all members are connected",
+    )
+    reasons: list[str] = []
+    copy = evolve(
+        original,
+        service=None,
+        excuses={},
+        observe=lambda _: None,
+        ended=lambda _, why, status: reasons.append(why),
+    )
+    copy.reactor.host = COPY_HOST
+    copy.put_back(disk)
+    copy.start()
+    cluster.run_until(lambda: bool(reasons), 3.0)
+    if copy.is_up:  # the members have moved since
+        copy.kill()
+    if any(COPY_HOST in why for why in reasons):
+        cluster.counts["copies refused"] += 1
+    original.kill()
+    cluster.start(original)
+    _require(
+        cluster,
+        lambda: original.node is not None and original.node.is_ready(),
+        f"member {original.node_id} serves after its copy was started",
+    )
+
+
+# Full disks.
+
+
+def _disks_fill(cluster: Cluster, random: Random) -> bool:
+    """Most disks are within their reserves for a while; clients still delete."""
+    seconds = 8.0 * random.random()
+    spare = SPARE_SEGMENTS * cluster.plan.node.segment_bytes
+    for machine in cluster.machines.values():
+        if random.random() < 0.8:
+            machine.excuse(DISK_FULL, seconds + 1.0)
+            disk = machine.filesystem
+            disk.tells_space, disk.space = True, random.choice([spare // 2, spare])
+            cluster.timeline.after(seconds, setattr, disk, "space", None)
+    cluster.at_rest.append(partial(_fill_and_empty, cluster))
+    return True
+
+
+def _fill_and_empty(cluster: Cluster) -> None:
+    segment = cluster.plan.node.segment_bytes
+    status_of = cluster.operator.status_of
+    machines = [cluster.machines[node] for node in cluster.members()]
+    for machine in machines:
+        assert machine.node is not None, "members run at rest"
+        machine.filesystem.tells_space = True
+        machine.filesystem.space = machine.node.store.size_bytes + 8 * segment
+
+    def until(status: int, request: Callable[[int], int], what: str) -> None:
+        for attempt in range(100):
+            if request(attempt) == status:
+                return
+            cluster.run(cluster.timeline.now + 0.1)
+        raise Violation(f"full disks: {what}")
+
+    def put(number: int) -> int:
+        return status_of("PUT", f"/full/{number}", "x" * (segment // 2))
+
+    def compact(_: int) -> int:
+        body = f'{{"revision": {cluster.chronicle.revision}, "advance": true}}'
+        return status_of("POST", "/_/compact", body)
+
+    until(204, lambda _: status_of("PUT", "/last"), "they are full from the start")
+    until(507, put, "no write is refused")
+    until(200, lambda _: status_of("DELETE", "/_/kv?prefix=/full/"), "none is deleted")
+    # The values that the last revision has deleted stay in the history.
+    until(200, lambda _: status_of("DELETE", "/_/kv?prefix=/last"), "none is deleted")
+    until(200, compact, "history is not compacted")
+    until(204, put, "deletions have made no room")
+    for machine in machines:
+        machine.filesystem.space = None
+    cluster.counts["full disks emptied"] += 1
+
+
+CROSSINGS: Final[dict[str, Callable[[Cluster, Random], bool]]] = {
+    "backup": _backup,
+    "URLs updated": _urls_updated,
+    "machine copied": _copied,
+    "disks fill": _disks_fill,
+}
+"""By name, like `kvdb.simulation.faults.KINDS`; each at most once in a run."""
