@@ -1,0 +1,47 @@
+"""Whatever was cached, a member responds as one that never had other rules."""
+
+from itertools import permutations
+
+from tests.access.test_guard import basic
+from tests.support.access_files import Guarded, access
+from tests.support.local_database import Conversation, Server
+
+RULES = [
+    access(secret_of={"reader": "one"}),
+    access(secret_of={"reader": "two"}),
+    access(secret_of={"writer": "one"}),
+    access('"reader"', secret_of={}),
+    None,
+]
+HEADERS = [
+    b"",
+    *(
+        b"Authorization: %s\r\n" % basic(*shown)
+        for shown in (("reader", "one"), ("reader", "two"), ("writer", "one"))
+    ),
+]
+
+
+def member(rules):
+    guard = Guarded().guard
+    talk = Conversation(Server(guard=guard).site())
+    guard.replace(rules)
+    return guard, talk
+
+
+def statuses(talk):
+    """Each request is sent again, when the caches have it."""
+    for header in HEADERS * 3:
+        for method in (b"GET", b"DELETE"):
+            talk.say(b"%s /app/k HTTP/1.1\r\nHost: n\r\n%s\r\n" % (method, header))
+    found = [reply.status for reply in talk.replies()]
+    assert len(found) == 6 * len(HEADERS)
+    return found
+
+
+def test_from_any_rules_to_any_others():
+    for before, after in permutations(RULES, 2):
+        guard, talk = member(before)
+        earlier = statuses(talk)
+        guard.replace(after)
+        assert statuses(talk) == statuses(member(after)[1]) != earlier
