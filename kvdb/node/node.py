@@ -140,7 +140,7 @@ class Node(LocalReads, PumpObserver):
             self.moves,
         )
         self.admission = Admission(
-            self.identity, store, PeerStarts(self.replica.log, self._fail)
+            self.identity, store, PeerStarts(self.replica.log, self.fail)
         )
         self.snapshots = Snapshots(store, network, self.membership.replaced)
         self.pump = Pump(
@@ -227,7 +227,8 @@ class Node(LocalReads, PumpObserver):
         self.snapshots.stop()
         self.pump.halt("the node is stopping")
 
-    def _fail(self, failure: Failure) -> None:
+    def fail(self, failure: Failure) -> None:
+        """Stop after a fatal error."""
         self.pump.fail(failure)
 
     def _removed(self) -> None:

@@ -5,25 +5,30 @@ A member listens at a new URL from its next start.  Until then it is at the form
 and has a certificate for that.
 
 Rules: a former URL is kept, also over a restart of this node, until the member was
-reached at the new one; it is only a hint, so a file that cannot be used is ignored.
+reached at the new one; it is only a hint, so a file that is damaged is ignored.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from attrs import define, field
+from twisted.python.failure import Failure
 
-from kvdb.wal.filesystem import DiskFull, SyncFailed
+from kvdb.wal.filesystem import DiskFull
 from kvdb.wal.moves import InvalidMoves, Move, MovesFile
 
 
 @define(slots=True, eq=False)
 class FormerURLs:
-    """@ivar file: keeps them; None for nowhere."""
+    """
+    @ivar file: keeps them; None for nowhere.
+    @ivar failed: gets the errors of its disk.
+    """
 
     file: MovesFile | None = None
+    failed: Callable[[Failure], None] = Failure.raiseException
     _moves: dict[int, Move] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
@@ -49,9 +54,15 @@ class FormerURLs:
 
     def _keep(self, moves: dict[int, Move]) -> None:
         before, self._moves = self._moves, moves
-        if self.file is not None and moves != before:
-            with suppress(DiskFull, SyncFailed):
-                if moves:
-                    self.file.write(moves)
-                else:
-                    self.file.remove()
+        if self.file is None or moves == before:
+            return
+        try:
+            if moves:
+                self.file.write(moves)
+            else:
+                self.file.remove()
+        except DiskFull:
+            pass  # they are known until a restart
+        except Exception:
+            # Called by connections, which cannot handle the error.
+            self.failed(Failure())

@@ -45,7 +45,8 @@ class CompactionResource:
             raise Problem(400, 'the body must be {"revision": NUMBER}')
         if not isinstance(advance, bool):
             raise Problem(400, "advance must be true or false")
-        most = MAX_FIRST_REVISION if advance else MAX_REVISION
+        # A restore advances it again.
+        most = MAX_FIRST_REVISION // 2 if advance else MAX_REVISION
         if not 1 <= revision <= most:
             raise Problem(400, f"revision must be a number from 1 to {most}")
         command = AdvanceRevision(revision) if advance else Compact(revision)

@@ -233,7 +233,7 @@ class NodeService(Service):
             listen,
             security.dial(tcp_dial(reactor)),
             vouch=security.vouch(url),
-            former_urls=FormerURLs(evolve(file, name=FORMER_URLS)),
+            former_urls=FormerURLs(evolve(file, name=FORMER_URLS), node.fail),
         )
         node.attach(self.peers)
         self.node = node

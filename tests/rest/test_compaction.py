@@ -24,3 +24,16 @@ def test_compaction_on_request() -> None:
     assert compact(5) == 400
     assert compact(0) == compact("3") == compact(True) == 400
     assert server.database.store.compacted_revision == 3
+
+
+def test_advance():
+    server = Server()
+
+    def status(revision, advance):
+        body = f'{{"revision": {revision}, "advance": {advance}}}'
+        return server.ask("POST", "/_/compact", body.encode()).status
+
+    assert [status(9, "1"), status(2**52 + 1, "true")] == [400, 400]
+    assert [status(100, "true"), status(50, "true")] == [200, 200]
+    assert server.ask("PUT", "/k", b"").headers["etag"] == '"101"'
+    assert server.ask("GET", "/k?revision=99").status == 410

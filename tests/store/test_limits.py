@@ -137,7 +137,7 @@ def largest() -> Iterator[Command]:
     yield RegisterInstance(1, 2**64 - 1)
     for number in range(MAX_ALARMS):
         yield SetAlarm(2**64 - 1 - number, is_active=True)
-    yield AdvanceRevision(2**53)
+    yield AdvanceRevision(2**52)
     urls = ("http://" + "c" * 1000,) * (MAX_MEMBER_BYTES // 1024)
     yield SetMember(1, "http://" + "a" * 63 + ":1", "é" * 255, urls[1:])
     for kind, command in {
