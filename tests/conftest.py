@@ -42,7 +42,7 @@ SLOW: Final = (
 )
 """Packages of tests that are marked `slow` as a whole."""
 
-LONGEST: Final = ("test_install.py", "test_procedures.py")
+LONGEST: Final = ("test_install.py", "test_procedures.py", "test_mixed_versions.py")
 """They run first: other processes would wait for them at the end."""
 
 

@@ -1,191 +1,143 @@
 """
-The previous release and this one in one cluster, as in a rolling upgrade.
-
-The earlier code is taken from this repository's history.
+Each released state and this one in one cluster: a rolling upgrade under load, taken
+back before its last member, and then completed.
 """
 
-from __future__ import annotations
-
 import itertools
-import subprocess
+import json
 import threading
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 
 import pytest
 
-from tests.end_to_end.test_catch_up import write_many
-from tests.support import ROOT
-from tests.support.processes import (
-    LocalCluster,
-    Process,
-    ask,
-    until,
-)
+from kvdb.client import ClientError, txn
+from kvdb.client.sync import Client
+from kvdb.store.releases import MAX_VERSION
+from tests.support.processes import PATIENCE, LocalCluster, ask, until
+from tests.support.releases import RELEASES, code_of
 
-PROTOCOL_1 = "adcae34"
-"""The last commit that only supported protocol version 1; tagged `protocol-1`."""
-
-PROTOCOL_2 = "0988f76"
-"""A commit that supported versions up to 2."""
+FEATURES = {
+    "/_/leases": (4, {"ttl": 600}),
+    "/_/txn": (4, {"then": [{"put": "/t1", "value": ""}, {"put": "/t2", "value": ""}]}),
+    "/_/compact": (5, {"revision": 1, "advance": True}),
+}
+"""Requests, and the peer protocol with which they came."""
 
 
-@pytest.fixture(scope="module")
-def earlier(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The code of a release before version 2."""
-    return code_of(PROTOCOL_1, tmp_path_factory.mktemp("protocol-1"))
-
-
-@pytest.fixture(scope="module")
-def before_3(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The code of a release before version 3."""
-    return code_of(PROTOCOL_2, tmp_path_factory.mktemp("protocol-2"))
-
-
-def code_of(commit: str, tree: Path) -> Path:
-    """Extract the code of `commit` into `tree`."""
-    archive = subprocess.run(
-        ["git", "archive", commit, "kvdb", "twisted"],
-        cwd=ROOT,
-        capture_output=True,
-        check=False,
-    )
-    if archive.returncode:
-        pytest.skip(f"the history does not hold {commit}: {archive.stderr!r}")
-    subprocess.run(["tar", "-x", "-C", str(tree)], input=archive.stdout, check=True)
-    return tree
-
-
-class Writer(threading.Thread):
+class Load:
     """
-    Writes continuously, to any available member, and records what was acknowledged.
+    Counts in a key, and watches it.  Leases and transactions are tried all the time.
+
+    @ivar leases: those to which a transaction has attached a key.
     """
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        super().__init__()
-        self.cluster = cluster
-        self.acknowledged = 0
-        self.refused = 0
+    def __init__(self, client):
+        self.client = client
+        self.count = 0
+        self.leases = []
         self.done = threading.Event()
 
-    def run(self) -> None:
-        nodes = itertools.cycle(list(self.cluster.nodes.values()))
+    def write(self):
         while not self.done.is_set():
-            node, value = next(nodes), b"%d" % (self.acknowledged + 1)
-            headers = {"Idempotency-Key": value.decode()}
-            try:
-                answer = ask("PUT", node.url + "/counter", value, headers)
-            except OSError:
-                continue  # the member is being upgraded
-            if answer.status == 204:
-                self.acknowledged += 1
-            else:
-                self.refused += 1
+            self.client.put("/counter", b"%d" % self.count)
+            self.count += 1
+            if not self.count % 20:
+                with suppress(ClientError):
+                    lease = self.client.create_lease(600)
+                    self.client.txn([], [txn.Put(f"/l/{lease}", b"", lease=lease)])
+                    self.leases.append(lease)
+        self.client.put("/counter", b"end")
+
+    def watch(self, since):
+        with self.client.watch(key="/counter", since=since) as events:
+            values = (event.value for event in events)
+            return [int(one) for one in itertools.takewhile(bytes.isdigit, values)]
+
+    def go_on(self, writes):
+        goal = self.count + writes
+        until(lambda: self.count > goal, "writes go on")
 
 
-def versions(node: Process) -> dict[int, int | None]:
-    """Which members send reports, according to a member."""
-    members = node.status()["members"]
-    return {member["id"]: member.get("applied_index") for member in members}
-
-
-def test_a_rolling_upgrade_loses_nothing(earlier: Path, tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path)
-    cluster.prepare(3)
-    for node in cluster.nodes.values():
-        node.tree = earlier
-    try:
-        cluster.start()
-        old = cluster.nodes[1].status()
-        assert "links" not in old["members"][0], "that is not the release before"
-        writer = Writer(cluster)
-        writer.start()
+@contextmanager
+def under_load(cluster):
+    urls = [node.url for node in cluster.nodes.values()]
+    with ThreadPoolExecutor() as threads, Client(urls, timeout=PATIENCE) as client:
+        load = Load(client)
+        watched = threads.submit(load.watch, client.put("/first", b""))
+        writing = threads.submit(load.write)
         try:
-            for node in cluster.nodes.values():
-                before = writer.acknowledged
-                until(lambda b=before: writer.acknowledged > b + 50, "writes go on")  # type: ignore[misc]
-                upgrade(node)
-                check_mixed(cluster)
+            yield load
         finally:
-            writer.done.set()
-            writer.join()
-        final = b"%d" % writer.acknowledged
-        for node in cluster.nodes.values():
-            value = node.get("counter")
-            assert value is not None
-            # One more write may have been applied without an acknowledgement.
-            assert int(value) in (writer.acknowledged, writer.acknowledged + 1), final
-        one = cluster.nodes[1]
-        until(lambda: None not in versions(one).values(), "all report of themselves")
-        assert one.status()["alarms"] == []
-    finally:
-        cluster.end()
+            load.done.set()
+        writing.result(PATIENCE)
+        assert watched.result(PATIENCE) == list(range(load.count))
+        assert load.leases
+        for lease in load.leases:
+            assert list(client.lease_keys(lease)) == [f"/l/{lease}".encode()]
 
 
-def check_mixed(cluster: LocalCluster) -> None:
-    """Each member, of either release, reads what every other one writes."""
-    for writer in cluster.nodes.values():
-        key = f"from-{writer.number}"
-        for _ in range(100):
-            if writer.put(key, b"v").status == 204:
-                break
-        for reader in cluster.nodes.values():
-            assert reader.get(key) == b"v", (writer.number, reader.number)
-
-
-def upgrade(node: Process) -> None:
-    """Replace the release of a member."""
+def restart(node, tree):
+    """With the code in `tree`; None for this release."""
     node.stop()
-    node.tree = None
+    node.tree = tree
     node.start()
     node.wait_ready()
+    until(
+        lambda: all(m["connected"] is not False for m in node.status()["members"]),
+        "it is connected",
+    )
 
 
-def test_a_member_that_missed_the_upgrade_asks_for_it(
-    earlier: Path, tmp_path: Path
-) -> None:
-    """An earlier release cannot read the snapshot that it would catch up with."""
+def check_features(node, protocol):
+    """What a member of that protocol does not know is refused, and nothing else."""
+    for path, (since, body) in FEATURES.items():
+        response = ask("POST", node.url + path, json.dumps(body).encode())
+        if since > protocol:
+            assert response.status == 409, response
+            assert "member 3 runs an earlier release" in response.json()["detail"]
+        else:
+            assert response.status in (200, 201), response
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_a_rolling_upgrade_and_the_way_back(commit, tmp_path, tmp_path_factory):
+    earlier, protocol = (
+        code_of(commit, tmp_path_factory.mktemp(commit)),
+        RELEASES[commit],
+    )
     cluster = LocalCluster(tmp_path, ["--snapshot-count", "100"])
     cluster.prepare(3)
-    for node in cluster.nodes.values():
+    *first, last = nodes = cluster.nodes.values()
+    for node in nodes:
         node.tree = earlier
-    behind = cluster.nodes[3]
     try:
         cluster.start()
-        for number in (1, 2):
-            upgrade(cluster.nodes[number])
-        behind.kill()
-        leader = cluster.leader()
-        threads = [
-            threading.Thread(target=write_many, args=(leader, n * 1_000, 1_000))
-            for n in range(4)
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        until(lambda: "the log was cut" in leader.log, "the log is cut")
-        behind.start()
-        until(lambda: "start a later release" in behind.log, "it says what to do")
-        behind.wait()
-        behind.tree = None
-        behind.start()
-        behind.wait_ready()
-        assert behind.get("key-7") == leader.get("key-7")
-        assert "installed the snapshot" in behind.log
-    finally:
-        cluster.end()
-
-
-def test_both_releases_apply_changes_alike(before_3: Path, tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path)
-    cluster.prepare(3)
-    for node in cluster.nodes.values():
-        node.tree = before_3
-    try:
-        cluster.start()
-        for number, node in cluster.nodes.items():
-            upgrade(node)
-            check_changes(cluster, 10 * number)
+        with under_load(cluster) as load:
+            for node in first:
+                restart(node, None)
+            check_features(first[0], protocol)
+            check_changes(cluster, 10)
+            last.kill()
+            load.go_on(450)
+            last.start()
+            last.wait_ready()
+            assert any("snapshot for member 3 arrived" in node.log for node in first)
+            for node in first:
+                restart(node, earlier)
+            load.go_on(20)
+            for node in nodes:
+                restart(node, None)
+            check_features(last, MAX_VERSION)
+            load.go_on(50)
+        assert [node.status()["alarms"] for node in nodes] == [[]] * 3
+        if protocol < MAX_VERSION:
+            with pytest.raises(AssertionError, match="later release"):
+                restart(last, earlier)
+            last.tree = None
+            last.start()
+            last.wait_ready()
+        assert last.get("counter") == b"end"
     finally:
         cluster.end()
 
@@ -205,8 +157,8 @@ def check_changes(cluster: LocalCluster, first: int) -> None:
         assert ask("DELETE", f"{node.url}/{number}").status == 204
     # Enough for two windows of hashes, and the time to compare them.
     leader = cluster.leader()
-    for number in range(600):
-        assert leader.put(f"k{number}", b"v").status == 204
+    goal = leader.status()["applied_index"] + 600
+    until(lambda: leader.status()["applied_index"] > goal, "writes go on")
     applied = leader.status()["applied_index"]
     for node in cluster.nodes.values():
         until(lambda n=node: n.status()["applied_index"] >= applied, "it applies")  # type: ignore[misc]

@@ -495,8 +495,8 @@ MUTANTS: Final = (
     Mutant(
         "the log is compacted before the store is flushed",
         "node/compaction.py",
-        "            self._cut_behind(durable)\n",
-        "            self._cut_behind(replica.store.applied_index)\n",
+        "self._cut_behind(durable)\n        self._bytes",
+        "self._cut_behind(replica.store.applied_index)\n        self._bytes",
         tests="tests/node",
     ),
     Mutant(

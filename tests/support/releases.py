@@ -1,0 +1,25 @@
+"""The released states, and their code from this repository's history."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support import ROOT
+
+RELEASES = {"f4a6f46": 2, "d933311": 3, "c318dde": 4}
+"""Their commits, oldest first, and the peer protocol that each speaks."""
+
+
+def code_of(commit: str, tree: Path) -> Path:
+    """Extract the code of `commit` into `tree`."""
+    archive = subprocess.run(
+        ["git", "archive", commit, "kvdb", "twisted"],
+        cwd=ROOT,
+        capture_output=True,
+        check=False,
+    )
+    if archive.returncode:
+        pytest.skip(f"the history does not hold {commit}: {archive.stderr!r}")
+    subprocess.run(["tar", "-x", "-C", str(tree)], input=archive.stdout, check=True)
+    return tree
