@@ -12,8 +12,9 @@ History is cut by a command that the leader proposes, so that every member forge
 same revisions; the space is freed in slices.  Clients can propose it too; if
 `history_revisions` is 0, only they do.
 
-On a full disk both give way to writes: the log keeps no tail, the leader cuts all
-history, and the engine is asked for the space of what was removed.
+On a full disk both give way to writes: the log keeps no tail, and the engine is asked
+for the space of what was removed.  The leader cuts all history once the disk has stayed
+full, or keys are deleted to make room: their values are in it.
 """
 
 from __future__ import annotations
@@ -21,13 +22,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from attrs import define
+from attrs import define, field
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.progress import ProgressState
 from kvdb.store.commands import Compact, Outcome
+from kvdb.store.history import MARK_BYTES
 
 log = Logger(namespace="kvdb.node")
 
@@ -40,6 +42,14 @@ many."""
 
 HISTORY_SLACK: Final = 10
 """History is cut when it exceeds its bound by one part in this many."""
+
+FULL_SECONDS: Final = 10.0
+"""For how long a full disk leaves history alone: space may come back, or another
+member take over."""
+
+GARBAGE: Final = 4
+"""While space is low, it is reclaimed once one part in this many of the store was
+discarded."""
 
 RECLAIM_SECONDS: Final = 60.0
 """For how long after the disk was full the engine is still asked for space: deletions
@@ -57,14 +67,25 @@ class Compaction(PumpObserver):
     _flushing: bool = False
     _compacting: bool = False
     _reclaim_until: float = 0.0
-    _reclaimed: int | None = None  # the compacted revision at that time
+    _had_room_at: float = field(init=False)
+    _deleted_bytes: int = 0  # before the disk was full
+    _reclaimed_bytes: int = 0
+    _seen: tuple[bool, int] = (False, 0)
+
+    def __attrs_post_init__(self) -> None:
+        self._had_room_at = self.pump.clock.seconds()
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries += entries
         settings = self.pump.settings
         grown = self.pump.replica.log.size_bytes - self._bytes_at_cut
-        if not self._flushing and (
-            self._entries >= settings.snapshot_count or grown >= settings.snapshot_bytes
+        if (
+            not self._flushing
+            and (
+                self._entries >= settings.snapshot_count
+                or grown >= settings.snapshot_bytes
+            )
+            and self.pump.disk.has_reserve()
         ):
             self._begin_flush()
         if commands:
@@ -94,20 +115,35 @@ class Compaction(PumpObserver):
             wal.size_bytes > settings.segment_bytes and wal.first_index() > durable
         )
         # Of history that is swept by then, nothing is written.
-        is_cut = not (settings.history_revisions and store.history_bytes())
+        is_cut = not store.history_bytes()
         is_due = disk.needs_flush() and is_cut and store.is_swept
         if store.applied_index > durable and (is_long or is_due):
             self._begin_flush()
 
     def _reclaim(self) -> None:
         store, now = self.pump.replica.store, self.pump.clock.seconds()
-        if self.pump.disk.full is not None:
+        disk = self.pump.disk
+        is_full = disk.full or self.pump.gate.others_full
+        if is_full:
             self._reclaim_until = now + RECLAIM_SECONDS
+        if not (is_full and self.pump.leading):
+            self._had_room_at = now
+        if disk.full is not None:
             self._free_space()
-        if now >= self._reclaim_until:
-            self._reclaimed = None
-        elif store.is_swept and self._reclaimed != store.compacted_revision:
-            self._reclaimed = store.compacted_revision
+        is_urgent = now < self._reclaim_until
+        if not is_urgent:
+            self._deleted_bytes = store.deleted_bytes
+        state = is_urgent, store.compacted_revision
+        # The engine flushes first.
+        if state == self._seen or not store.is_swept or not disk.has_reserve():
+            return
+        self._seen = state
+        discarded = store.discarded_bytes()
+        least = max(store.size_bytes // GARBAGE, self.pump.settings.segment_bytes)
+        if is_urgent or (
+            discarded - self._reclaimed_bytes > least and disk.low_space()
+        ):
+            self._reclaimed_bytes = discarded
             store.engine.reclaim()
 
     def ticked(self) -> None:
@@ -133,8 +169,7 @@ class Compaction(PumpObserver):
         target = 0
         if not bound:
             return target
-        is_full = self.pump.disk.full or self.pump.gate.others_full
-        if is_full and store.history_bytes() and self.pump.disk.has_reserve():
+        if self._history_gives_way():
             return store.revision
         kept = store.revision - store.compacted_revision
         if kept > bound + bound // HISTORY_SLACK:
@@ -142,6 +177,13 @@ class Compaction(PumpObserver):
         if store.history_bytes() > max_bytes + max_bytes // HISTORY_SLACK:
             target = max(target, store.history_within(max_bytes))
         return target
+
+    def _history_gives_way(self) -> bool:
+        store, now = self.pump.replica.store, self.pump.clock.seconds()
+        has_lasted = now - self._had_room_at >= FULL_SECONDS
+        is_emptied = store.deleted_bytes - self._deleted_bytes >= MARK_BYTES
+        is_due = has_lasted or is_emptied
+        return is_due and store.history_bytes() > 0 and self.pump.disk.has_reserve()
 
     def _cut_log(self) -> None:
         replica = self.pump.replica

@@ -1,7 +1,7 @@
 """
 Leadership transfer: on request, when the leader stops, and while its disk is full: it
 could then still send heartbeats and serve reads, but accept no write, not even one
-forwarded by a member with space.
+forwarded by a member with space.  The same holds while its engine is stalled.
 
 Rules: leadership is never transferred to a member whose disk takes no writes.  A leader
 with a full disk keeps leading, for the sake of reads, if no other member reaches a
@@ -130,7 +130,7 @@ class Leadership(PumpObserver):
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
-        if not self.pump.leading or self.pump.full is None:
+        if not self.pump.leading or not (self.pump.full or self.pump.is_stuck):
             self._again_at = 0.0
         elif now >= self._again_at:
             self._again_at = now + AGAIN_SECONDS
@@ -145,7 +145,9 @@ class Leadership(PumpObserver):
             return
         to = self.successor(ready)
         log.warn(
-            "the disk is full: transferring leadership to member {to}, which has space",
+            "the disk is {state}: transferring leadership to member {to}, which has"
+            " space",
+            state="full" if self.pump.full else "too slow",
             to=to,
         )
         self.transfer(to).addErrback(_not_handed_over)

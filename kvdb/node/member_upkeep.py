@@ -111,6 +111,8 @@ class MemberUpkeep(PumpObserver):
     def _record_upgrade(self) -> None:
         membership = self.membership
         is_recorded = membership.store.known_version >= MAX_VERSION
+        if self.pump.full or self.pump.gate.others_full:
+            return  # an earlier release may need less space: keep the way back
         if not is_recorded and membership.capabilities.has(MAX_VERSION):
             self._once("upgrade", self.pump.node_id, partial(self.pump.write, NEWEST))
 

@@ -331,7 +331,7 @@ class Node(LocalReads, PumpObserver):
 
     def is_ready(self) -> bool:
         follows = self.pump.leader != NO_NODE and not self.membership.is_leaving
-        return self._caught_up and follows
+        return self._caught_up and follows and not self.pump.is_stuck
 
     # Callbacks of the peer connections.
 

@@ -102,6 +102,9 @@ log = Logger(namespace="kvdb.node")
 MAX_READYS_PER_TURN: Final = 16
 """Passes through the core before control returns to the reactor."""
 
+STALL_PATIENCE: Final = 3
+"""Election timeouts with a stalled engine after which another member should lead."""
+
 REMEDIES: Final[dict[type, str]] = {
     CommittedConflict: (
         "Only one can be right, so a majority of the members has lost durable data: a"
@@ -346,7 +349,14 @@ class Pump:
     @property
     def may_lead(self) -> bool:
         """Whether the disk allows this member to lead."""
-        return self.writer.full is None and not self.disk.stalled_for
+        return self.writer.full is None and not (self.disk.stalled_for or self.is_stuck)
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the engine has taken no writes for long."""
+        return (
+            self.gate.stalled_seconds > STALL_PATIENCE * self.settings.election_timeout
+        )
 
     @property
     def full(self) -> Exception | None:

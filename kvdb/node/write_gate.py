@@ -41,6 +41,7 @@ class WriteGate:
     @ivar allowance: bytes that may be proposed until the next tick.  The last proposals
         may exceed it, which later ticks make up for.
     @ivar is_stalled: whether the engine takes no writes.
+    @ivar stalled_seconds: for how long.
     """
 
     _store: Store
@@ -50,6 +51,7 @@ class WriteGate:
     others_full: str = ""
     allowance: float = math.inf
     is_stalled: bool = False
+    stalled_seconds: float = 0.0
 
     def check(self, command: Command) -> None:
         """@raise NoSpace: there is none for `command`."""
@@ -63,7 +65,7 @@ class WriteGate:
             isinstance(command, Delete | Transaction | EndLease)
             and self._disk.needs_flush()
         ):
-            raise NoSpace(str(full), "Retry in a second, or free some space.")
+            raise NoSpace(str(full), "Retry; with --history 0, compact first.")
 
     @property
     def why_slow(self) -> str:
@@ -81,6 +83,7 @@ class WriteGate:
         self.others_full = voters and f"no space on the disks of members {voters}"
         backlog = self._store.engine.backlog
         self.is_stalled = backlog >= FULL_BACKLOG
+        self.stalled_seconds = self.stalled_seconds + seconds if self.is_stalled else 0
         if backlog < SLOW_BACKLOG:
             self.allowance = math.inf
             return

@@ -86,16 +86,15 @@ class Copies:
             f" new start at {host} is admitted once that process is gone",
         )
 
-    def _connected(self, peer: MemberIdentity) -> dict[PeerConnection, Start]:
+    def _connected(self, peer: MemberIdentity) -> dict[PeerConnection, Start | None]:
         """The open connections with that data directory, and their starts."""
         return {
-            one: start
+            one: one.hello.identity.starts.newest
             for one in self.connections
             if one.state is ConnectionState.OPEN
             and one.hello is not None
             and one.hello.identity.node_id == peer.node_id
             and one.hello.identity.instance_id == peer.instance_id
-            and (start := one.hello.identity.starts.newest) is not None
         }
 
     def _responded(self, found: MemberIdentity, newcomer: Start, host: str) -> None:
@@ -103,7 +102,7 @@ class Copies:
         for connection, start in self._connected(found).items():
             if start != running:
                 connection.abort()
-        if running is None or found.starts.remembers(newcomer):
+        if found.starts.remembers(newcomer):
             return
         self._refused[newcomer] = Refusal(
             RefusalCode.ROLLED_BACK,

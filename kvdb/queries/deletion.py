@@ -35,6 +35,10 @@ KEYS_IN_PART: Final = 128
 BYTES_IN_PART: Final = 256 << 10
 """The same in bytes of their records, not counting the last one."""
 
+WAIT_SECONDS: Final = 0.1
+MAX_WAITS: Final = 30
+"""On a full disk, a part waits so often for the space of those before it."""
+
 
 class DeletionRefused(Exception):
     """The cluster refused the deletion; nothing was done."""
@@ -83,7 +87,7 @@ def delete_range(
 def _delete_in_parts(
     database: Database, keys: KeyRange, turns: Turns
 ) -> Generator[Deferred[Any], Any, Deletion]:
-    deleted = parts = 0
+    deleted = parts = waits = 0
     low = keys.low
     while True:
         yield turns.turn()
@@ -104,11 +108,15 @@ def _delete_in_parts(
         try:
             outcome: Outcome = yield database.write(command)
         except (Unavailable, NoSpace) as error:
+            if isinstance(error, NoSpace) and waits < MAX_WAITS:
+                waits += 1
+                yield deferLater(turns.clock, WAIT_SECONDS)
+                continue
             if deleted:
                 raise _interrupted(error) from error
             raise
         if outcome.status is OutcomeStatus.DONE:
-            parts += 1
+            parts, waits = parts + 1, 0
             deleted += outcome.results[-1]
             if high == keys.high:
                 return Deletion(outcome.revision, deleted, parts)

@@ -104,12 +104,14 @@ class History:
     @ivar written: bytes of history ever written.
     @ivar joined: number of changes that shared a revision with an earlier one, until
         `Store.take_joined` resets it.
+    @ivar deleted: bytes of the records that were deleted since the store was opened.
     """
 
     compacted: int = 0
     swept: int = 0
     written: int = 0
     joined: int = 0
+    deleted: int = 0
     _events: list[bytes] = field(factory=list)
     _records_bytes: int = 0
 
@@ -155,6 +157,7 @@ class History:
         batch.changes[history_key(key, revision)] = b""
         self._records_bytes += 2 * len(key) + len(old)
         self.joined += joins
+        self.deleted += len(key) + len(old)
         event = Event(CommandType.DELETE, previous, time_ms, key, joins)
         self._events.append(encode_event(event))
 

@@ -504,6 +504,15 @@ class Store(StoreReads):
         """Approximate size of the history that is kept, in bytes."""
         return self._history.size(self._batch)
 
+    @property
+    def deleted_bytes(self) -> int:
+        """See `History.deleted`."""
+        return self._history.deleted
+
+    def discarded_bytes(self) -> int:
+        """Approximate size of all history that was ever compacted, in bytes."""
+        return self._history.written - self.history_bytes()
+
     def history_within(self, max_bytes: int) -> int:
         """The revision to compact to, to keep about `max_bytes` of history."""
         return self._history.within(self._batch, max_bytes)

@@ -173,6 +173,29 @@ def test_deletes_alone_empty_a_full_disk(tmp_path, is_shared):
         assert node.process.poll() is None
 
 
+def test_with_all_history_kept_a_compaction_is_always_possible(tmp_path):
+    with (
+        mounted(tmp_path / "small", "200m") as place,
+        local_cluster(
+            tmp_path, 1, "--data-dir", str(place / "data"), "--history", "0"
+        ) as cluster,
+    ):
+        [node] = cluster.nodes.values()
+        fill(node, 10**6)
+        node.stop()
+        take_the_rest(place)
+        cluster.start()
+
+        def delete_and_compact():
+            deletion = ask("DELETE", node.url + "/_/kv?prefix=/k/")
+            body = b'{"revision": %d}' % node.status()["revision"]
+            assert ask("POST", node.url + "/_/compact", body).status in (200, 410)
+            return deletion.status == 200
+
+        until(delete_and_compact, "all is deleted")
+        until(lambda: node.put("after", VALUE).status == 204, "it goes on")
+
+
 def test_a_store_on_a_disk_of_its_own(tmp_path):
     data = tmp_path / "data"
     with (

@@ -67,13 +67,18 @@ def test_a_member_with_space_refuses_for_a_majority_without():
 
 
 @pytest.mark.parametrize("history", [0, 1000])
-def test_history_gives_way_unless_all_of_it_is_to_be_kept(history):
+@pytest.mark.parametrize("deletes", [False, True])
+def test_history_gives_way_unless_all_of_it_is_to_be_kept(history, deletes):
     cluster = Cluster(1, history_revisions=history)
     node = cluster.leader()
     for _ in range(8):
         cluster.put(node, b"k", bytes(MIB))
-    leave(cluster, 34 * MIB, node)
-    cluster.run(1)
+    leave(cluster, MIB, node)
+    cluster.run(5)
+    assert node.store.compacted_revision == 0
+    if deletes:
+        cluster.result(node.write(Delete(b"k")))
+    cluster.run(1 if deletes else 6)
     assert node.store.compacted_revision == (node.store.revision if history else 0)
 
 
@@ -104,6 +109,17 @@ def test_a_stalled_leader_leads_and_says_why_nothing_is_written():
     leader.store.engine.backlog = 0
     assert cluster.read(leader, b"k") == b"v"
     cluster.put(leader, b"k", b"x")
+
+
+def test_a_leader_that_stays_stalled_hands_over():
+    cluster = Cluster(3)
+    leader, follower, _ = roles(cluster)
+    cluster.settle()
+    leader.store.engine.backlog = FULL_BACKLOG
+    leave(cluster, None)
+    cluster.run(4)
+    assert not leader.is_ready()
+    cluster.put(follower, b"k", b"v")
 
 
 def test_a_stalled_follower_gathers_nothing_and_catches_up():
@@ -166,3 +182,15 @@ def test_a_snapshot_is_received_as_fast_as_the_disk_takes_it(monkeypatch):
     finished = sink.finish()
     assert not finished.called
     cluster.result(finished)
+
+
+def test_nothing_is_flushed_that_does_not_fit(monkeypatch):
+    cluster = Cluster(1)
+    node, asked = cluster.leader(), []
+    monkeypatch.setattr(MemoryEngine, "unflushed_bytes", 50 * MIB)
+    monkeypatch.setattr(MemoryEngine, "reclaim", lambda _: asked.append("reclaim"))
+    monkeypatch.setattr(MemoryEngine, "begin_flush", lambda _: asked.append("flush"))
+    leave(cluster, 20 * MIB, node)
+    assert asked == []
+    leave(cluster, 60 * MIB, node)
+    assert set(asked) == {"reclaim", "flush"}

@@ -15,17 +15,19 @@ def member_2(network, at, *starts):
     return member.start()
 
 
-def connected():
+def connected(starts=(11, 12)):
     network = Network()
     other = Member(network, 1, members=(1, 2)).start()
-    original = member_2(network, 2, 11, 12)
+    original = member_2(network, 2, *starts)
     network.run(1)
     return network, other, original
 
 
-@pytest.mark.parametrize("starts", [(11, 12, 13), (11, 13)])
-def test_a_copy_is_refused_with_both_addresses(starts):
-    network, other, original = connected()
+@pytest.mark.parametrize(
+    ("known", "starts"), [((11, 12), (11, 12, 13)), ((11, 12), (11, 13)), ((), (13,))]
+)
+def test_a_copy_is_refused_with_both_addresses(known, starts):
+    network, other, original = connected(known)
     copy = member_2(network, 9, *starts)
     network.run(1)
     _, refusal = copy.refusals[-1]
