@@ -27,6 +27,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.settings import NO_HISTORY
 from kvdb.raft.progress import ProgressState
 from kvdb.store.commands import Compact, Outcome
 from kvdb.store.history import MARK_BYTES
@@ -169,7 +170,7 @@ class Compaction(PumpObserver):
         target = 0
         if not bound:
             return target
-        if self._history_gives_way():
+        if bound == NO_HISTORY or self._history_gives_way():
             return store.revision
         kept = store.revision - store.compacted_revision
         if kept > bound + bound // HISTORY_SLACK:

@@ -4,9 +4,13 @@ Settings of a node, with their defaults.
 
 from __future__ import annotations
 
+from typing import Final
+
 from attrs import frozen
 
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
+
+NO_HISTORY: Final = -1
 
 
 @frozen(slots=True, kw_only=True)
@@ -26,7 +30,7 @@ class NodeSettings:
         slightly behind needs no snapshot; at most `snapshot_count`.
     @ivar catch_up_bytes: the same in bytes of log, whichever is less.
     @ivar history_revisions: number of revisions of history kept; 0: all of them, until
-        a client requests a compaction.
+        a client requests a compaction; `NO_HISTORY`: none.
     @ivar history_bytes: the same in bytes of history, whichever is less.
     @ivar segment_bytes: size of a file of the log.
     @ivar low_space_bytes: free disk space below which there is an alarm; 0: never.

@@ -96,10 +96,12 @@ class RealHost:
     @ivar reactor: the process's reactor.
     @ivar log_observer: writes the log; None if twist does.
     @ivar logs_json: whether log and last message are JSON.
+    @ivar namespaces: see `logs.FORMER_NAMESPACES`.
     """
 
     log_observer: ILogObserver | None = None
     logs_json: bool = False
+    namespaces: str | None = None
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
@@ -182,7 +184,7 @@ class RealHost:
             {
                 "log_time": self.time_of_day(),
                 "log_level": level,
-                "log_namespace": log.namespace,
+                "log_namespace": logs.namespace_in(self.namespaces, log.namespace),
                 "log_format": "{why}",
                 "why": why,
             }

@@ -21,8 +21,9 @@ import math
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import IO, Any, Final, cast
 
 from twisted.logger import (
@@ -39,6 +40,7 @@ from twisted.logger import (
 from twisted.python.components import Componentized
 from twisted.python.logfile import LogFile
 from twisted.python.usage import Options
+from zope.interface import provider
 
 TEXT: Final = "text"
 JSON: Final = "json"
@@ -52,6 +54,37 @@ MAX_NUMBER_BITS: Final = 1024
 DEFAULT_LEVEL: Final = "info"
 DEFAULT_FILE: Final = "twistd.log"
 """The log file of a daemon; twistd's default."""
+
+FORMER_NAMESPACES: Final[Mapping[str, Mapping[str, str]]] = {
+    "0.1.0": {"kvdb.server": "kvdb.server.service", "kvdb.tls": "kvdb.tls.reload"},
+    "f4a6f46": {
+        "kvdb.http": "kvdb.rest",
+        "kvdb.server": "kvdb.service",
+        "kvdb.server.security": "kvdb.security",
+        "kvdb.tls": "kvdb.reloading",
+    },
+}
+"""What releases had in place of the present ones, for `--log-namespaces`."""
+
+
+def namespace_in(release: str | None, namespace: str) -> str:
+    """The name of a namespace in a release; None for this one."""
+    return FORMER_NAMESPACES.get(release or "", {}).get(namespace, namespace)
+
+
+def _renaming(
+    make: Callable[[IO[Any]], Any], release: str | None, file: IO[Any]
+) -> Any:
+    """The observer that `make` gives for `file`, with the namespaces of a release."""
+    observer = make(file)
+
+    def observe(event: LogEvent) -> None:
+        namespace = event.get("log_namespace")
+        if isinstance(namespace, str):
+            event = {**event, "log_namespace": namespace_in(release, namespace)}
+        observer(event)
+
+    return observer if release is None else provider(ILogObserver)(observe)
 
 
 def json_line(event: LogEvent) -> str:
@@ -128,7 +161,9 @@ _OBSERVERS: Final[dict[str, Callable[[IO[Any]], FileLogObserver]]] = {
 }
 
 
-def observer_to(file: IO[Any], form: str, level: str) -> ILogObserver:
+def observer_to(
+    file: IO[Any], form: str, level: str, namespaces: str | None = None
+) -> ILogObserver:
     """
     Make an observer that writes events to `file`.
 
@@ -136,12 +171,17 @@ def observer_to(file: IO[Any], form: str, level: str) -> ILogObserver:
     @param level: one of `LEVELS`; less severe events are omitted.
     """
     lowest = LogLevelFilterPredicate(defaultLogLevel=LogLevel.levelWithName(level))
-    observer: ILogObserver = FilteringLogObserver(_OBSERVERS[form](file), [lowest])
+    writing = _renaming(_OBSERVERS[form], namespaces, file)
+    observer: ILogObserver = FilteringLogObserver(writing, [lowest])
     return observer
 
 
 def set_up(
-    runner: Options | None, form: str | None, level: str | None, reactor: Any
+    runner: Options | None,
+    form: str | None,
+    level: str | None,
+    reactor: Any,
+    namespaces: str | None = None,
 ) -> ILogObserver | None:
     """
     Configure the log of the runner.
@@ -149,6 +189,7 @@ def set_up(
     @param runner: the options of twistd or twist; None without either, as in tests.
     @param form, level: None for the default.
     @param reactor: rotates the log file on SIGUSR1, as `twistd` does.
+    @param namespaces: see `FORMER_NAMESPACES`.
     @return: for `twistd`, the observer to set on its application
         (`put_on_application`); None for `twist`.
     @raise SystemExit: with the reason, if the log cannot be opened or configured.
@@ -158,18 +199,23 @@ def set_up(
     if "fileLogObserverFactory" in runner:  # twist
         if form is not None:
             runner["fileLogObserverFactory"] = _OBSERVERS[form]
+        if namespaces is not None:
+            make = runner["fileLogObserverFactory"]
+            runner["fileLogObserverFactory"] = partial(_renaming, make, namespaces)
         if level is not None:
             runner["logLevel"] = LogLevel.levelWithName(level)
         return None
     for name in ("logger", "syslog"):
         if runner.get(name):
-            if form is None and level is None:
+            if form is None and level is None and namespaces is None:
                 return None
             raise SystemExit(
                 f"kvdb: --log-format and --log-level cannot be combined with twistd's"
-                f" --{name}"
+                f" --{name}" + (", nor can --log-namespaces" if namespaces else "")
             )
-    return observer_to(_open(runner, reactor), form or TEXT, level or DEFAULT_LEVEL)
+    return observer_to(
+        _open(runner, reactor), form or TEXT, level or DEFAULT_LEVEL, namespaces
+    )
 
 
 def _open(runner: Options, reactor: Any) -> IO[Any]:

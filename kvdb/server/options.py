@@ -14,7 +14,7 @@ import getopt
 import os
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -25,10 +25,10 @@ from twisted.python import usage
 from kvdb import __version__
 from kvdb.http.site import IDLE_SECONDS, MAX_CONNECTIONS
 from kvdb.http.web_pages import parse_host, parse_origin
-from kvdb.node.settings import NodeSettings
+from kvdb.node.settings import NO_HISTORY, NodeSettings
 from kvdb.peer.report import MAX_TEXT_BYTES
 from kvdb.server.config_file import ConfigError, read_config
-from kvdb.server.logs import FORMATS, LEVELS
+from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.preflight import MAX_CONNECTIONS_LIMIT, StartupError, check_runner
 from kvdb.server.settings import Settings
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_VALUE_BYTES
@@ -57,6 +57,9 @@ container has `KVDB_PORT=tcp://10.0.0.1:12380`, as with Docker's links."""
 _PLATFORM_VALUE: Final = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 """How such values begin: with a URL scheme (RFC 3986, section 3.1)."""
 
+FORMER_NAMES: Final = {"host": "listen-host"}
+"""Of options that were renamed: they work wherever the present ones do."""
+
 _TLS_FILES: Final = ("cert", "key", "trusted-ca")
 
 
@@ -67,6 +70,10 @@ def _number(low: int, high: int) -> Callable[[str], int]:
         raise ValueError(f"{text!r} is not a number from {low} to {high}")
 
     return parse
+
+
+def _history(text: str) -> int:
+    return NO_HISTORY if text == "none" else _number(0, 10**12)(text)
 
 
 def _seconds(text: str) -> float:
@@ -304,8 +311,8 @@ class Options(usage.Options):
             "history",
             "100000",
             "Number of past revisions to keep; 0: all, until they are compacted on"
-            " request.",
-            _number(0, 10**12),
+            " request; none: only current values.",
+            _history,
         ),
         _option(
             "history-bytes",
@@ -373,6 +380,16 @@ class Options(usage.Options):
             "Lowest level of events to log.  [default: info]",
             _one_of(*LEVELS),
         ),
+        _option(
+            "log-namespaces",
+            None,
+            f"Use those of an earlier release: {' or '.join(FORMER_NAMESPACES)}.",
+            _one_of(*FORMER_NAMESPACES),
+        ),
+        *(
+            _option(old, None, f"The former name of --{new}.")
+            for old, new in FORMER_NAMES.items()
+        ),
     ]
     optFlags = [
         ["join", None, "Join an existing cluster."],
@@ -428,6 +445,31 @@ class Options(usage.Options):
             if told.get(name, False) if said is None else said:
                 first.append(f"--{name}")
         super().parseOptions([*first, *typed])
+        names = {
+            name for name, _ in getopt.getopt(typed, self.shortOpt, self.longOpt)[0]
+        }
+
+        def precedence(name: str) -> tuple[bool, ...]:
+            return f"--{name}" in names, _environment(name) is not None, name in told
+
+        for old, new in FORMER_NAMES.items():
+            pairs = zip(precedence(old), precedence(new), strict=True)
+            if next(filter(any, pairs), None) == (True, False):
+                self[new] = self[old]
+
+    def notes(self) -> Iterator[str]:
+        """What has changed about the options that are given."""
+        for old, new in FORMER_NAMES.items():
+            if self[old] is not None:
+                yield (
+                    f"--{old} ({_variable(old)}) is now named --{new},"
+                    f" which is {self[new]}"
+                )
+        if self["history"] == 0:
+            yield (
+                "--history 0 keeps all history until it is compacted;"
+                " --history none keeps none"
+            )
 
     def parseArgs(self, *words: str) -> None:
         """Refuse positional arguments."""

@@ -508,10 +508,17 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         telling = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
         telling.setServiceParent(kvdb)
     kvdb.log_observer = logs.set_up(
-        options.parent, options["log-format"], options["log-level"], reactor
+        options.parent,
+        options["log-format"],
+        options["log-level"],
+        reactor,
+        options["log-namespaces"],
     )
     host.log_observer = kvdb.log_observer
     host.logs_json = options["log-format"] == logs.JSON
+    host.namespaces = options["log-namespaces"]
+    for line in options.notes():
+        log.info("{line}", line=line)
     for line in ignored_variables():
         log.warn("{line}", line=line)
     return kvdb
