@@ -20,6 +20,10 @@ from kvdb.access.secrets import MAX_SECRET_BYTES, SALT_BYTES, hash_secret
 from kvdb.cli.options import Group
 
 
+class InvalidEntry(click.UsageError):
+    """The name, a role or the secret is invalid."""
+
+
 @click.group("user", cls=Group)
 def user() -> None:
     """Create users for the access file."""
@@ -36,7 +40,7 @@ def hash_(name: str, roles: tuple[str, ...], generate: bool) -> None:
     try:
         text = user_entry(name, os.fsencode(secret), roles)
     except ValueError as error:
-        raise click.UsageError(str(error)) from None
+        raise InvalidEntry(str(error)) from None
     if generate:
         click.echo(f"secret (not shown again): {secret}", err=True)
         click.echo(f"Authorization: Bearer {name}.{secret}", err=True)
@@ -69,5 +73,5 @@ def _ask() -> str:
         return sys.stdin.readline().rstrip("\r\n")
     secret = getpass.getpass("secret: ")
     if getpass.getpass("again: ") != secret:
-        raise click.UsageError("the two secrets differ")
+        raise InvalidEntry("the two secrets differ")
     return secret

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from kvdb.client.model import (
         Delete,
         Deletion,
+        Entry,
         Event,
         Health,
         KeyValue,
@@ -58,6 +59,7 @@ __all__ = [
     "Conflict",
     "Delete",
     "Deletion",
+    "Entry",
     "Event",
     "Forbidden",
     "Health",

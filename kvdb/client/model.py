@@ -50,6 +50,10 @@ class KeyValue:
     version: int
 
 
+Entry = KeyValue
+"""Its former name."""
+
+
 @frozen(slots=True)
 class Page:
     """

@@ -269,7 +269,7 @@ def address_of(path: bytes) -> str:
         return "/_/leases/ID"
     if path.startswith(UI_PREFIX) and path != UI_PREFIX:
         return "/_/ui/FILE"
-    if path.startswith(ETCD_PREFIXES):
+    if path.startswith(ETCD_PREFIXES) and is_reserved(path):
         return "/v3/CALL"
     if is_reserved(path):
         name = path.decode("latin-1")
@@ -285,6 +285,8 @@ def methods_of(path: bytes) -> Mapping[str, Endpoint]:
 def endpoint_of(method: bytes, path: bytes) -> Endpoint | None:
     """The row of a request, or None."""
     name = method.decode("latin-1")
+    if name == "POST" and path.startswith(ETCD_PREFIXES):
+        return _PATHS["/v3/CALL"][name]  # also for a call that it does not know
     if path[1:].isdigit():
         member = _PATHS["/ID"].get(name)
         if member is not None:

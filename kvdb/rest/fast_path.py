@@ -36,6 +36,7 @@ from twisted.web import http, server
 from kvdb.access.guard import Guard
 from kvdb.access.rules import Principal
 from kvdb.database import Database, Unavailable
+from kvdb.etcd.gateway import ETCD_PREFIXES
 from kvdb.http.checks import check_host
 from kvdb.http.connection import Counted, HTTPConnection, PlainRequest
 from kvdb.http.responses import (
@@ -59,7 +60,7 @@ MAX_CACHED_HEADS: Final = 512
 """Size of the cache of header sections; clients repeat the same ones."""
 
 _RESERVED: Final = b"|".join(
-    [re.escape(prefix) for prefix in RESERVED_PREFIXES]
+    [re.escape(prefix) for prefix in (*RESERVED_PREFIXES, *ETCD_PREFIXES)]
     + [re.escape(name) + rb"[ ?]" for name in RESERVED_NAMES]
 )
 _LINE: Final = re.compile(

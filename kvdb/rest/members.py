@@ -12,6 +12,7 @@ from attrs import asdict, frozen
 from twisted.internet.defer import Deferred, TimeoutError, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb import __version__
 from kvdb.database import Database, DatabaseError, UnknownMember
 from kvdb.etcd.version import CLUSTER_VERSION, VERSION
 from kvdb.http.checks import check_query
@@ -33,6 +34,7 @@ class MemberResource:
 
     database: Database
     clock: IReactorTime
+    strict_version: bool = False
 
     # The API of the original kv-db: POST /4 with the URL as body, DELETE /3.
 
@@ -160,8 +162,10 @@ class MemberResource:
         return json_response(200, asdict(status), _leader_header(status.leader))
 
     def version(self, call: ApiRequest) -> Response:
-        """`GET /version`: as etcd's, since some clients refuse any other field."""
+        """`GET /version`: etcd's fields, and the release of kvdb."""
         versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
+        if not self.strict_version:
+            versions["kvdb"] = __version__
         return _as_etcd(200, versions)
 
     def live(self, call: ApiRequest) -> Response:

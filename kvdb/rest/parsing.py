@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from kvdb.etcd.gateway import ETCD_PREFIXES
+from kvdb.etcd.gateway import ETCD_PREFIXES, PATHS
 from kvdb.http.checks import entity_tags
 from kvdb.http.responses import Problem
 from kvdb.store.commands import (
@@ -30,7 +30,11 @@ KEY_PREFIX: Final = b"/_/key/"
 
 UI_PREFIX: Final = b"/_/ui/"
 RESERVED_NAMES: Final = frozenset({b"/health", b"/metrics", b"/version", b"/_"})
-RESERVED_PREFIXES: Final = (b"/_/", *ETCD_PREFIXES)
+RESERVED_PREFIXES: Final = (b"/_/", b"/v3/")
+_ETCD_CALLS: Final = frozenset(
+    prefix + call.encode() for prefix in ETCD_PREFIXES for call in PATHS
+)
+"""Below etcd's other prefixes, all else is a key."""
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEASE_ID = re.compile(rb"[0-9A-Fa-f]{1,16}")
@@ -74,7 +78,11 @@ def _one_spelling(path: bytes) -> bytes:
 
 def is_reserved(path: bytes) -> bool:
     """Whether `path` is an address reserved by kvdb, not a key."""
-    return path in RESERVED_NAMES or path.startswith(RESERVED_PREFIXES)
+    return (
+        path in RESERVED_NAMES
+        or path.startswith(RESERVED_PREFIXES)
+        or path in _ETCD_CALLS
+    )
 
 
 def key_of(path: bytes, max_bytes: int) -> bytes:

@@ -57,6 +57,7 @@ class RestSettings:
     @ivar max_connections: further connections are refused.
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: other origins whose pages may use the API.
+    @ivar strict_version: whether `/version` has only the fields of etcd.
     """
 
     max_key_bytes: int = MAX_KEY_BYTES
@@ -66,6 +67,7 @@ class RestSettings:
     max_connections: int = MAX_CONNECTIONS
     hosts: Hosts | None = None
     origins: Origins = Origins()
+    strict_version: bool = False
 
 
 def make_site(
@@ -94,7 +96,7 @@ def make_site(
     services = make_services(database, clock, turns, guard, longest_key)
     resources = Resources(
         KeyResource(database, longest_key, longest_value, turns, grants),
-        MemberResource(database, clock),
+        MemberResource(database, clock, settings.strict_version),
         ListResource(database, longest_key, turns),
         TransactionResource(database, longest_key, longest_value, turns),
         LeaseResource(database, grants, longest_key, turns),

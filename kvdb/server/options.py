@@ -393,6 +393,7 @@ class Options(usage.Options):
     ]
     optFlags = [
         ["join", None, "Join an existing cluster."],
+        ["strict-version", None, "Give only etcd's fields at /version."],
         ["client-cert-auth", None, "Require certificates from clients."],
         [
             "peer-client-cert-auth",
@@ -572,6 +573,7 @@ class Options(usage.Options):
             allowed_origins=self["allowed-origins"] or (),
             idle_seconds=self["idle-timeout"],
             max_connections=self["max-connections"],
+            strict_version=bool(self["strict-version"]),
             node=NodeSettings(
                 name=self["name"] or "",
                 tick=self["tick"] / 1000,

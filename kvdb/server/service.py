@@ -289,6 +289,7 @@ class HTTPService(Service):
             max_connections=settings.connections,
             idle_seconds=settings.idle_seconds,
             hosts=hosts,
+            strict_version=settings.strict_version,
             origins=Origins(settings.allowed_origins),
         )
         peers = self._node_service.peers

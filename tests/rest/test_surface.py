@@ -402,7 +402,8 @@ class Members(SynchronousTestCase):
 
     def test_the_version_is_as_etcd_gives_it(self) -> None:
         body = b'{"etcdserver":"3.5.21","etcdcluster":"3.5.0"}\n'
-        self.assertEqual(self.ask("GET", "/version").body, body)
+        strict = Server(RestSettings(strict_version=True))
+        self.assertEqual(strict.ask("GET", "/version").body, body)
 
     def test_health_checks_time_out_quickly(self) -> None:
         self.server.database.hold = True

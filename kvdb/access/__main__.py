@@ -1,0 +1,21 @@
+"""`python -m kvdb.access hash NAME`, the former name of `kvdbctl user hash NAME`."""
+
+import sys
+
+import click
+
+from kvdb.cli.console import FAILED, INTERRUPTED
+from kvdb.cli.user import InvalidEntry, user
+
+if __name__ == "__main__":
+    try:
+        user.main(
+            prog_name="python -m kvdb.access",
+            standalone_mode=False,
+            help_option_names=["-h", "--help"],
+        )
+    except click.ClickException as error:
+        click.echo(f"kvdb.access: {error.format_message()}", err=True)
+        sys.exit(FAILED if isinstance(error, InvalidEntry) else error.exit_code)
+    except click.Abort:
+        sys.exit(INTERRUPTED)

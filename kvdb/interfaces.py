@@ -1,0 +1,41 @@
+"""The former name of `kvdb.database`, with the names that it had."""
+
+from kvdb.database import (
+    Backup,
+    Change,
+    CompactedRevision,
+    Database,
+    DatabaseError,
+    MembershipRefused,
+    MemberStatus,
+    NodeStatus,
+    NoSpace,
+    OutcomeUnknown,
+    Selection,
+    Unavailable,
+    UnknownMember,
+    Watch,
+    WatchListener,
+)
+from kvdb.database import BatchListener as Audience
+from kvdb.database import Completion as Caller
+
+__all__ = [
+    "Audience",
+    "Backup",
+    "Caller",
+    "Change",
+    "CompactedRevision",
+    "Database",
+    "DatabaseError",
+    "MemberStatus",
+    "MembershipRefused",
+    "NoSpace",
+    "NodeStatus",
+    "OutcomeUnknown",
+    "Selection",
+    "Unavailable",
+    "UnknownMember",
+    "Watch",
+    "WatchListener",
+]

@@ -1,0 +1,1 @@
+"""What released states have promised: their data opens, and their programs work."""
