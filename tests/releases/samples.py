@@ -1,0 +1,160 @@
+"""
+Samples of what each released state has stored, made by that state's own code.
+
+    python -m tests.releases.samples COMMIT     makes samples/COMMIT.tar.xz
+
+A sample has `data/`, the directory of a member that was killed, with a part of the
+writes in its log alone; `backup`; and `reads.json`, what a client got from that member.
+
+Rule: a sample is never made again.  What a release can store in addition gets a write
+and a read here, before its sample is made.
+"""
+
+import json
+import sys
+import tarfile
+from base64 import b64encode
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.support.processes import LocalCluster, ask
+from tests.support.releases import RELEASES, code_of
+
+SAMPLES = Path(__file__).with_name("samples")
+LEARNER = 9
+NOWHERE = "http://127.0.0.1:1"
+RETRY = {"Idempotency-Key": "retried"}
+
+
+def text(data):
+    return b64encode(data).decode()
+
+
+def send(url, line, body=None, headers=None):
+    """A request as the user root, if there are users."""
+    method, target = line.split()
+    data = json.dumps(body) if isinstance(body, dict) else body
+    data = data.encode() if isinstance(data, str) else data
+    root = {"Authorization": "Basic " + text(b"root:root")}
+    return ask(method, url + target, data, root | (headers or {}))
+
+
+def writes(protocol, part):
+    """Everything that a release can store; once for the store, once for the log."""
+    name = f"/{part}"
+    if protocol >= 5:
+        yield "POST /_/compact", {"revision": 100, "advance": True}
+    for value in ("first", "second", "é\n"):
+        yield f"PUT {name}/text", value
+    yield f"PUT {name}/%00%ff", bytes(range(256))
+    yield f"PUT {name}/empty", "", {"If-None-Match": "*"}
+    for _ in range(3):  # enough history for a mark of its size
+        yield f"PUT {name}/long", bytes(400_000)
+    yield (f"DELETE {name}/long",)
+    yield "PUT /retried", "once", RETRY
+    yield f"POST /{part + 1}", NOWHERE, {"Idempotency-Key": f"member {part}"}
+    yield (f"DELETE /{part + 1}",)
+    if protocol < 4:
+        return
+    for lease in (part, part + 2):
+        yield "POST /v3/lease/grant", {"ID": lease, "TTL": 10**8}
+        yield f"PUT /_/key/leased{lease}?lease={lease}", "v"
+    yield (f"POST /_/leases/{part}",)
+    yield (f"DELETE /_/leases/{part + 2}",)
+    both = [{"put": f"{name}/a", "value": "1"}, {"put": f"{name}/b", "value": "2"}]
+    yield "POST /_/txn", {"then": both}, {"Idempotency-Key": f"both {part}"}
+    user = "root" if part == 1 else "ann"
+    right = {"permType": "READ", "key": text(b"/1/"), "range_end": text(b"/10")}
+    yield "POST /v3/auth/role/add", {"name": user}
+    yield "POST /v3/auth/role/grant", {"name": user, "perm": right}
+    yield "POST /v3/auth/user/add", {"name": user, "password": user}
+    yield "POST /v3/auth/user/grant", {"user": user, "role": user}
+    if part == 1:
+        yield "POST /v3/auth/enable", {}
+        yield "POST /v3/auth/authenticate", {"name": "root", "password": "root"}
+        yield "POST /_/compact", {"revision": 102 if protocol >= 5 else 3}
+    else:
+        yield "POST /v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}
+
+
+def reads_of_the_data(protocol):
+    """Their responses are the same in a restored cluster."""
+    yield ("GET /_/kv",)
+    yield ("GET /1/%00%ff",)
+    yield "PUT /retried", "once", RETRY
+    if protocol >= 4:
+        ann = {"Authorization": "Basic " + text(b"ann:ann")}
+        yield from (("GET /1/text", None, ann), ("GET /2/text", None, ann))
+        yield from (("GET /_/leases",), ("GET /_/leases/1",), ("GET /_/leases/2",))
+        yield "POST /v3/auth/user/list", {}
+        yield "POST /v3/auth/role/get", {"role": "ann"}
+        yield "POST /v3/maintenance/alarm", {"action": "GET"}
+
+
+def reads_of_the_cluster(newest):
+    """History, and members that were removed."""
+    for revision in range(max(1, newest - 30), newest + 1):
+        yield from ((f"GET /{part}/text?revision={revision}",) for part in (1, 2))
+    yield from ((f"POST /{node}", "http://127.0.0.1:2") for node in (2, 3))
+
+
+def read(url, request):
+    """What lasts of a response."""
+    response = send(url, *request)
+    found = {"status": response.status, "etag": response.headers.get("ETag")}
+    if response.status >= 400:
+        return found
+    if "json" not in response.headers.get("Content-Type", ""):
+        return {**found, "body": text(response.body)}
+
+    def lasting(fields):
+        passing = ("header", "revision", "seconds_left")
+        return {name: one for name, one in fields.items() if name not in passing}
+
+    return {**found, "body": json.loads(response.body, object_hook=lasting)}
+
+
+def make(commit, directory):
+    """Make the sample of a state, with an empty directory to work in."""
+    protocol = RELEASES[commit]
+    cluster = LocalCluster(directory, ["--data-dir", "data"])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    (directory / "code").mkdir()
+    node.tree = code_of(commit, directory / "code")
+    try:
+        for part in (1, 2):
+            cluster.start()
+            for request in writes(protocol, part):
+                response = send(node.url, *request)
+                assert response.status < 300, (request[0], response)
+            if part == 1:
+                node.stop()
+        assert send(node.url, f"POST /{LEARNER}", NOWHERE).status == 204
+        newest = send(node.url, "GET /_/status").json()["revision"]
+        asked = {
+            "data": reads_of_the_data(protocol),
+            "cluster": reads_of_the_cluster(newest),
+        }
+        reads = {
+            kind: [(one, read(node.url, one)) for one in asked[kind]] for kind in asked
+        }
+        (directory / "reads.json").write_text(json.dumps(reads, indent=1))
+        (directory / "backup").write_bytes(send(node.url, "GET /_/snapshot").body)
+    finally:
+        cluster.end()
+    with tarfile.open(SAMPLES / f"{commit}.tar.xz", "x:xz") as sample:
+        for name in ("data", "backup", "reads.json"):
+            sample.add(directory / name, name, filter=_without_the_machine)
+
+
+def _without_the_machine(file):
+    file.uid, file.gid, file.uname, file.gname = 0, 0, "", ""
+    return None if Path(file.name).name.startswith("LOG") else file
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2 or sys.argv[1] not in RELEASES:
+        sys.exit("requires a commit that tests/support/releases.py lists")
+    with TemporaryDirectory() as place:
+        make(sys.argv[1], Path(place))

@@ -1,0 +1,34 @@
+"""Nothing that programs could use at a release is missing."""
+
+import os
+import re
+
+from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
+from tests.releases.surface import FILE, REQUESTS, surface
+
+
+def is_kept(line, found):
+    """A call may also require fewer arguments than it did."""
+    call, _, arguments = line.partition(" can be called with ")
+    given = set(re.findall(r"\w+", arguments))
+    return line in found or (
+        bool(arguments)
+        and any(
+            set(re.findall(r"\w+", other.partition(" with ")[2])) <= given
+            for other in found
+            if other.startswith(f"{call} can be called with ")
+        )
+    )
+
+
+def test_nothing_is_missing(tmp_path):
+    released, found = FILE.read_text().splitlines(), surface(tmp_path)
+    missing = [line for line in released if not is_kept(line, found)]
+    assert released and not missing, "keep an alias for:\n" + "\n".join(missing)
+    if os.environ.get("RELEASE"):
+        assert found <= set(released), "run python -m tests.releases.surface"
+
+
+def test_each_endpoint_is_asked():
+    lines = [line.partition("?")[0].encode() for line, _ in REQUESTS]
+    assert {endpoint_of(*line.split()) for line in lines} == set(ENDPOINTS)
