@@ -147,7 +147,8 @@ release: $(ALL)  ## Build the wheels and the source distribution in dist/, and c
 	@$(INSTALL) -e '.[release]'
 	@$(BIN)/python scripts/build_release.py dist
 	@$(BIN)/python -m twine check --strict dist/*
-	@RELEASE=dist $(BIN)/python -m pytest -q tests/end_to_end/test_install.py
+	@RELEASE=dist $(BIN)/python -m pytest -q -n 2 tests/end_to_end/test_install.py \
+		tests/releases/test_*.py tests/releases/from_git.py
 
 format: $(ALL)  ## Format the code.
 	@$(BIN)/ruff format .

@@ -1,3 +1,3 @@
 """kvdb: a key-value store replicated by Raft, on Twisted."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

@@ -12,6 +12,8 @@ from tests.support import ROOT
 PAGES = [
     ROOT / "README.md",
     ROOT / "CONTRIBUTING.md",
+    ROOT / "CHANGELOG.md",
+    ROOT / "SECURITY.md",
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 METAPHORS = re.compile(r"\b(rooms?|floors?|house|whoever|anew)\b", re.IGNORECASE)

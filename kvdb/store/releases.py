@@ -8,7 +8,7 @@ numbers below are those versions::
     1, 2   before release 0.1.0
     3      release 0.1.0
     4      transactions, leases, users, alarms, names of members
-    5      revisions that are advanced
+    5      release 0.2.0: revisions that are advanced
 
 A member stops at a command that it does not know, and cannot open a later format.  So
 a command is proposed, and a format used, only once all members know it

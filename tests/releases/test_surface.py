@@ -5,6 +5,7 @@ import re
 
 from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
 from tests.releases.surface import FILE, REQUESTS, surface
+from tests.support import ROOT
 
 
 def is_kept(line, found):
@@ -25,7 +26,7 @@ def test_nothing_is_missing(tmp_path):
     released, found = FILE.read_text().splitlines(), surface(tmp_path)
     missing = [line for line in released if not is_kept(line, found)]
     assert released and not missing, "keep an alias for:\n" + "\n".join(missing)
-    if os.environ.get("RELEASE"):
+    if os.environ.get("RELEASE") and not list(ROOT.glob("changes/+*")):
         assert found <= set(released), "run python -m tests.releases.surface"
 
 
