@@ -39,7 +39,8 @@ def checkout(shell: Shell) -> Shell:
     (here / "Procfile").write_text(shell.here((ROOT / "Procfile").read_text()))
     (here / ".curlrc").write_text("silent\nshow-error\n")
     shell.replaced = {**shell.replaced, "make ": "make -o .venv/.runs "}
-    shell.environment = {"CURL_HOME": str(here)}
+    # A make that runs below "make test" would tell each directory that it enters.
+    shell.environment = {"CURL_HOME": str(here), "MAKELEVEL": "0", "MAKEFLAGS": ""}
     shell.same = any_figures
     return shell
 
