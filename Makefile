@@ -148,7 +148,7 @@ release: $(ALL)  ## Build the wheels and the source distribution in dist/, and c
 	@$(BIN)/python scripts/build_release.py dist
 	@$(BIN)/python -m twine check --strict dist/*
 	@RELEASE=dist $(BIN)/python -m pytest -q -n 2 tests/end_to_end/test_install.py \
-		tests/releases/test_*.py tests/releases/from_git.py
+		tests/end_to_end/test_mixed_versions.py tests/releases/test_*.py tests/releases/from_git.py
 
 format: $(ALL)  ## Format the code.
 	@$(BIN)/ruff format .

@@ -11,9 +11,9 @@ from tests.dashboard.browser import chromium, open_page
 from tests.support.processes import LocalCluster, local_cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def browser() -> Iterator[Any]:
-    """A Chromium."""
+    """A Chromium.  While it is open, no other test can run a loop of asyncio."""
     with chromium() as found:
         yield found
 
@@ -25,7 +25,7 @@ def page(browser: Any) -> Iterator[Any]:
         yield made
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def calm(
     browser: Any, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[LocalCluster]:

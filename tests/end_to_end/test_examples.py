@@ -17,7 +17,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvdb.etcd.messages import RangeRequest
-from kvdb.server.options import Options
+from kvdb.server.options import FORMER_NAMES, Options
 from tests.support import ROOT
 from tests.support.grpc_methods import method
 from tests.support.processes import PATIENCE, Process, ask, local_cluster, until
@@ -191,7 +191,7 @@ def test_the_options_file_is_complete() -> None:
     text = (EXAMPLES / "kvdb.toml").read_text()
     shown = set(tomllib.loads(text)) | set(re.findall(r"^# ([\w-]+) =", text, re.M))
     names = {name for name, *_ in [*Options.optParameters, *Options.optFlags]}
-    assert shown == names - {"config"}
+    assert shown == names - {"config", *FORMER_NAMES}
     for name, _, default, *_ in Options.optParameters:
         value = tomllib.loads(text).get(name)
         if default is not None and value is not None and name != "cluster":

@@ -1,10 +1,13 @@
 """
 Each released state and this one in one cluster: a rolling upgrade under load, taken
 back before its last member, and then completed.
+
+`make slow` takes the oldest and the newest of them, `make release` all.
 """
 
 import itertools
 import json
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -16,6 +19,10 @@ from kvdb.client.sync import Client
 from kvdb.store.releases import MAX_VERSION
 from tests.support.processes import PATIENCE, LocalCluster, ask, until
 from tests.support.releases import RELEASES, code_of
+
+COMMITS = list(RELEASES)
+if "RELEASE" not in os.environ:
+    del COMMITS[1:-1]
 
 FEATURES = {
     "/_/leases": (4, {"ttl": 600}),
@@ -100,7 +107,7 @@ def check_features(node, protocol):
             assert response.status in (200, 201), response
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", COMMITS)
 def test_a_rolling_upgrade_and_the_way_back(commit, tmp_path, tmp_path_factory):
     earlier, protocol = (
         code_of(commit, tmp_path_factory.mktemp(commit)),

@@ -160,7 +160,9 @@ def test_removals_with_a_paused_leader() -> None:
     faults = [fault for fault in whole.faults if fault.seed in chosen]
     assert [fault.kind for fault in faults] == list(chosen.values())
     counts: Counter[str] = Counter()
-    for seed in range(12):  # it draws the machine and the time
+    for seed in range(40):  # it draws the machine and the time
+        if counts["members removed together"] >= 3:
+            break
         faults[-1] = evolve(faults[-1], seed=seed)
         report = run(evolve(whole, faults=faults, seconds=20.2))
         assert report.violation is None

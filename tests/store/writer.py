@@ -7,12 +7,14 @@ After each batch it prints the index up to which entries are known to be durable
 from __future__ import annotations
 
 import sys
+import time
 from random import Random
 from typing import Final
 
 from kvdb.raft.messages import Entry
 from kvdb.store.commands import Command, Compact, Delete, Put
 from kvdb.store.engine import rocks
+from kvdb.store.engine.base import FULL_BACKLOG
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import RealFileSystem
@@ -50,6 +52,9 @@ def write(directory: str) -> None:
         bootstrap(store)
     random = Random(store.applied_index)
     while True:
+        # As a node does, or the engine's threads would get no processor.
+        while store.engine.backlog >= FULL_BACKLOG:
+            time.sleep(0.001)
         first = store.applied_index + 1
         count = random.randrange(1, 10)
         store.apply([made_entry(index) for index in range(first, first + count)])
