@@ -183,10 +183,10 @@ class Guard:
         """How often the rules have changed."""
         return self._generation
 
-    def known(self, header: bytes) -> Principal | None:
+    def known(self, header: bytes | None) -> Principal | None:
         """The principal of this `Authorization` header, if it was accepted before."""
-        if self.access is None:
-            return UNRESTRICTED
+        if header is None or self.access is None:
+            return self.anonymous
         user = self._right.get(self._digest(header))
         return None if user is None else user.principal
 

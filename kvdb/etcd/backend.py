@@ -11,14 +11,15 @@ from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.access.rights import Need
+from kvdb.access.rights import Need, reads
 from kvdb.database import Database, Position
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, Pending
 from kvdb.etcd.messages import ResponseHeader
-from kvdb.etcd.permissions import Permissions
+from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.http.turns import Turns
 from kvdb.key_range import KeyRange, one_key
+from kvdb.queries.lease_rights import may_use
 from kvdb.queries.range_query import SortMemory
 
 MAX_REQUEST_BYTES: Final = 3 << 19
@@ -82,11 +83,19 @@ class Backend:
         confirm = None if guard is None else guard.confirm
         return (confirm or self.database.read_barrier)()
 
-    def linearize(self, caller: Caller, needs: Sequence[Need]) -> Deferred[Any]:
-        """Wait until a local read is linearizable, then check rights."""
+    def linearize(
+        self, caller: Caller, needs: Sequence[Need], *leases: int
+    ) -> Deferred[Any]:
+        """
+        Wait until a local read is linearizable, then check rights.
+
+        @param leases: those that the call uses, signed or not; 0 is none.
+        """
         barrier = self.barrier()
         if self.permissions.guard is not None:
             barrier.addCallback(lambda _: self.permissions.check_here(caller, needs))
+            if used := [unsigned(lease) for lease in leases if lease]:
+                barrier.addCallback(lambda _: self._check_leases(caller, used))
         return barrier
 
     def read(
@@ -118,19 +127,26 @@ class Backend:
         return self.barrier().addCallback(allowed)
 
     @inlineCallbacks
-    def keys_of_lease(
-        self, lease: int, caller: Caller, need: Callable[[KeyRange], Need]
-    ) -> Generator[Any, Any, list[bytes]]:
-        """
-        The keys attached to a lease.
+    def _check_leases(
+        self, caller: Caller, leases: Sequence[int]
+    ) -> Generator[Any, Any, None]:
+        guard = self.permissions.guard
+        if guard is None or guard.access is None:
+            return
+        principal = yield self.permissions.identify(guard, caller)
+        if not (yield may_use(self.database, self.turns, principal, *leases)):
+            raise denial_for(principal)
 
-        @param need: the right to a key that the caller must have for each of them.
-        """
+    @inlineCallbacks
+    def keys_of_lease(
+        self, lease: int, caller: Caller
+    ) -> Generator[Any, Any, list[bytes]]:
+        """The keys attached to a lease, if the caller may read them all."""
         keys: list[bytes] = []
         after = b""
         while True:
             found = self.database.keys_of_lease(lease, after, SLICE)
-            needs = [need(one_key(key)) for key in found]
+            needs = [reads(one_key(key)) for key in found]
             yield self.permissions.check_here(caller, needs)
             keys += found
             if len(found) < SLICE:

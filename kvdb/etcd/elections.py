@@ -73,7 +73,7 @@ class Elections:
     ) -> Generator[Any, Any, CampaignResponse]:
         """Wait until the client leads."""
         queue = Queue(self.backend, request.name)
-        yield self.backend.linearize(caller, _needs(queue))
+        yield self.backend.linearize(caller, _needs(queue), request.lease)
         place = yield queue.join(request.lease, request.value)
         record = self.backend.database.get(place.key)
         if record is not None and record.value != request.value:
@@ -99,7 +99,9 @@ class Elections:
     ) -> Generator[Any, Any, ProclaimResponse]:
         """Change the leader's value."""
         leader = _check_leader(request)
-        yield self.backend.linearize(caller, [writes(one_key(leader.key))])
+        yield self.backend.linearize(
+            caller, [writes(one_key(leader.key))], leader.lease
+        )
         outcome = yield self._set(leader.key, leader.rev, leader.lease, request.value)
         return ProclaimResponse(header=self.backend.header(outcome.revision))
 

@@ -348,22 +348,10 @@ class KV:
             raise errors.request_too_large()
         if self.backend.permissions.is_open:
             return self._put(request)
-        return self._authorize(request, caller).addCallback(
-            lambda _: self._put(request).as_deferred()
-        )
-
-    @inlineCallbacks
-    def _authorize(
-        self, request: PutRequest, caller: Caller
-    ) -> Generator[Any, Any, None]:
-        """@raise EtcdError: the caller may not set the key."""
         keys = one_key(request.key)
         needs = [writes(keys), reads(keys)] if request.prev_kv else [writes(keys)]
-        yield self.backend.linearize(caller, needs)
-        if request.lease:
-            # Who attaches a key to a lease must be able to end it.
-            lease = unsigned(request.lease)
-            yield self.backend.keys_of_lease(lease, caller, writes)
+        allowed = self.backend.linearize(caller, needs, request.lease)
+        return allowed.addCallback(lambda _: self._put(request).as_deferred())
 
     def _put(self, request: PutRequest) -> Pending:
         command: Put | Transaction

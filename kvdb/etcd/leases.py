@@ -11,7 +11,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.python.failure import Failure
 
-from kvdb.access.rights import ANY_ROLE, reads, writes
+from kvdb.access.rights import ANY_ROLE, reads
 from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.etcd import errors
 from kvdb.etcd.backend import SLICE, Backend, signed, unsigned
@@ -89,8 +89,7 @@ class Leases:
         database = self.backend.database
         lease = unsigned(request.ID)
         if not self.backend.permissions.is_open:
-            yield self.backend.linearize(caller, [ANY_ROLE])
-            yield self.backend.keys_of_lease(lease, caller, writes)
+            yield self.backend.linearize(caller, [ANY_ROLE], lease)
         outcome = yield end_lease(database, lease)
         if outcome.status is OutcomeStatus.NOT_FOUND:
             raise errors.lease_not_found()
@@ -117,7 +116,7 @@ class Leases:
         response.TTL = int(database.seconds_left(number) or 0)
         response.grantedTTL = lease.ttl
         if request.keys:
-            keys = yield self.backend.keys_of_lease(number, caller, reads)
+            keys = yield self.backend.keys_of_lease(number, caller)
             response.keys.extend(keys)
         return response
 
@@ -126,9 +125,8 @@ class Leases:
         self, request: LeaseLeasesRequest, caller: Caller
     ) -> Generator[Any, Any, bytes]:
         """
-        The leases, in the order in which they were granted.  As whoever knows the id of
-        one may renew it, a user sees those without keys, and those of keys that it may
-        read.
+        The leases, in the order in which they were granted.  A user sees those without
+        keys, and those of keys that it may read.
         """
         yield self.backend.linearize(caller, [ANY_ROLE])
         guard, turns = self.backend.permissions.guard, self.backend.turns
@@ -159,8 +157,6 @@ class Leases:
 class KeepAlive:
     """
     The `Requests` of one stream, answered in the order in which they are carried out.
-
-    Any user who knows the id of a lease may renew it.
     """
 
     _backend: Backend
@@ -173,11 +169,11 @@ class KeepAlive:
         self._waiting += 1
         command = RenewLease(unsigned(message.ID))
         write = self._backend.database.write
-        allowed = self._backend.permissions.check(self._caller, [ANY_ROLE])
         done: Deferred[Any]
-        if allowed is None:
+        if self._backend.permissions.is_open:
             done = write(command)
         else:
+            allowed = self._backend.linearize(self._caller, [ANY_ROLE], message.ID)
             done = allowed.addCallback(lambda _: write(command))
         done.addCallbacks(self._renewed, self._failed, callbackArgs=(message.ID,))
 

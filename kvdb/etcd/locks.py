@@ -38,7 +38,7 @@ class Locks:
         """
         queue = Queue(self.backend, request.name)
         needs = [reads(queue.keys), writes(queue.keys)]
-        yield self.backend.linearize(caller, needs)
+        yield self.backend.linearize(caller, needs, request.lease)
         place = yield queue.join(request.lease)
         yield queue.wait(place)
         return LockResponse(header=self.backend.header(), key=place.key)

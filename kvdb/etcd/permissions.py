@@ -96,8 +96,10 @@ def _denied(failure: Failure) -> Failure:
 
 def check_all(principal: Principal, needs: Sequence[Need]) -> None:
     """@raise EtcdError: the principal lacks one of these rights."""
-    if all(need.is_met_by(principal) for need in needs):
-        return
-    if principal.name is None:
-        raise errors.user_empty()
-    raise errors.permission_denied()
+    if not all(need.is_met_by(principal) for need in needs):
+        raise denial_for(principal)
+
+
+def denial_for(principal: Principal) -> errors.EtcdError:
+    """The error for a client that lacks a right."""
+    return errors.user_empty() if principal.name is None else errors.permission_denied()

@@ -52,6 +52,7 @@ from kvdb.etcd.messages import (
     TxnResponse,
 )
 from kvdb.key_range import KeyRange, one_key
+from kvdb.queries.lease_rights import leases_of
 from kvdb.queries.range_query import (
     Found,
     RangeQuery,
@@ -483,7 +484,7 @@ class Txn:
             return backend.read(caller, needs, read, is_serializable(request))
         if backend.permissions.is_open:
             return write()
-        allowed = backend.linearize(caller, needs())
+        allowed = backend.linearize(caller, needs(), *leases_of(command))
         return allowed.addCallback(lambda _: write().as_deferred())
 
     def _respond(

@@ -24,6 +24,7 @@ class ApiRequest:
     @ivar require: raises a `Problem` if the client lacks a right.  For those that the
         table of endpoints cannot give, as they depend on the body or on the store.
     @ivar principal: the client, when its request was accepted.
+    @ivar principal_now: returns the same by the present rules, see `Guard.known`.
     """
 
     method: bytes
@@ -34,6 +35,9 @@ class ApiRequest:
     address: str = ""
     require: Callable[[Need], None] = field(default=lambda _: None, repr=False)
     principal: Principal = UNRESTRICTED
+    principal_now: Callable[[], Principal | None] = field(
+        default=lambda: UNRESTRICTED, repr=False
+    )
 
     def header(self, name: str) -> str | None:
         """A header's value."""

@@ -5,7 +5,7 @@ Authentication and authorization of requests.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, Final
+from typing import Any
 
 from twisted.internet.defer import Deferred, inlineCallbacks
 
@@ -15,8 +15,7 @@ from kvdb.access.rules import Principal
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
 from kvdb.rest.endpoints import LOCAL, endpoint_of
-
-CHALLENGE: Final = b'Basic realm="kvdb", charset="UTF-8", Bearer realm="kvdb"'
+from kvdb.rest.refusals import denied, unauthorized
 
 
 def need_of(request: ApiRequest) -> Need:
@@ -31,6 +30,12 @@ def need_of(request: ApiRequest) -> Need:
     return Need(endpoint.right, endpoint.scope(request))
 
 
+def credentials_in(call: ApiRequest) -> bytes | None:
+    """The header `Authorization`."""
+    header = call.header("authorization")
+    return None if header is None else header.encode("latin-1")
+
+
 @inlineCallbacks
 def check_access(
     guard: Guard, call: ApiRequest, address: str
@@ -43,14 +48,12 @@ def check_access(
     @raise DatabaseError: the rules cannot be confirmed, as there is no leader.
     """
     need = need_of(call)
-    header = call.header("authorization")
     if need.right is Right.NOTHING:
         return guard.anonymous
     if guard.confirm is not None and not _may_be_stale(call):
         yield guard.confirm()
     try:
-        shown = None if header is None else header.encode("latin-1")
-        principal = yield guard.identify(shown, address)
+        principal = yield guard.identify(credentials_in(call), address)
     except TooManyFailures as error:
         raise Problem(
             429,
@@ -59,7 +62,7 @@ def check_access(
             {b"retry-after": b"%d" % error.seconds},
         ) from error
     except AccessDenied as error:
-        raise _unauthorized(str(error)) from error
+        raise unauthorized(str(error)) from error
     except TooBusy as error:
         raise Problem(503, str(error), "", {b"retry-after": b"1"}) from error
     check_right(principal, need)
@@ -70,15 +73,8 @@ def check_right(principal: Principal, need: Need) -> None:
     """
     @raise Problem: the principal lacks the right.
     """
-    if need.is_met_by(principal):
-        return
-    if principal.name is None:
-        raise _unauthorized(f"this requires a role with {need}")
-    raise Problem(
-        403,
-        f"{principal} has no role with {need}",
-        "Roles are granted with etcdctl, or in the server's --access-file.",
-    )
+    if not need.is_met_by(principal):
+        raise denied(principal, str(need))
 
 
 def _may_be_stale(call: ApiRequest) -> bool:
@@ -91,12 +87,3 @@ def _may_be_stale(call: ApiRequest) -> bool:
     endpoint = endpoint_of(call.method, call.path)
     is_local = endpoint is not None and endpoint.label in LOCAL
     return is_local or call.args.get(b"consistency") == [b"stale"]
-
-
-def _unauthorized(detail: str) -> Problem:
-    return Problem(
-        401,
-        detail,
-        "Send Authorization: Basic with a name and a secret, or Bearer NAME.SECRET.",
-        {b"www-authenticate": CHALLENGE},
-    )

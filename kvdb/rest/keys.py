@@ -15,7 +15,7 @@ from kvdb.http.checks import IF_MATCH, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, too_large
 from kvdb.http.turns import Turns
-from kvdb.rest.leases import MAX_TTL, LeaseGrants
+from kvdb.rest.leases import MAX_TTL, LeaseGrants, check_leases
 from kvdb.rest.parsing import (
     condition_of,
     consistency_of,
@@ -145,20 +145,24 @@ class KeyResource:
         value = yield call.read()
         if len(value) > self.max_value_bytes:
             raise too_large(self.max_value_bytes, f"{len(value)} bytes")
+        if lease:
+            yield check_leases(self.database, self.turns, call, lease)
         command = Put(key, value, condition, token, lease)
         if ttl:
-            answer = yield self._put_with_lease(command, ttl)
+            answer = yield self._put_with_lease(call, command, ttl)
             return answer  # type: ignore[no-any-return]
         outcome = yield self.database.write(command)
         return written(outcome)
 
     @inlineCallbacks
     def _put_with_lease(
-        self, command: Put, ttl: int
+        self, call: ApiRequest, command: Put, ttl: int
     ) -> Generator[Deferred[Any], Any, Response]:
         """Write a key with a lease of its own, which the response names."""
         token = command.idempotency_key
         lease_id, is_new = yield self.grants.grant(ttl, token)
+        if not is_new:
+            yield check_leases(self.database, self.turns, call, lease_id)
         outcome = yield self.database.write(evolve(command, lease=lease_id))
         try:
             answer = written(outcome)

@@ -3,9 +3,8 @@ Leases: keys that are deleted unless their client renews the lease in time.
 
 Rules:
 
-* The id of a lease is random unless the client chooses it, and whoever knows it may
-  renew the lease and attach keys to it.  To see or end what is attached requires the
-  rights on these keys.
+* The id of a lease is random unless the client chooses it.  To see or use a lease
+  requires the rights on its keys (`kvdb.queries.lease_rights`).
 * A request with an Idempotency-Key creates one lease, however often it is sent: the id
   is derived from that key.
 * Pages are bounded, and read in slices.
@@ -22,7 +21,7 @@ from typing import Any, Final
 from attrs import frozen
 from twisted.internet.defer import Deferred, inlineCallbacks
 
-from kvdb.access.rights import reads, writes
+from kvdb.access.rights import reads
 from kvdb.database import Database
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
@@ -30,6 +29,7 @@ from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Turns
 from kvdb.key_range import one_key
 from kvdb.queries.deletion import end_lease
+from kvdb.queries.lease_rights import may_use, may_use_all
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.json_fields import text_field
 from kvdb.rest.parsing import (
@@ -39,7 +39,7 @@ from kvdb.rest.parsing import (
     number_of,
     parameter_of,
 )
-from kvdb.rest.refusals import refused
+from kvdb.rest.refusals import denied, refused
 from kvdb.store.commands import (
     GrantLease,
     Outcome,
@@ -57,9 +57,6 @@ MAX_ITEMS: Final = 1000
 """The most leases or keys on a page."""
 
 DEFAULT_ITEMS: Final = 100
-
-KEYS_AT_ONCE: Final = 500
-"""Keys of a lease whose rights are checked between two looks at the clock."""
 
 LEASES_AT_ONCE: Final = 10_000
 """Leases that are compared between two looks at the clock."""
@@ -189,6 +186,7 @@ class LeaseResource:
         """`POST /_/leases/ID`."""
         check_query(call.args, ())
         lease_id = _id_in(call)
+        yield check_leases(self.database, self.turns, call, lease_id)
         outcome: Outcome = yield self.database.write(RenewLease(lease_id))
         lease = self.database.leases().get(lease_id)
         if outcome.status is not OutcomeStatus.DONE or lease is None:
@@ -200,30 +198,23 @@ class LeaseResource:
         """`DELETE /_/leases/ID`: ends it, and deletes its keys."""
         check_query(call.args, ())
         lease_id = _id_in(call)
-        yield self.database.read_barrier()
-        yield self._check_keys(call, lease_id)
+        yield check_leases(self.database, self.turns, call, lease_id)
         outcome: Outcome = yield end_lease(self.database, lease_id)
         if outcome.status is OutcomeStatus.NOT_FOUND:
             raise _not_found()
         return Response(204)
 
-    @inlineCallbacks
-    def _check_keys(
-        self, call: ApiRequest, lease_id: int
-    ) -> Generator[Deferred[None], None, None]:
-        """
-        Require the right to delete each key of a lease.  One that is attached after
-        this is deleted too: its client has chosen that it ends with this lease.
-        """
-        start = b""
-        while True:
-            yield self.turns.turn()
-            keys = self.database.keys_of_lease(lease_id, start, KEYS_AT_ONCE)
-            for key in keys:
-                call.require(writes(one_key(key)))
-            if len(keys) < KEYS_AT_ONCE:
-                return
-            start = keys[-1] + b"\0"
+
+@inlineCallbacks
+def check_leases(
+    database: Database, turns: Turns, call: ApiRequest, *leases: int
+) -> Generator[Deferred[Any], Any, None]:
+    """@raise Problem: the client may not use one of these leases."""
+    principal = call.principal_now() or call.principal
+    if leases and not may_use_all(principal):
+        yield database.read_barrier()
+        if not (yield may_use(database, turns, principal, *leases)):
+            raise denied(principal, '"write" on all keys of the lease')
 
 
 def _id_in(call: ApiRequest) -> int:

@@ -10,9 +10,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from kvdb.access.rules import Principal
 from kvdb.http.responses import Problem
 from kvdb.store.commands import Outcome, Reason
 from kvdb.store.member_rules import explain
+
+CHALLENGE: Final = b'Basic realm="kvdb", charset="UTF-8", Bearer realm="kvdb"'
 
 _NEW_KEY: Final = "Use a new Idempotency-Key."
 
@@ -32,3 +35,24 @@ def refused(outcome: Outcome) -> Problem:
     """The error for an outcome with `OutcomeStatus.REFUSED`."""
     status, hint = _RESPONSES.get(outcome.reason, (422, ""))
     return Problem(status, explain(outcome), hint)
+
+
+def denied(principal: Principal, right: str) -> Problem:
+    """The response to a client that lacks a right."""
+    if principal.name is None:
+        return unauthorized(f"this requires a role with {right}")
+    return Problem(
+        403,
+        f"{principal} has no role with {right}",
+        "Roles are granted with etcdctl, or in the server's --access-file.",
+    )
+
+
+def unauthorized(detail: str) -> Problem:
+    """The response to a client that has to show other credentials."""
+    return Problem(
+        401,
+        detail,
+        "Send Authorization: Basic with a name and a secret, or Bearer NAME.SECRET.",
+        {b"www-authenticate": CHALLENGE},
+    )

@@ -33,7 +33,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send
 from kvdb.http.streaming import Sink, StreamingResponse
 from kvdb.http.web_pages import Hosts, Origins
-from kvdb.rest.authorization import check_access, check_right
+from kvdb.rest.authorization import check_access, check_right, credentials_in
 from kvdb.rest.endpoints import (
     ENDPOINTS,
     PROBES,
@@ -154,6 +154,7 @@ class API:
                 read=lambda: call.read().addCallback(check),
                 require=require,
                 principal=principal,
+                principal_now=partial(guard.known, credentials_in(call)),
             )
             done: Deferred[Any] = maybeDeferred(handle, waiting)
             return done.addCallback(check_made)

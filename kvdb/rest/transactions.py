@@ -25,8 +25,10 @@ from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.http.turns import Turns
+from kvdb.queries.lease_rights import leases_of
 from kvdb.rest.json_bodies import json_object, record_fields
 from kvdb.rest.json_fields import text_field
+from kvdb.rest.leases import check_leases
 from kvdb.rest.parsing import idempotency_key_of
 from kvdb.rest.refusals import refused
 from kvdb.rest.transaction_json import (
@@ -71,6 +73,7 @@ class TransactionResource:
             yield self.turns.turn()
             outcome = self.database.evaluate(command)
         else:
+            yield check_leases(self.database, self.turns, call, *leases_of(command))
             outcome = yield self.database.write(command)
         if outcome.status is not OutcomeStatus.DONE:
             raise refused(outcome)

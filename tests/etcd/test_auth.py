@@ -26,7 +26,6 @@ from kvdb.etcd.messages import (
     LeaseKeepAliveRequest,
     LeaseLeasesRequest,
     LeaseLeasesResponse,
-    LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
     PutRequest,
     RangeRequest,
@@ -412,14 +411,9 @@ def test_the_keys_of_a_lease_are_checked_in_slices(
     for number in range(10):
         member.database.write(Put(b"/a/%d" % number, b"", lease=5))
     ann = member.token("ann")
-    for name, request in (
-        ("KV/Put", PutRequest(key=b"/a/1", lease=5)),
-        ("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=5, keys=True)),
-        ("Lease/LeaseRevoke", LeaseRevokeRequest(ID=5)),
-    ):
-        counts.clear()
-        assert member.call(name, request, token=ann).HasField("header")
-        assert sum(counts) >= 10 and max(counts) == 3
+    request = LeaseTimeToLiveRequest(ID=5, keys=True)
+    assert member.call("Lease/LeaseTimeToLive", request, token=ann).HasField("header")
+    assert sum(counts) >= 10 and max(counts) == 3
 
 
 def filled(kind: Any, depth: int = 3) -> Any:

@@ -188,7 +188,7 @@ class LeaseRights(SynchronousTestCase):
         one = f"/_/leases/{ID}"
         self.assertEqual(self.ask("own", "GET", one), 200)
         self.assertEqual(self.ask("reader", "GET", one), 200)
-        self.assertEqual(self.ask("reader", "POST", one), 200, "it knows the id")
+        self.assertEqual(self.ask("reader", "POST", one), 403)
         self.assertEqual(self.ask("reader", "DELETE", one), 403)
         self.assertEqual(self.ask("reader", "POST", "/_/leases", b'{"ttl": 5}'), 403)
         self.assertEqual(self.ask("own", "POST", "/_/leases", b'{"ttl": 5}'), 201)

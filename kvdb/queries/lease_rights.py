@@ -1,0 +1,62 @@
+"""
+Who may use a lease: attach a key to it, renew it, or end it.
+
+That is whoever may write all of its keys, in every API.  Anybody else could keep the
+lock of a dead client, or take a lease from its owner by attaching a key that the owner
+may not write.
+
+Rules: one key is read for each of the client's grants, however many are attached.  A
+key that is attached after the check shares the lease's fate: its client has chosen that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Any
+
+from twisted.internet.defer import inlineCallbacks
+
+from kvdb.access.rules import Principal
+from kvdb.database import Database
+from kvdb.http.turns import Turns
+from kvdb.key_range import with_prefix
+from kvdb.store.transaction import PutKey, Transaction
+
+
+def leases_of(transaction: Transaction) -> Iterator[int]:
+    """The leases to which it attaches keys, whichever branches are taken."""
+    for operation in (*transaction.success, *transaction.failure):
+        if isinstance(operation, Transaction):
+            yield from leases_of(operation)
+        elif isinstance(operation, PutKey) and operation.lease:
+            yield operation.lease
+
+
+def may_use_all(principal: Principal) -> bool:
+    """Whether the keys of a lease do not matter for this client."""
+    return b"" in principal.write
+
+
+@inlineCallbacks
+def may_use(
+    database: Database, turns: Turns, principal: Principal, *leases: int
+) -> Generator[Any, Any, bool]:
+    """Whether a client may use all of these; to be asked after a read barrier."""
+    if may_use_all(principal):
+        return True
+    grants = [*map(with_prefix, principal.write), *principal.write_ranges]
+    grants.sort(key=lambda keys: keys.low)
+    for lease in set(leases):
+        ahead = iter(grants)
+        start: bytes | None = b""
+        while start is not None:
+            if turns.is_over():
+                yield turns.turn()
+            found = database.keys_of_lease(lease, start, 1)
+            if not found:
+                break
+            grant = next((keys for keys in ahead if found[0] in keys), None)
+            if grant is None:
+                return False
+            start = grant.high
+    return True

@@ -1,0 +1,196 @@
+"""Each right holds wherever it is used: in every method, and in every API."""
+
+import json
+
+import pytest
+from google.protobuf.json_format import MessageToJson
+
+from kvdb.access import secrets
+from kvdb.etcd.calls import Caller, call_unary
+from kvdb.etcd.messages import METHODS, WatchRequest
+from kvdb.key_range import one_key, with_prefix
+from kvdb.store.account_change import KeyRight
+from kvdb.store.commands import GrantLease, Put
+from tests.etcd.calling import Stream
+from tests.etcd.test_auth import Member, basic, filled
+from tests.support.accounts import enable_accounts
+
+OWN = with_prefix(b"/x")
+GRANTS = {
+    "nobody": [],
+    "reader": [(KeyRight.READ, OWN)],
+    "writer": [(KeyRight.WRITE, OWN)],
+    "both": [(KeyRight.READ_WRITE, OWN), (KeyRight.READ_WRITE, one_key(b"/z"))],
+    "single": [(KeyRight.READ_WRITE, one_key(b"/k"))],
+}
+BY_NAME = {
+    name.rpartition("/")[2]: name
+    for name in METHODS
+    if not name.startswith("grpc.health")
+}
+
+RIGHTS = {
+    "nobody reader writer both": """
+        Authenticate LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases
+        MemberList Status Alarm""",
+    "reader both": "Range Watch Leader Observe",
+    "writer both": "Put DeleteRange Unlock Proclaim Resign",
+    "both": "Txn Lock Campaign",
+    "": """
+        Compact MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash HashKV
+        Snapshot MoveLeader AuthEnable AuthDisable AuthStatus UserAdd UserGet UserList
+        UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet
+        RoleList RoleDelete RoleGrantPermission RoleRevokePermission""",
+}
+"""Who besides root may call which methods, with keys below /x."""
+
+USERS = {name: who.split() for who, names in RIGHTS.items() for name in names.split()}
+
+
+@pytest.fixture
+def member(monkeypatch):
+    monkeypatch.setattr(secrets, "LOG_N", 10)
+    made = Member()
+    enable_accounts(made.database, GRANTS)
+    return made
+
+
+def call(member, user, name, *requests):
+    """Returns a `Stream` with the responses or the error."""
+    method, made = METHODS[BY_NAME[name]], Stream()
+    service, caller = (
+        member.services[method.name],
+        Caller({"token": member.token(user)}),
+    )
+    requests = [method.request(**r) if isinstance(r, dict) else r for r in requests]
+    if method.server_streaming:
+        stream = service(made, caller)
+        for request in requests:
+            stream.received(request)
+    else:
+        done = call_unary(service, *requests, caller)
+        done.addCallbacks(made.send, lambda failure: made.fail(failure.value))
+    member.server.clock.pump([0.01] * 5)
+    return made
+
+
+def is_denied(made):
+    reasons = [getattr(one, "cancel_reason", "") for one in made.sent]
+    return "etcdserver: permission denied" in f"{made.error} {reasons}"
+
+
+@pytest.mark.parametrize("name", BY_NAME)
+def test_who_may_call_each_method(member, name):
+    assert (name in USERS) == (BY_NAME[name] in member.services), "see RIGHTS"
+    if name not in USERS:
+        return
+    request = filled(METHODS[BY_NAME[name]].request)
+    if name == "Watch":
+        request = WatchRequest(create_request={"key": b"/x"})
+    users = ["nobody", "reader", "writer", "both", "root"]
+    allowed = [one for one in users if not is_denied(call(member, one, name, request))]
+    assert allowed == [*USERS[name], "root"]
+
+
+@pytest.mark.parametrize(
+    ("key", "end", "is_granted"),
+    [
+        (b"/k", b"", True),
+        (b"/k", b"/k\0", True),
+        (b"/k", b"\0", False),
+        (b"/k", b"/k\0\0", False),
+        (b"/k", b"/l", False),
+        (b"/k", b"\xff", False),
+        (b"/j", b"/k\0", False),
+        (b"\0", b"\0", False),
+    ],
+)
+def test_one_key_grants_no_other(member, key, end, is_granted):
+    keys = {"key": key, "range_end": end}
+    read = {"success": [{"request_range": keys}]}
+    for name, path, fields in (
+        ("Watch", "watch", {"create_request": keys}),
+        ("Range", "kv/range", keys),
+        ("Range", "kv/range", {**keys, "serializable": True, "count_only": True}),
+        ("DeleteRange", "kv/deleterange", keys),
+        ("Txn", "kv/txn", {"compare": [keys]}),
+        ("Txn", "kv/txn", read),
+        ("Txn", "kv/txn", {"failure": [{"request_txn": read}]}),
+        ("Txn", "kv/txn", {"failure": [{"request_delete_range": keys}]}),
+    ):
+        assert is_denied(call(member, "single", name, fields)) != is_granted, fields
+        body = MessageToJson(METHODS[BY_NAME[name]].request(**fields))
+        sent = over_http(member, "single", f"POST /v3/{path}", body).value()
+        assert (b"permission denied" in sent) != is_granted, sent
+        assert b"header" in sent or not is_granted
+
+
+def over_http(member, user, line, body=""):
+    """Returns the transport, which gathers the response."""
+    talk = member.server.connect()
+    talk.say(
+        f"{line} HTTP/1.1\r\nHost: n\r\nContent-Length: {len(body)}\r\n"
+        f"Authorization: {basic(user)['Authorization']}\r\n\r\n{body}".encode()
+    )
+    member.server.clock.pump([0.01] * 5)
+    return talk.transport
+
+
+# Leases.
+
+PUT = {"request_put": {"key": b"/x", "lease": 5}}
+PUT_IN_JSON = [{"put": "/x", "value": "", "lease": "5"}]
+USES = [
+    ("Put", PUT["request_put"]),
+    ("Txn", {"success": [PUT]}),
+    ("Txn", {"failure": [PUT]}),
+    ("Txn", {"success": [{"request_txn": {"failure": [PUT]}}]}),
+    ("Lock", {"name": b"/x", "lease": 5}),
+    ("Campaign", {"name": b"/x", "lease": 5}),
+    ("Proclaim", {"leader": {"key": b"/x", "lease": 5}}),
+    ("LeaseKeepAlive", {"ID": 5}),
+    ("LeaseRevoke", {"ID": 5}),
+    ("PUT /x?lease=5", None),
+    ("POST /_/txn", {"then": PUT_IN_JSON}),
+    ("POST /_/txn", {"else": PUT_IN_JSON}),
+    ("POST /_/leases/5", None),
+    ("DELETE /_/leases/5", None),
+]
+
+
+def attach(member, *keys):
+    member.database.write(GrantLease(5, 100))
+    for key in keys:
+        member.database.write(Put(key, b"", lease=5))
+
+
+@pytest.mark.parametrize("foreign", [None, b"/a", b"/y", b"/z\0"])
+@pytest.mark.parametrize(("name", "fields"), USES)
+def test_a_lease_is_for_those_who_may_write_its_keys(member, name, fields, foreign):
+    attach(member, b"/x1", b"/x2", b"/z", foreign or b"/x3")
+    member.token("both")
+    writes = len(member.database.outcomes)
+    if name in BY_NAME:
+        assert is_denied(call(member, "both", name, fields)) == bool(foreign)
+    else:
+        sent = over_http(member, "both", name, json.dumps(fields) if fields else "")
+        assert sent.value().startswith(b"HTTP/1.1 403" if foreign else b"HTTP/1.1 20")
+    assert (len(member.database.outcomes) == writes) == bool(foreign)
+
+
+def test_an_idempotency_key_leads_to_no_lease_of_others(member):
+    for user, key, status in (("single", "/k", 204), ("both", "/x", 403)):
+        headers = {**basic(user), "Idempotency-Key": "the same"}
+        reply = member.server.ask("PUT", f"{key}?ttl=60", b"", **headers)
+        assert reply.status == status
+
+
+def test_one_key_of_a_lease_is_read_for_each_grant(member, monkeypatch):
+    attach(member, *(b"/x%d" % number for number in range(50)), b"/z")
+    read, real = [], member.database.keys_of_lease
+    monkeypatch.setattr(
+        member.database, "keys_of_lease", lambda *a: read.extend(real(*a)) or real(*a)
+    )
+    for user in ("root", "both"):
+        assert call(member, user, "LeaseKeepAlive", {"ID": 5}).sent[0].TTL == 100
+    assert read == [b"/x0", b"/z"]
