@@ -56,6 +56,14 @@ class Stopping(Unavailable):
         super().__init__(detail, hint)
 
 
+class UnknownCredentials(Unavailable):
+    """A watch has ended: its client has to show who it is again."""
+
+
+class Revoked(DatabaseError):
+    """A watch has ended: its client has lost the right to it."""
+
+
 class OutcomeUnknown(DatabaseError):
     """The request was not carried out in time, and may still be."""
 
@@ -189,10 +197,13 @@ class Selection:
     The keys that a watch selects.
 
     @ivar replaced: whether changes include the record that they replaced.
+    @ivar refusal: called with the reason when clients may have lost rights; returns the
+        error that ends the watch, or None if it goes on.
     """
 
     keys: KeyRange = ALL_KEYS
     replaced: bool = False
+    refusal: Callable[[str], DatabaseError | None] = UnknownCredentials
 
 
 class Position(NamedTuple):

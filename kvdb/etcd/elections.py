@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import Need, reads, writes
-from kvdb.database import Change, DatabaseError, Selection, Watch
+from kvdb.database import Change, DatabaseError, Watch
 from kvdb.etcd.backend import Backend, unsigned
 from kvdb.etcd.calls import Caller, Responses, Services
 from kvdb.etcd.errors import Code, EtcdError, empty_key, error_of
@@ -78,7 +78,7 @@ class Elections:
         record = self.backend.database.get(place.key)
         if record is not None and record.value != request.value:
             yield self._set(place.key, place.created, place.lease, request.value)
-        yield queue.wait(place)
+        yield queue.wait(place, caller)
         leader = LeaderKey(
             name=request.name, key=place.key, rev=place.created, lease=place.lease
         )
@@ -165,7 +165,9 @@ class Observer:
 
     def _begin(self, _: object) -> None:
         if not self._has_ended:
-            selection = Selection(self._queue.keys)
+            selection = self._backend.permissions.selection(
+                self._caller, self._queue.keys
+            )
             self._watch = self._backend.database.watch(selection, None, self)
             self._look()
 

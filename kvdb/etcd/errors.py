@@ -28,9 +28,11 @@ from kvdb.database import (
     NotCapable,
     OutcomeUnknown,
     QuorumAtRisk,
+    Revoked,
     Stopping,
     TooLong,
     Unavailable,
+    UnknownCredentials,
     UnknownMember,
 )
 from kvdb.http.responses import drop_tracebacks
@@ -218,6 +220,8 @@ def error_of(failure: Failure) -> EtcdError:
             return compacted()
         case NoSpace():
             return no_space()
+        case Revoked():
+            return permission_denied()
         case TooLong():
             return request_too_large()
         case OutcomeUnknown():
@@ -227,6 +231,8 @@ def error_of(failure: Failure) -> EtcdError:
             return stopped()
         case NoLeader():
             return no_leader()
+        case UnknownCredentials():
+            return EtcdError(Code.UNAVAILABLE, f"etcdserver: {error}")
         case Unavailable():
             return timed_out()
         case CancelledError():

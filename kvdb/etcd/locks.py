@@ -40,7 +40,7 @@ class Locks:
         needs = [reads(queue.keys), writes(queue.keys)]
         yield self.backend.linearize(caller, needs, request.lease)
         place = yield queue.join(request.lease)
-        yield queue.wait(place)
+        yield queue.wait(place, caller)
         return LockResponse(header=self.backend.header(), key=place.key)
 
     @inlineCallbacks

@@ -12,7 +12,8 @@ not grant what was revoked; only stale reads are checked by the rules as they ar
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from attrs import define
@@ -21,9 +22,12 @@ from twisted.python.failure import Failure
 
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need
-from kvdb.access.rules import Principal
+from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.database import Selection
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller
+from kvdb.key_range import KeyRange
+from kvdb.queries.watch_rights import selection_for
 
 
 @define(slots=True, eq=False)
@@ -63,15 +67,31 @@ class Permissions:
 
         @raise EtcdError: through the Deferred: the credentials are invalid.
         """
-        done: Deferred[Principal] = maybeDeferred(self._find, guard, caller)
+        by_header = partial(guard.identify, address=caller.address)
+        done: Deferred[Principal] = maybeDeferred(self._find, guard, caller, by_header)
         return done.addErrback(_denied)
 
+    def selection(
+        self, caller: Caller, keys: KeyRange, replaced: bool = False
+    ) -> Selection:
+        """For a watch that lasts while the caller may read these keys."""
+        return selection_for(partial(self._known, caller), keys, replaced)
+
+    def _known(self, caller: Caller) -> Principal | None:
+        if self.guard is None:
+            return UNRESTRICTED
+        try:
+            found: Principal | None = self._find(self.guard, caller, self.guard.known)
+        except errors.EtcdError:
+            return None
+        return found
+
     @staticmethod
-    def _find(guard: Guard, caller: Caller) -> Any:
+    def _find(guard: Guard, caller: Caller, by_header: Callable[[bytes], Any]) -> Any:
         metadata = caller.metadata
         token = metadata.get("token") or metadata.get("authorization")
         if token is not None and " " in token.strip():
-            return guard.identify(token.encode("latin-1"), caller.address)
+            return by_header(token.encode("latin-1"))
         if token is not None:
             principal = guard.by_token(token)
             if principal is None:

@@ -19,6 +19,7 @@ from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.logger import Logger
 
+from kvdb.access.rights import writes
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -28,6 +29,7 @@ from kvdb.database import (
     Watch,
 )
 from kvdb.etcd.backend import Backend, unsigned
+from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import check_outcome
 from kvdb.key_range import KeyRange, one_key, with_prefix
@@ -69,10 +71,10 @@ class _Deletion:
         self.done.errback(error)
 
 
-def deletion_of(database: Database, key: bytes, since: int) -> Deferred[None]:
+def deletion_of(database: Database, key: Selection, since: int) -> Deferred[None]:
     """Fires when a key that existed at revision `since` is deleted."""
     waiting = _Deletion()
-    waiting.watch = database.watch(Selection(one_key(key)), since, waiting)
+    waiting.watch = database.watch(key, since, waiting)
     return waiting.done
 
 
@@ -151,7 +153,7 @@ class Queue:
         return waiting
 
     @inlineCallbacks
-    def wait(self, place: Place) -> Generator[Any, Any, None]:
+    def wait(self, place: Place, caller: Caller) -> Generator[Any, Any, None]:
         """
         Wait until `place` is the first one.  If that fails or is cancelled, it is given
         up.
@@ -164,13 +166,15 @@ class Queue:
                 before = yield self.newest(place.created - 1)
                 if before is None:
                     break
+                key = backend.permissions.selection(caller, one_key(before[0]))
                 try:
-                    yield deletion_of(backend.database, before[0], revision)
+                    yield deletion_of(backend.database, key, revision)
                 except CompactedRevision:
                     pass  # look again
             record = backend.database.get(place.key)
             if record is None or record.create_revision != place.created:
                 raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
+            yield backend.permissions.check_here(caller, [writes(self.keys)])
         except BaseException:
             self.leave(place.key, place.created).addErrback(_not_left)
             raise

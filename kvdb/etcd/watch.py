@@ -32,6 +32,7 @@ from kvdb.database import (
     CompactedRevision,
     DatabaseError,
     NoLeader,
+    Revoked,
     Selection,
 )
 from kvdb.database import Watch as DatabaseWatch
@@ -220,10 +221,9 @@ class WatchStream:
         barrier = self.backend.linearize(self._caller, [reads(keys)])
         self._creating += 1
         barrier.addBoth(self._created)
-        barrier.addCallbacks(
-            lambda _: self._begin(request, Selection(keys, request.prev_kv)),
-            self._refuse,
-        )
+        permissions = self.backend.permissions
+        selection = permissions.selection(self._caller, keys, request.prev_kv)
+        barrier.addCallbacks(lambda _: self._begin(request, selection), self._refuse)
 
     def _created(self, result: Any) -> Any:
         self._creating -= 1
@@ -302,14 +302,16 @@ class WatchStream:
             compact_revision=self.backend.database.compacted_revision(),
         )
 
-    def _cancel(self, number: int) -> None:
+    def _cancel(self, number: int, reason: str = "") -> None:
         watch = self._by_id.pop(number, None)
         if watch is not None:
             watch.cancel()
             self._send_past()
             header = self.backend.header()
             self._responses.send(
-                WatchResponse(header=header, watch_id=number, canceled=True)
+                WatchResponse(
+                    header=header, watch_id=number, canceled=True, cancel_reason=reason
+                )
             )
 
     # Progress.
@@ -393,6 +395,8 @@ class WatchStream:
         if isinstance(error, CompactedRevision):
             del self._by_id[watch.id]
             self._responses.send(self._compacted(watch.id))
+        elif isinstance(error, Revoked):
+            self._cancel(watch.id, errors.permission_denied().status)
         elif not self._has_ended:
             self._fail(Failure(error))
 

@@ -28,6 +28,7 @@ from kvdb.database import (
     NoSpace,
     NotCapable,
     OutcomeUnknown,
+    Revoked,
     TooLong,
     Unavailable,
     UnknownMember,
@@ -108,6 +109,7 @@ class Problem(Exception):
 
 
 _STATUSES: list[tuple[type[DatabaseError], int]] = [
+    (Revoked, 403),
     (UnknownMember, 404),
     (MembershipRefused, 409),
     (NotCapable, 409),

@@ -26,7 +26,6 @@ from kvdb.database import (
     Position,
     Selection,
     Stopping,
-    Unavailable,
     Watch,
     WatchListener,
 )
@@ -214,10 +213,6 @@ class Node(LocalReads, PumpObserver):
     def end_watches(self) -> None:
         """End all watches: clients continue on another member."""
         self.watches.end_all(Stopping(hint="Watch another member."))
-
-    def begin_watches_anew(self, why: str) -> None:
-        """End all watches with the reason `why`: clients watch again."""
-        self.watches.end_all(Unavailable(why, "Watch again, with since."))
 
     def halt(self) -> None:
         """Stop taking part in the cluster; waiting requests fail."""

@@ -324,6 +324,14 @@ class Watches:
         for watch in [*self._live.watches, *self._behind, *self._paused]:
             self._end(watch, error)
 
+    def end_refused(self, why: str) -> None:
+        """Clients may have lost rights: end the watches of those that have."""
+        for watch in [*self._live.watches, *self._behind, *self._paused]:
+            if watch.state is not WatchState.ENDED:  # with another one of its client
+                error = watch.selection.refusal(why)
+                if error is not None:
+                    self._end(watch, error)
+
     # Calls by the node.
 
     def applied(self) -> None:

@@ -6,7 +6,7 @@ lock of a dead client, or take a lease from its owner by attaching a key that th
 may not write.
 
 Rules: one key is read for each of the client's grants, however many are attached.  A
-key that is attached after the check shares the lease's fate: its client has chosen that.
+key that is attached after the check shares the lease's fate: its client chose that.
 """
 
 from __future__ import annotations

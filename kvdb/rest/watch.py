@@ -20,12 +20,13 @@ from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.database import Change, Database, DatabaseError, Selection, Watch
+from kvdb.database import Change, Database, DatabaseError, Watch
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
 from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.key_range import one_key, with_prefix
+from kvdb.queries.watch_rights import selection_for
 from kvdb.rest.json_fields import text_field
 from kvdb.rest.parsing import (
     MAX_DIGITS,
@@ -115,7 +116,7 @@ class WatchResource:
             raise Problem(400, "the key is empty")
         values = _values_of(call)
         keys = one_key(key) if key is not None else with_prefix(prefix or b"")
-        selection = Selection(keys, values is Values.BOTH)
+        selection = selection_for(call.principal_now, keys, values is Values.BOTH)
         since = _since_of(call)
         yield self.database.read_barrier()
         newest = self.database.position().revision

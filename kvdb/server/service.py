@@ -306,7 +306,7 @@ class HTTPService(Service):
         )
         metrics.site = self.site
         rates.start(self.site)
-        security.guard.revoked = node.begin_watches_anew
+        security.guard.revoked = node.watches.end_refused
         factory = security.for_clients(self.site)
         try:
             self.port = self._host.listen(settings.port, factory, settings.listen_host)

@@ -7,9 +7,10 @@ from google.protobuf.json_format import MessageToJson
 
 from kvdb.access import secrets
 from kvdb.etcd.calls import Caller, call_unary
+from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
 from kvdb.key_range import one_key, with_prefix
-from kvdb.store.account_change import KeyRight
+from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
 from tests.etcd.test_auth import Member, basic, filled
@@ -69,7 +70,7 @@ def call(member, user, name, *requests):
             stream.received(request)
     else:
         done = call_unary(service, *requests, caller)
-        done.addCallbacks(made.send, lambda failure: made.fail(failure.value))
+        done.addCallbacks(made.send, lambda failure: made.fail(error_of(failure)))
     member.server.clock.pump([0.01] * 5)
     return made
 
@@ -194,3 +195,71 @@ def test_one_key_of_a_lease_is_read_for_each_grant(member, monkeypatch):
     for user in ("root", "both"):
         assert call(member, user, "LeaseKeepAlive", {"ID": 5}).sent[0].TTL == 100
     assert read == [b"/x0", b"/z"]
+
+
+# Watches.
+
+LOSS = ChangeAccounts(
+    AccountChange.REVOKE_KEYS, b"both", grant=KeyGrant(OWN, KeyRight.READ)
+)
+
+
+def change(member, command):
+    """Change the accounts, then the watched keys."""
+    member.guard.revoked = member.database.watches.end_refused
+    for one in (command, Put(b"/x", b"news"), Put(b"/z", b"news")):
+        member.database.write(one)
+    member.server.clock.pump([0.01] * 5)
+
+
+def watch(member, user, *keys):
+    made = call(member, user, "Watch", *({"create_request": {"key": k}} for k in keys))
+    made.sent.clear()
+    return made
+
+
+def test_only_watches_that_lost_their_right_end(member):
+    both, reader = watch(member, "both", b"/x", b"/z"), watch(member, "reader", b"/x")
+    change(member, LOSS)
+    assert both.error is None and reader.error is None
+    ended, event = both.sent
+    assert (ended.watch_id, ended.canceled) == (0, True) and is_denied(both)
+    assert b"/z" in event and b"news" in reader.sent[0]
+
+
+def test_the_same_over_http(member):
+    lost, kept = (over_http(member, "both", f"GET /_/watch?key=/{k}") for k in "xz")
+    change(member, LOSS)
+    assert b'"status": 403' in lost.value() and b"news" not in lost.value()
+    assert b"news" in kept.value() and b"event: end" not in kept.value()
+
+
+@pytest.mark.parametrize("name", ["Lock", "Campaign", "Observe"])
+def test_the_same_for_calls_that_wait(member, name):
+    call(member, "root", "Lock", {"name": b"/x"})
+    lost, kept = (call(member, one, name, {"name": b"/x"}) for one in ("both", "root"))
+    assert lost.error is None
+    change(member, LOSS)
+    assert is_denied(lost) and kept.error is None
+
+
+@pytest.mark.parametrize("kind", [AccountChange.DELETE_USER, AccountChange.SET_SECRET])
+def test_watches_end_with_their_credentials(member, kind):
+    lost, kept = watch(member, "both", b"/x"), watch(member, "reader", b"/x")
+    plain = over_http(member, "both", "GET /_/watch?key=/x")
+    secret = member.database.accounts().users[b"root"].secret
+    change(member, ChangeAccounts(kind, b"both", secret=secret))
+    assert "credentials" in lost.error.text and not lost.sent
+    assert b"credentials" in plain.value() and b"news" not in plain.value()
+    assert kept.sent and kept.error is None
+
+
+def test_watches_without_a_user_end_when_accounts_are_enabled(member):
+    member.database.write(ChangeAccounts(AccountChange.DISABLE))
+    made = Stream()
+    stream = member.services[BY_NAME["Watch"]](made, Caller({}))
+    stream.received(WatchRequest(create_request={"key": b"/x"}))
+    plain = over_http(member, "unknown", "GET /_/watch?key=/x")
+    change(member, ChangeAccounts(AccountChange.ENABLE))
+    assert "credentials" in made.error.text and len(made.sent) == 1
+    assert b"credentials" in plain.value() and b"news" not in plain.value()
