@@ -11,9 +11,9 @@ member accepts: the name and a MAC, under a key that all members have.
 
 Rules:
 
-* Addresses that fail often must wait; they are counted in a bounded table.  A secret
-  that was accepted before is accepted immediately, even if its address must wait.  A
-  wrong secret counts as one failure when its check ends, even if the client no longer
+* An address that fails often for a name must wait to try that name; one that fails for
+  many names, to try any.  A secret that was accepted before is accepted nevertheless.
+  A wrong secret counts as one failure when its check ends, even if the client no longer
   waits; repeating the same wrong secret does not count again.
 * An unknown name costs as much as a wrong secret.
 * Secrets are neither stored nor logged.
@@ -60,10 +60,11 @@ MAX_CHECKS: Final = 64
 """Secrets waiting to be checked, and as many to be hashed."""
 
 MAX_ADDRESSES: Final = 4096
-"""Addresses whose failures are counted."""
+"""Addresses whose failures are counted, and as many names at an address."""
 
 FAILURES: Final = 10
-"""Failures that an address may have in a burst."""
+ADDRESS_FAILURES: Final = 100
+"""Failures that an address may have in a burst: for one name, and for all together."""
 
 FAILURE_SECONDS: Final = 6.0
 """Seconds after which one failure is forgotten."""
@@ -110,6 +111,32 @@ class _Check:
 
 
 @define(slots=True, eq=False)
+class _Failures:
+    """
+    @ivar burst: how many one source may have.
+    @ivar until: by source, when its last one will be forgotten.
+    """
+
+    burst: int
+    until: OrderedDict[str | bytes, float] = field(factory=OrderedDict)
+
+    def check(self, source: str | bytes, now: float, checking: int) -> None:
+        """@param checking: how many secrets of this source are being checked."""
+        wait = max(0.0, self.until.get(source, 0.0) - now)
+        over = wait - (self.burst - 1) * FAILURE_SECONDS
+        if over > 0:
+            raise TooManyFailures(int(over) + 1)
+        if over + checking * FAILURE_SECONDS > 0:  # if they are all wrong
+            raise TooBusy("too many secrets from this address wait to be checked")
+
+    def count(self, source: str | bytes, now: float) -> None:
+        """One more."""
+        self.until[source] = max(now, self.until.pop(source, now)) + FAILURE_SECONDS
+        if len(self.until) > MAX_ADDRESSES:
+            self.until.popitem(last=False)
+
+
+@define(slots=True, eq=False)
 class Guard:
     """
     See the head of this module.
@@ -143,7 +170,8 @@ class Guard:
     _right: OrderedDict[bytes, User] = field(factory=OrderedDict, repr=False)
     _wrong: OrderedDict[bytes, None] = field(factory=OrderedDict, repr=False)
     _checking: dict[tuple[int, bytes], _Check] = field(factory=dict, repr=False)
-    _failures: OrderedDict[str, float] = field(factory=OrderedDict)
+    _failures: _Failures = field(factory=lambda: _Failures(ADDRESS_FAILURES))
+    _name_failures: _Failures = field(factory=lambda: _Failures(FAILURES))
 
     def __attrs_post_init__(self) -> None:
         self.has_file = self.access is not None
@@ -226,7 +254,7 @@ class Guard:
             done: Deferred[Principal] = Deferred()
             checking.waiting.append(done)
             return done
-        self._check_failures(place)
+        self._check_failures(place, name)
         if shown is None:
             raise self._failed(digest, place, name)
         return self._check(digest, *shown, place)
@@ -329,24 +357,24 @@ class Guard:
         signed = f"{user.hashed}\n{name}".encode()
         return hmac.digest(self.token_key, signed, hashlib.sha256)
 
-    # Failures: by address, when the last one will be forgotten.
+    # Failures.
 
-    def _check_failures(self, place: str) -> None:
-        wait = self._failures.get(place, 0.0) - self.clock.seconds()
-        over = wait - (FAILURES - 1) * FAILURE_SECONDS
-        if over > 0:
-            raise TooManyFailures(int(over) + 1)
-        checking = sum(check.place == place for check in self._checking.values())
-        if over + checking * FAILURE_SECONDS > 0:  # if they are all wrong
-            raise TooBusy("too many secrets from this address wait to be checked")
+    def _check_failures(self, place: str, name: str | None) -> None:
+        now = self.clock.seconds()
+        names = [one.name for one in self._checking.values() if one.place == place]
+        self._name_failures.check(
+            self._name_at(place, name), now, sum(one == name for one in names)
+        )
+        self._failures.check(place, now, len(names))
+
+    def _name_at(self, place: str, name: str | None) -> bytes:
+        return self._digest(f"{place} {name or ''}".encode())  # a name can be long
 
     def _failed(self, digest: bytes, place: str, name: str | None) -> AccessDenied:
         _remember(self._wrong, digest, None)
         now = self.clock.seconds()
-        until = max(now, self._failures.pop(place, now)) + FAILURE_SECONDS
-        self._failures[place] = until
-        if len(self._failures) > MAX_ADDRESSES:
-            self._failures.popitem(last=False)
+        self._name_failures.count(self._name_at(place, name), now)
+        self._failures.count(place, now)
         return self._refused(place, name)
 
     def _refused(self, place: str, name: str | None) -> AccessDenied:

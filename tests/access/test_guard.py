@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access import secrets
 from kvdb.access.guard import (
+    ADDRESS_FAILURES,
     FAILURES,
     MAX_ADDRESSES,
     MAX_CHECKS,
@@ -310,7 +311,7 @@ class AuthenticationTests(SynchronousTestCase):
             error = self.identify(basic("reader", f"guess {number}"))
             self.assertNotIsInstance(error, TooManyFailures)
         checked = self.beside.done
-        error = self.identify(basic("writer", "writer"))
+        error = self.identify(b"Bearer reader.reader")
         self.assertIsInstance(error, TooManyFailures)
         self.assertTrue(0 < error.seconds <= 7)
         self.assertEqual(self.beside.done, checked)
@@ -318,7 +319,27 @@ class AuthenticationTests(SynchronousTestCase):
         self.assertEqual(self.identify(READER).name, "reader")
         self.assertEqual(self.identify(READER, "192.0.2.2").name, "reader")
         self.guarded.clock.advance(error.seconds)
-        self.assertEqual(self.identify(basic("writer", "writer")).name, "writer")
+        self.assertEqual(self.identify(b"Bearer reader.reader").name, "reader")
+
+    def test_wrong_secrets_of_one_user_stop_no_other(self) -> None:
+        for number in range(2 * ADDRESS_FAILURES):
+            self.identify(basic("writer", f"guess {number}"))
+        self.assertEqual(self.identify(READER).name, "reader")
+
+    def test_guesses_for_many_names_are_limited(self) -> None:
+        self.identify(READER)
+        for number in range(ADDRESS_FAILURES):
+            error = self.identify(basic(f"name {number}", "guess"))
+            self.assertNotIsInstance(error, TooManyFailures)
+        self.assertIsInstance(self.identify(basic("writer", "x")), TooManyFailures)
+        self.assertEqual(self.identify(READER).name, "reader")
+
+    def test_the_first_guesses_gain_nothing_by_coming_together(self) -> None:
+        self.guarded.clock.advance(1e9)
+        self.beside.at_once = False
+        for number in range(FAILURES):
+            self.guard.identify(basic("reader", f"{number}"), HERE)
+        self.assertIsInstance(self.identify(READER), TooBusy)
 
     def test_an_ipv6_network_counts_as_one_address(self) -> None:
         for number in range(FAILURES):
@@ -336,7 +357,7 @@ class AuthenticationTests(SynchronousTestCase):
         for number in range(FAILURES):
             self.identify(basic("reader", f"{number}"), "x" * 1000)
         self.assertIsInstance(self.identify(READER, "x" * 1000), TooManyFailures)
-        self.assertEqual(list(self.guard._failures), ["x" * 64])
+        self.assertEqual(list(self.guard._failures.until), ["x" * 64])
 
     @given(st.binary(max_size=400))
     def test_any_bytes_as_credentials(self, header: bytes) -> None:
@@ -354,7 +375,7 @@ class AuthenticationTests(SynchronousTestCase):
         for number in range(2 * MAX_ADDRESSES):
             address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
             self.identify(basic("reader", f"{number}"), address)
-        self.assertEqual(len(self.guard._failures), MAX_ADDRESSES)
+        self.assertEqual(len(self.guard._failures.until), MAX_ADDRESSES)
         self.assertEqual(len(self.guard._wrong), MAX_REMEMBERED)
         self.assertEqual(len(self.guard._checking), 0)
         self.guard.in_thread = lambda work: self.beside.run(lambda: True)
@@ -373,7 +394,9 @@ class AuthenticationTests(SynchronousTestCase):
         self.identify(b"Bearer hunter2")
         [text] = said
         self.assertIn("192.0.2.1 has shown a wrong secret for the name 'reader'", text)
-        kept = repr((self.guard._right, self.guard._wrong, self.guard._failures, text))
+        kept = repr(
+            (self.guard._right, self.guard._wrong, self.guard._failures.until, text)
+        )
         self.assertNotIn("hunter2", kept)
 
     def test_reprs_contain_no_secrets(self) -> None:

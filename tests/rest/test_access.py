@@ -261,7 +261,7 @@ class Matrix(Rows):
             self.assertEqual(
                 self.server.ask("GET", "/app/k", None, **guess).status, 401
             )
-        reply = self.server.ask("GET", "/app/k", None, **authorization("reader"))
+        reply = self.server.ask("GET", "/app/k", None, **authorization("admin"))
         self.assertEqual(reply.status, 429)
         self.assertIn(int(reply.headers["retry-after"]), range(1, 8))
         self.assertEqual(self.server.ask("GET", "/_/live").status, 200)
