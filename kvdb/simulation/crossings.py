@@ -35,6 +35,10 @@ from kvdb.store.commands import REVISION_STEP, EndLease, Member, Record
 from kvdb.store.snapshot import SnapshotReader
 from kvdb.store.store import Store
 from kvdb.wal.log import WalIdentity, WriteAheadLog
+from kvdb.wal.moves import Move, MovesFile
+
+NOTICE_SECONDS: Final = 10.0
+"""Seconds between the operator's looks for members that are left behind."""
 
 PATIENCE: Final = 20.0
 """Seconds for what a cluster at rest has to do."""
@@ -132,7 +136,30 @@ def _urls_updated(cluster: Cluster, random: Random) -> bool:
             cluster.counts["networks cut after URLs were updated"] += 1
 
     go_on()
+    cluster.timeline.after(NOTICE_SECONDS, _readdress, cluster)
     return bool(hosts)
+
+
+def _readdress(cluster: Cluster) -> None:
+    """
+    What the procedure requires for a member that was moved in its absence.  It is done
+    only where nothing else helps: for a leader that has joined since.
+    """
+    cluster.timeline.after(NOTICE_SECONDS, _readdress, cluster)
+    leader = cluster.leader()
+    if not cluster.mended or leader is None or leader.node is None:
+        return
+    for machine in cluster.up():
+        node, member = machine.node, leader.node.store.members.get(machine.node_id)
+        if node is None or member is None or node.pump.leader == leader.node_id:
+            continue
+        known, url = node.store.members, node.identity.url
+        if member.id in known and leader.node_id not in known and url != member.url:
+            machine.kill()
+            file = MovesFile(machine.filesystem, node.replica.log.directory)
+            file.write({member.id: Move((url,), member.url)})
+            cluster.start(machine)
+            cluster.counts["members readdressed"] += 1
 
 
 # Copies.

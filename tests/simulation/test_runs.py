@@ -170,6 +170,12 @@ def test_removals_with_a_paused_leader() -> None:
     assert counts["members removed together"] >= 3
 
 
+def test_a_member_moved_in_its_absence_finds_a_leader_that_joined_since():
+    report = run(draw_case(1624))
+    assert report.violation is None
+    assert report.counts["members readdressed"] == 1
+
+
 def test_violations_are_printed_without_markup(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
