@@ -5,7 +5,8 @@ not including, a last one.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from attrs import frozen
@@ -43,18 +44,27 @@ class KeyRange:
         )
 
 
-def covers(ranges: Iterable[KeyRange], wanted: KeyRange) -> bool:
-    """Whether each key of `wanted` is in one of `ranges`."""
-    low = wanted.low
+def merged(ranges: Iterable[KeyRange]) -> Sequence[KeyRange]:
+    """The same keys in order, in ranges that do not touch each other."""
+    found: list[KeyRange] = []
     for one in sorted(ranges, key=lambda one: one.low):
-        if one.low > low:
-            return False  # nothing has `low` itself
-        if one.high is None:
-            return True
-        low = max(low, one.high)
-        if wanted.high is not None and low >= wanted.high:
-            return True
-    return False
+        if not found or (found[-1].high is not None and found[-1].high < one.low):
+            found.append(one)
+        elif not found[-1].contains(one):
+            found[-1] = KeyRange(found[-1].low, one.high)
+    return found
+
+
+def range_at(ranges: Sequence[KeyRange], key: bytes) -> KeyRange | None:
+    """The last of these `merged` ranges that does not begin after `key`."""
+    place = bisect_right(ranges, key, key=lambda one: one.low)
+    return ranges[place - 1] if place else None
+
+
+def covers(ranges: Sequence[KeyRange], wanted: KeyRange) -> bool:
+    """Whether each key of `wanted` is in one of these `merged` ranges."""
+    found = range_at(ranges, wanted.low)
+    return found is not None and (found.contains(wanted) or wanted.low not in wanted)
 
 
 ALL_KEYS: Final = KeyRange(b"", None)

@@ -59,6 +59,9 @@ MAX_REMEMBERED: Final = 4096
 MAX_CHECKS: Final = 64
 """Secrets waiting to be checked, and as many to be hashed."""
 
+ADDRESS_CHECKS: Final = MAX_CHECKS // 2
+"""Secrets from one address that wait to be checked: the rest is for others."""
+
 MAX_ADDRESSES: Final = 4096
 """Addresses whose failures are counted, and as many names at an address."""
 
@@ -70,6 +73,7 @@ FAILURE_SECONDS: Final = 6.0
 """Seconds after which one failure is forgotten."""
 
 _MAC_BYTES: Final = 32
+_BUSY_ADDRESS: Final = "too many secrets from this address wait to be checked"
 
 InThread = Callable[[Callable[[], Any]], Deferred[Any]]
 
@@ -127,7 +131,7 @@ class _Failures:
         if over > 0:
             raise TooManyFailures(int(over) + 1)
         if over + checking * FAILURE_SECONDS > 0:  # if they are all wrong
-            raise TooBusy("too many secrets from this address wait to be checked")
+            raise TooBusy(_BUSY_ADDRESS)
 
     def count(self, source: str | bytes, now: float) -> None:
         """One more."""
@@ -366,6 +370,8 @@ class Guard:
             self._name_at(place, name), now, sum(one == name for one in names)
         )
         self._failures.check(place, now, len(names))
+        if len(names) >= ADDRESS_CHECKS:
+            raise TooBusy(_BUSY_ADDRESS)
 
     def _name_at(self, place: str, name: str | None) -> bytes:
         return self._digest(f"{place} {name or ''}".encode())  # a name can be long

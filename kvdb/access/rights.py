@@ -5,7 +5,6 @@ The rights that requests require, and the check whether a client has them.
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
 from typing import Final
 
 from attrs import frozen
@@ -41,9 +40,9 @@ class Need:
             case Right.ANY_ROLE:
                 return principal.is_known
             case Right.READ:
-                return _grant(principal.read, principal.read_ranges, self.keys)
+                return covers(principal.readable, self.keys)
             case Right.WRITE:
-                return _grant(principal.write, principal.write_ranges, self.keys)
+                return covers(principal.writable, self.keys)
             case Right.WRITE_ANY:
                 return bool(principal.write or principal.write_ranges)
             case Right.METRICS:
@@ -77,12 +76,3 @@ def reads(keys: KeyRange) -> Need:
 def writes(keys: KeyRange) -> Need:
     """The right to write a range."""
     return Need(Right.WRITE, keys)
-
-
-def _grant(
-    prefixes: tuple[bytes, ...], ranges: Sequence[KeyRange], wanted: KeyRange
-) -> bool:
-    """Whether these prefixes and ranges together have all keys of `wanted`."""
-    if wanted.is_one_key and wanted.low.startswith(prefixes):
-        return True
-    return covers([*map(with_prefix, prefixes), *ranges], wanted)

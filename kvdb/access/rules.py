@@ -27,13 +27,14 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 from attrs import frozen
 
 from kvdb.access.secrets import Hashed, parse_hashed
-from kvdb.key_range import KeyRange
+from kvdb.key_range import KeyRange, merged, with_prefix
 
 MAX_USERS: Final = 10_000
 MAX_PREFIXES: Final = 256
@@ -66,6 +67,16 @@ class Principal:
     metrics: bool = False
     read_ranges: tuple[KeyRange, ...] = ()
     write_ranges: tuple[KeyRange, ...] = ()
+
+    @cached_property
+    def readable(self) -> Sequence[KeyRange]:
+        """All keys that it may read, `merged`."""
+        return merged([*map(with_prefix, self.read), *self.read_ranges])
+
+    @cached_property
+    def writable(self) -> Sequence[KeyRange]:
+        """All keys that it may write, `merged`."""
+        return merged([*map(with_prefix, self.write), *self.write_ranges])
 
     @property
     def is_known(self) -> bool:

@@ -19,7 +19,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.rules import Principal
 from kvdb.database import Database
 from kvdb.http.turns import Turns
-from kvdb.key_range import with_prefix
+from kvdb.key_range import range_at
 from kvdb.store.transaction import PutKey, Transaction
 
 
@@ -44,10 +44,7 @@ def may_use(
     """Whether a client may use all of these; to be asked after a read barrier."""
     if may_use_all(principal):
         return True
-    grants = [*map(with_prefix, principal.write), *principal.write_ranges]
-    grants.sort(key=lambda keys: keys.low)
     for lease in set(leases):
-        ahead = iter(grants)
         start: bytes | None = b""
         while start is not None:
             if turns.is_over():
@@ -55,8 +52,8 @@ def may_use(
             found = database.keys_of_lease(lease, start, 1)
             if not found:
                 break
-            grant = next((keys for keys in ahead if found[0] in keys), None)
-            if grant is None:
+            grant = range_at(principal.writable, found[0])
+            if grant is None or found[0] not in grant:
                 return False
             start = grant.high
     return True

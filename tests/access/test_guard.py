@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access import secrets
 from kvdb.access.guard import (
+    ADDRESS_CHECKS,
     ADDRESS_FAILURES,
     FAILURES,
     MAX_ADDRESSES,
@@ -340,6 +341,13 @@ class AuthenticationTests(SynchronousTestCase):
         for number in range(FAILURES):
             self.guard.identify(basic("reader", f"{number}"), HERE)
         self.assertIsInstance(self.identify(READER), TooBusy)
+
+    def test_one_address_leaves_checks_for_others(self) -> None:
+        self.beside.at_once = False
+        for number in range(ADDRESS_CHECKS):
+            self.guard.identify(basic(f"name {number}", "guess"), HERE)
+        self.assertIsInstance(self.identify(READER), TooBusy)
+        self.assertNoResult(self.guard.identify(READER, "192.0.2.2"))
 
     def test_an_ipv6_network_counts_as_one_address(self) -> None:
         for number in range(FAILURES):

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvdb.access.rights import ADMIN, ANY_ROLE, reads, writes
 from kvdb.access.rules import UNRESTRICTED, Principal
-from kvdb.key_range import ALL_KEYS, KeyRange, covers, one_key, with_prefix
+from kvdb.key_range import ALL_KEYS, KeyRange, covers, merged, one_key, with_prefix
 
 low = st.sampled_from([b"", b"\0", b"a", b"a\0", b"ab", b"b", b"b\xff", b"c"])
 ranges = st.one_of(
@@ -59,4 +59,4 @@ def test_covers(granted: list[KeyRange], wanted: KeyRange) -> None:
     tried = [key for key in bounds | {b"zz"} if key in wanted]
     if tried:  # else it is empty
         every = all(any(key in one for one in granted) for key in tried)
-        assert covers(granted, wanted) is every
+        assert covers(merged(granted), wanted) is every

@@ -902,8 +902,8 @@ MUTANTS: Final = (
     Mutant(
         "access: the right to write includes reading",
         "access/rights.py",
-        "                return _grant(principal.read, principal.read_ranges, self.keys)\n",
-        "                return _grant(principal.read + principal.write, principal.read_ranges, self.keys)\n",
+        "                return covers(principal.readable, self.keys)\n",
+        "                return covers(principal.readable, self.keys) or covers(principal.writable, self.keys)\n",
         tests="tests/rest/test_access.py",
     ),
     Mutant(
