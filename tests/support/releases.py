@@ -1,5 +1,6 @@
 """The released states, and their code from this repository's history."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -20,6 +21,7 @@ def code_of(commit: str, tree: Path) -> Path:
         check=False,
     )
     if archive.returncode:
+        assert "RELEASE" not in os.environ, "a release requires the whole history"
         pytest.skip(f"the history does not hold {commit}: {archive.stderr!r}")
     subprocess.run(["tar", "-x", "-C", str(tree)], input=archive.stdout, check=True)
     return tree
