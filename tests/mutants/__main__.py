@@ -25,7 +25,8 @@ SEEDS: Final = 199
 """How many seeds are tried if the recorded one detects nothing."""
 
 SIMULATION_SECONDS: Final = 240
-TESTS_SECONDS: Final = 200
+TESTS_SECONDS: Final = 400
+"""Longer than a test waits for what a mutant may keep from happening."""
 
 
 @frozen(slots=True)

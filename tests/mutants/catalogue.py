@@ -37,21 +37,21 @@ MUTANTS: Final = (
         "raft/quorum.py",
         "    granted = sum(1 for voter in voters if votes.get(voter) is True)\n",
         "    granted = sum(2 for voter in voters if votes.get(voter) is True)\n",
-        seed=1,
+        seed=2,
     ),
     Mutant(
         "half of the votes are enough",
         "raft/quorum.py",
         "    majority = len(voters) // 2 + 1\n",
         "    majority = (len(voters) + 1) // 2\n",
-        seed=4,
+        seed=2,
     ),
     Mutant(
         "a member votes again in the same term",
         "raft/election.py",
         "        or (raft.vote == NO_NODE and raft.leader == NO_NODE)\n",
         "        or raft.leader == NO_NODE\n",
-        seed=11,
+        seed=3,
     ),
     Mutant(
         "a vote is not recorded",
@@ -118,14 +118,14 @@ MUTANTS: Final = (
         "raft/election.py",
         "    if can_vote and raft.log.is_up_to_date(message.index, message.log_term):\n",
         "    if can_vote:\n",
-        seed=2,
+        seed=4,
     ),
     Mutant(
         "a vote of an earlier term is kept in the next",
         "raft/raft.py",
         "            self.term = term\n            self.vote = NO_NODE\n",
         "            self.term = term\n",
-        seed=1,
+        seed=2,
     ),
     Mutant(
         "a leader without a quorum does not step down",
@@ -154,7 +154,7 @@ MUTANTS: Final = (
         "raft/quorum.py",
         "    return held[count - (count // 2 + 1)]\n",
         "    return held[count - count // 2 if count > 1 else 0]\n",
-        seed=1,
+        seed=4,
     ),
     Mutant(
         "an old term's entry is committed by counting",
@@ -189,21 +189,21 @@ MUTANTS: Final = (
         "raft/replication.py",
         "        commit = min(progress.match, raft.log.committed)\n",
         "        commit = raft.log.committed\n",
-        seed=1,
+        seed=2,
     ),
     Mutant(
         "conflicting entries are not detected",
         "raft/log.py",
         "            if not self.matches(entry.index, entry.term):\n",
         "            if entry.index > last:\n",
-        seed=1,
+        seed=4,
     ),
     Mutant(
         "an entry is acknowledged before it is durable",
         "raft/raft.py",
         "        if kind in _AFTER_APPEND:\n",
         "        if kind in _AFTER_APPEND and message.to == self.id:\n",
-        seed=3,
+        seed=5,
     ),
     Mutant(
         "an older snapshot replaces a newer log",
@@ -225,7 +225,7 @@ MUTANTS: Final = (
         "raft/leader.py",
         "    if not raft.log.matches(raft.log.committed, raft.term):\n",
         "    if raft.log.committed == 0:\n",
-        seed=2,
+        seed=43,
     ),
     Mutant(
         "one response confirms a read",
@@ -239,7 +239,7 @@ MUTANTS: Final = (
         "node/reads.py",
         "            if needed <= index:\n",
         "            if needed <= index + 1000:\n",
-        seed=2,
+        seed=133,
     ),
     Mutant(
         "a late read joins a round that was already sent",
@@ -255,7 +255,7 @@ MUTANTS: Final = (
         "rest/keys.py",
         "        if linearizable:\n",
         "        if linearizable and call.args:\n",
-        seed=1,
+        seed=4,
     ),
     # Membership.
     Mutant(
@@ -305,7 +305,7 @@ MUTANTS: Final = (
         "node/membership.py",
         "            judged = self._judged(match) if is_known else None\n",
         "            judged = None\n",
-        seed=653,
+        tests="tests/node/test_membership.py",
     ),
     Mutant(
         "the reason of a refusal is hashed",
@@ -421,7 +421,7 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        unsynced = self._unsynced()\n",
         "        unsynced = self._unsynced()[-1:]\n",
-        seed=28,
+        seed=3,
     ),
     Mutant(
         "the directory is never synced",
@@ -439,14 +439,14 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=16,
+        seed=2,
     ),
     Mutant(
         "the log keeps overwritten entries",
         "wal/log.py",
         "        if entries:\n            self._truncate(entries[0].index)\n",
         "        if entries:\n",
-        seed=1,
+        seed=4,
     ),
     Mutant(
         "a replayed log keeps overwritten entries",
@@ -455,7 +455,7 @@ MUTANTS: Final = (
         "        if entry.index <= self.last_index():\n"
         "            return\n"
         "        self._note(",
-        seed=1,
+        seed=4,
     ),
     Mutant(
         "two segments are preallocated at once",
@@ -476,21 +476,21 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._claimed(place, position):\n",
         "        if lost or bad:\n",
-        seed=16,
+        seed=22,
     ),
     Mutant(
         "corruption is treated as a torn end",
         "wal/journal.py",
         "        if lost or self._claimed(place, position):\n",
         "        if lost:\n",
-        seed=3,
+        seed=10,
     ),
     Mutant(
         "the checksum of an entry is not verified",
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=3,
+        seed=27,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -614,14 +614,14 @@ MUTANTS: Final = (
         "node/proposals.py",
         "            if _QUEUED < waiting.term < term:\n",
         "            if _QUEUED < waiting.term <= term:\n",
-        seed=1,
+        seed=3,
     ),
     Mutant(
         "an unknown outcome is reported as a refusal",
         "node/proposals.py",
         "        if waiting.term != _QUEUED:\n            return OutcomeUnknown(\n",
         "        if waiting.term == _UNKNOWN:\n            return OutcomeUnknown(\n",
-        seed=9,
+        seed=13,
     ),
     Mutant(
         "a proposal is accepted by the leader of another term",
@@ -807,7 +807,7 @@ MUTANTS: Final = (
         "http/responses.py",
         "    (OutcomeUnknown, 504),\n",
         "    (OutcomeUnknown, 503),\n",
-        seed=9,
+        seed=13,
     ),
     # Performance.
     Mutant(
@@ -815,7 +815,7 @@ MUTANTS: Final = (
         "http/connection.py",
         "        if plain[2]:\n",
         "        if not plain[0]:\n",
-        seed=1,
+        seed=2,
     ),
     Mutant(
         "the fast path ignores unknown headers",
@@ -851,7 +851,7 @@ MUTANTS: Final = (
         "node/applier.py",
         "        start = max(0, self.store.applied_index + 1 - entries[0].index)\n",
         "        start = 0\n",
-        seed=7,
+        seed=1,
     ),
     Mutant(
         "a commit update is delayed forever",
@@ -981,14 +981,14 @@ MUTANTS: Final = (
         "tls/transport.py",
         "            if depth == 0 and host is not None and not valid_for(certificate, host):\n",
         "            if depth == 9 and host is not None and not valid_for(certificate, host):\n",
-        tests="tests/tls",
+        tests="tests/tls/test_transport.py",
     ),
     Mutant(
         "TLS: client certificates are not requested",
         "tls/transport.py",
         "        if self._client_cert_auth:\n",
         "        if self._client_cert_auth and False:\n",
-        tests="tests/tls",
+        tests="tests/tls/test_transport.py",
     ),
     Mutant(
         "TLS: a member may use the id of another one",
@@ -1176,7 +1176,7 @@ MUTANTS: Final = (
         "node/lease_expiry.py",
         "        if known is not None and known.renewed_index == lease.renewed_index:\n",
         "        if known is not None:\n",
-        seed=4,
+        seed=6,
     ),
     Mutant(
         "a lease is over for clients that count from a late response",
@@ -1223,7 +1223,7 @@ MUTANTS: Final = (
         "                if past[1]:\n"
         "                    yield past\n",
         "            while past is not None and past[0] < key:\n",
-        seed=28,
+        seed=8,
     ),
     Mutant(
         "the first kept revision cannot be read",

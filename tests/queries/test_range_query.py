@@ -120,6 +120,15 @@ def test_results_are_those_of_a_sorted_list(
         assert list(result.records) == expected
 
 
+@pytest.mark.parametrize("order", [None, Target.MOD])
+@pytest.mark.parametrize("limit", [2, 3, 4])
+def test_limits_around_the_number_of_keys(limit, order):
+    database = LocalDatabase()
+    fill(database, 3)
+    result, _ = run(database, RangeQuery(ALL_KEYS, limit, order))
+    assert (len(result.records), result.more) == (min(limit, 3), limit < 3)
+
+
 def test_a_long_range_takes_many_turns() -> None:
     database = LocalDatabase()
     fill(database, 1000)

@@ -143,7 +143,7 @@ class Shell:
         return text
 
     def end(self) -> None:
-        """Stop all nodes with a pidfile in this directory."""
-        for path in self.directory.glob("*.pid"):
+        """Stop all nodes with a pidfile in this directory, or below it."""
+        for path in self.directory.rglob("*.pid"):
             with contextlib.suppress(ProcessLookupError, ValueError):
                 os.kill(int(path.read_text()), signal.SIGKILL)
