@@ -4,8 +4,10 @@ import json
 
 import pytest
 from google.protobuf.json_format import MessageToJson
+from twisted.internet.defer import fail
 
 from kvdb.access import secrets
+from kvdb.database import MembershipRefused
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
@@ -88,6 +90,7 @@ def test_who_may_call_each_method(member, name):
     request = filled(METHODS[BY_NAME[name]].request)
     if name == "Watch":
         request = WatchRequest(create_request={"key": b"/x"})
+    member.database.add_member = lambda *_: fail(MembershipRefused("it is no cluster"))
     users = ["nobody", "reader", "writer", "both", "root"]
     allowed = [one for one in users if not is_denied(call(member, one, name, request))]
     assert allowed == [*USERS[name], "root"]
