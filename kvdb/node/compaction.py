@@ -26,6 +26,7 @@ from attrs import define, field
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.node.disk_health import TREND_TICKS
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
 from kvdb.raft.progress import ProgressState
@@ -68,6 +69,7 @@ class Compaction(PumpObserver):
     _flushing: bool = False
     _compacting: bool = False
     _reclaim_until: float = 0.0
+    _reclaim_in: int | None = None  # ticks
     _had_room_at: float = field(init=False)
     _deleted_bytes: int = 0  # before the disk was full
     _reclaimed_bytes: int = 0
@@ -118,7 +120,11 @@ class Compaction(PumpObserver):
         # Of history that is swept by then, nothing is written.
         is_cut = not store.history_bytes()
         is_due = disk.needs_flush() and is_cut and store.is_swept
-        if store.applied_index > durable and (is_long or is_due):
+        if (
+            store.applied_index > durable
+            and (is_long or is_due)
+            and disk.keeps_reserve()
+        ):
             self._begin_flush()
 
     def _reclaim(self) -> None:
@@ -135,8 +141,7 @@ class Compaction(PumpObserver):
         if not is_urgent:
             self._deleted_bytes = store.deleted_bytes
         state = is_urgent, store.compacted_revision
-        # The engine flushes first.
-        if state == self._seen or not store.is_swept or not disk.has_reserve():
+        if state == self._seen or not store.is_swept:
             return
         self._seen = state
         discarded = store.discarded_bytes()
@@ -145,7 +150,16 @@ class Compaction(PumpObserver):
             discarded - self._reclaimed_bytes > least and disk.low_space()
         ):
             self._reclaimed_bytes = discarded
-            store.engine.reclaim()
+            if self._reclaim_in is None:
+                self._reclaim_in = TREND_TICKS
+
+    def _ask_engine(self) -> None:
+        """It flushes first, so wait until it shows how fast the disk fills."""
+        if self._reclaim_in:
+            self._reclaim_in -= 1
+        elif self._reclaim_in == 0 and self.pump.disk.keeps_reserve():
+            self._reclaim_in = None
+            self.pump.replica.store.engine.reclaim()
 
     def ticked(self) -> None:
         """Poll the flush; delete a slice of history."""
@@ -154,6 +168,7 @@ class Compaction(PumpObserver):
         store = self.pump.replica.store
         store.compact_slice(SLICE_EVENTS)
         self._reclaim()
+        self._ask_engine()
         if self.pump.leading and not self._compacting and self.pump.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:

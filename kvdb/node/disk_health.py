@@ -17,11 +17,12 @@ begin and when they end.
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from attrs import define
+from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb.node.replica import Replica
@@ -41,6 +42,9 @@ may take as much in one step, a segment and the one prepared after it."""
 UNDER_WAY: Final = 8
 """One part in this many of that is kept again, for writes that are under way."""
 
+TREND_TICKS: Final = 10
+"""Ticks over which the loss of free space is measured."""
+
 LOOK_SECONDS: Final = 10.0
 """Seconds between checks for low space."""
 
@@ -59,6 +63,8 @@ class DiskHealth:
     full: DiskFull | None = None
     _next_look: float = 0.0
     _is_low: bool = False
+    _free: int = sys.maxsize  # under the store
+    _was_free: deque[int] = field(factory=lambda: deque(maxlen=TREND_TICKS))
 
     def room(self) -> int:
         """
@@ -73,6 +79,8 @@ class DiskHealth:
         self.full = None
         for directory, space in self._spaces():
             has_store = directory == store.engines.directory
+            if has_store:
+                self._free = space.free
             needed = spare + has_store * store.unflushed_bytes
             reserved = needed + spare // UNDER_WAY
             if has_store and space.free < reserved + MAX_RESERVE_BYTES:
@@ -105,6 +113,14 @@ class DiskHealth:
         space = self._replica.log.space(store.engines.directory)
         return space is None or space.free >= times * store.unflushed_bytes
 
+    def keeps_reserve(self) -> bool:
+        """
+        Whether that space is still there if twice as much goes as has just gone.  While
+        another program fills the disk, a flush would fail, which ends the process.
+        """
+        lost = max([self._free, *self._was_free]) - self._free
+        return self._free - 2 * lost >= self._replica.store.unflushed_bytes
+
     def needs_flush(self) -> bool:
         """Whether deletions, whose values go to the history, have used up half of the
         reserve."""
@@ -129,6 +145,7 @@ class DiskHealth:
         """
         with suppress(DiskFull):
             self.room()
+        self._was_free.append(self._free)
         waited = self._replica.log.pending_sync_seconds()
         stalled = waited >= self._settings.election_timeout
         has_begun = stalled and not self.stalled_for

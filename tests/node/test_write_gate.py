@@ -184,13 +184,17 @@ def test_a_snapshot_is_received_as_fast_as_the_disk_takes_it(monkeypatch):
     cluster.result(finished)
 
 
-def test_nothing_is_flushed_that_does_not_fit(monkeypatch):
+@pytest.mark.parametrize("step", [380, 95, 20])
+def test_nothing_is_flushed_that_does_not_fit(monkeypatch, step):
+    """Nor what will not fit any more, as another program is filling the disk."""
     cluster = Cluster(1)
     node, asked = cluster.leader(), []
     monkeypatch.setattr(MemoryEngine, "unflushed_bytes", 50 * MIB)
     monkeypatch.setattr(MemoryEngine, "reclaim", lambda _: asked.append("reclaim"))
     monkeypatch.setattr(MemoryEngine, "begin_flush", lambda _: asked.append("flush"))
-    leave(cluster, 20 * MIB, node)
+    for free in range(400, 19, -step):
+        leave(cluster, free * MIB, node)
+    cluster.run(2)
     assert asked == []
     leave(cluster, 60 * MIB, node)
     assert set(asked) == {"reclaim", "flush"}

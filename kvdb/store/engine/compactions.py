@@ -95,7 +95,7 @@ class Compactions:
             with suppress(Exception):
                 room = self._pause_without_room()
                 began = time.monotonic()
-                if self.is_requested and began >= rested_at:
+                if self.is_requested and began >= rested_at and room >= 0:
                     self.is_requested = False
                     if not self.is_paused or self._pairs_fit(room):
                         self._compact_all()
