@@ -22,7 +22,7 @@ from kvdb.node.replica import Replica, continues
 from kvdb.raft.confchange import Changer, decode_conf_change, restore
 from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker
-from kvdb.store.engine.base import Engine, Pair, View
+from kvdb.store.engine.base import Damage, Engine, Pair, View
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 
@@ -90,6 +90,10 @@ class Overlay:
     def unflushed_bytes(self) -> int:
         """Nothing will be flushed."""
         return 0
+
+    @property
+    def damage(self) -> Damage:
+        return self._below.damage
 
     compaction_bytes = 0
     backlog = 0

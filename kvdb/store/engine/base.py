@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
+from attrs import define
+
 Pair = tuple[bytes, bytes]
 
 MAX_RESERVE_BYTES: Final = 2 << 30
@@ -30,6 +32,29 @@ class EngineError(Exception):
     """The engine has failed; the message names its directory."""
 
 
+class EngineDamaged(EngineError):
+    """A read has found stored data that is corrupt, or that the disk cannot return."""
+
+
+@define(slots=True, eq=False)
+class Damage:
+    """
+    Remembers that a read of an engine, or of one of its views, has failed.
+
+    Readers handle errors in many places.  Recording the failure where it is raised lets
+    the member learn of it, whichever request has met it.
+
+    @ivar reason: the message of the first failure, with the remedy; empty if none.
+    """
+
+    reason: str = ""
+
+    def found(self, reason: str) -> EngineDamaged:
+        """Record a failed read, and return the error to raise for it."""
+        self.reason = self.reason or reason
+        return EngineDamaged(reason)
+
+
 class View(Protocol):
     """The engine's content at one moment, for one scan at a time."""
 
@@ -42,6 +67,10 @@ class View(Protocol):
 
 class Engine(Protocol):
     """See the head of this module."""
+
+    @property
+    def damage(self) -> Damage:
+        """Whether a read has failed since the engine was opened, and why."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value at `key`, or None."""

@@ -8,11 +8,14 @@ engine would lose.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from attrs import define, field
 from sortedcontainers import SortedDict
 
-from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.engine.base import Damage, Engine, Pair
+
+CORRUPT_BLOCK: Final = "the engine in memory has a corrupt block: replace this member"
 
 
 @define(slots=True, eq=False)
@@ -20,9 +23,13 @@ class MemoryView:
     """A copy of the engine's pairs; values are shared."""
 
     _pairs: SortedDict[bytes, bytes]
+    _corrupt_keys: frozenset[bytes] = frozenset()
+    _damage: Damage = field(factory=Damage)
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         for key in self._pairs.irange(low, high, (True, False)):
+            if key in self._corrupt_keys:
+                raise self._damage.found(CORRUPT_BLOCK)
             yield key, self._pairs[key]
 
     def close(self) -> None:
@@ -35,19 +42,27 @@ class MemoryEngine:
     Implements `Engine`.
 
     @ivar flush_polls: how many times `flushed` returns False before a flush is done.
+    @ivar corrupt_keys: keys that stand for a corrupt block: reading one of them raises
+        `EngineDamaged`.
     """
 
     flush_polls: int = 0
     backlog: int = 0
+    corrupt_keys: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    damage: Damage = field(factory=Damage, kw_only=True)
     _pairs: SortedDict[bytes, bytes] = field(factory=SortedDict)
     _undo: dict[bytes, bytes | None] = field(factory=dict)
     _flushing: dict[bytes, bytes | None] = field(factory=dict)
     _polls_left: int = 0
 
     def get(self, key: bytes) -> bytes | None:
+        if key in self.corrupt_keys:
+            raise self.damage.found(CORRUPT_BLOCK)
         return self._pairs.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
+        if not self.corrupt_keys.isdisjoint(keys):
+            raise self.damage.found(CORRUPT_BLOCK)
         return [self._pairs.get(key) for key in keys]
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
@@ -61,8 +76,7 @@ class MemoryEngine:
                 pairs[key] = value
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        for key in self._pairs.irange(low, high, (True, False)):
-            yield key, self._pairs[key]
+        return MemoryView(self._pairs, self.corrupt_keys, self.damage).scan(low, high)
 
     def begin_flush(self) -> None:
         # Includes what the last flush has not made durable.
@@ -82,7 +96,7 @@ class MemoryEngine:
         self._flushing = {}
 
     def open_view(self) -> MemoryView:
-        return MemoryView(self._pairs.copy())
+        return MemoryView(self._pairs.copy(), self.corrupt_keys, self.damage)
 
     @property
     def size_bytes(self) -> int:
@@ -104,7 +118,8 @@ class MemoryEngine:
         pass
 
     def crash(self) -> None:
-        """Lose all writes that were not flushed."""
+        """Lose all writes that were not flushed, and forget which reads failed."""
+        self.damage = Damage()
         for key, value in {**self._undo, **self._flushing}.items():
             if value is None:
                 self._pairs.pop(key, None)

@@ -50,6 +50,7 @@ from rocksdict import (
 from kvdb.store.engine.base import (
     FULL_BACKLOG,
     MAX_RESERVE_BYTES,
+    Damage,
     Engine,
     EngineError,
     Pair,
@@ -147,7 +148,9 @@ def _up_to(db: Rdict, high: bytes) -> Any:
     return db.iter(options)
 
 
-def _scan(path: str, iterator: Any, low: bytes, high: bytes) -> Iterator[Pair]:
+def _scan(
+    path: str, damage: Damage, iterator: Any, low: bytes, high: bytes
+) -> Iterator[Pair]:
     iterator.seek(low)
     while (key := iterator.key()) is not None and key < high:
         yield key, iterator.value()
@@ -155,7 +158,7 @@ def _scan(path: str, iterator: Any, low: bytes, high: bytes) -> Iterator[Pair]:
     try:
         iterator.status()  # a bad block ends the iteration, like the end
     except Exception as error:
-        raise _engine_error(path, error) from error
+        raise _read_error(path, damage, error) from error
 
 
 @define(slots=True, eq=False)
@@ -169,9 +172,10 @@ class RocksView:
 
     _path: str
     _iterator: Any
+    _damage: Damage = field(factory=Damage)
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        return _scan(self._path, self._iterator, low, high)
+        return _scan(self._path, self._damage, self._iterator, low, high)
 
     def close(self) -> None:
         self._iterator = None
@@ -182,6 +186,7 @@ class RocksEngine:
     """Implements `Engine`."""
 
     path: str
+    damage: Damage = field(init=False, factory=Damage)
     _db: Rdict = field(init=False)
     _write_options: Any = field(init=False)  # its stubs are wrong
     _writeback: Writeback = field(init=False)
@@ -208,14 +213,14 @@ class RocksEngine:
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:
-            raise _engine_error(self.path, error) from error
+            raise _read_error(self.path, self.damage, error) from error
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
         try:
             values: Any = self._db.get(list(keys))
         except Exception as error:
-            raise _engine_error(self.path, error) from error
+            raise _read_error(self.path, self.damage, error) from error
         return cast("list[bytes | None]", values)
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
@@ -231,7 +236,7 @@ class RocksEngine:
             raise _engine_error(self.path, error) from error
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        return _scan(self.path, _up_to(self._db, high), low, high)
+        return _scan(self.path, self.damage, _up_to(self._db, high), low, high)
 
     def begin_flush(self) -> None:
         self._flush_sequence = self._db.latest_sequence_number()
@@ -265,7 +270,7 @@ class RocksEngine:
             raise _engine_error(self.path, error) from error
 
     def open_view(self) -> RocksView:
-        return RocksView(self.path, self._db.iter())
+        return RocksView(self.path, self._db.iter(), self.damage)
 
     @property
     def size_bytes(self) -> int:
@@ -329,6 +334,15 @@ def _engine_error(path: str, error: Exception) -> Exception:
     )
 
 
+def _read_error(path: str, damage: Damage, error: Exception) -> Exception:
+    """The error to raise for a failed read; a lasting failure is recorded as damage."""
+    failure = _engine_error(path, error)
+    text = str(error)
+    if "Too many open files" in text or "Cannot allocate memory" in text:
+        return failure  # the files are intact, and the next read may succeed
+    return damage.found(str(failure))
+
+
 def current_engine(filesystem: FileSystem, directory: str) -> str | None:
     """The name of the current engine; None if there is none."""
     path = f"{directory}/{_CURRENT}"
@@ -354,6 +368,7 @@ class RocksReader:
 
     path: str
     scratch: str
+    damage: Damage = field(init=False, factory=Damage)
     _db: Rdict = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -391,7 +406,7 @@ class RocksReader:
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         try:
             bounded = _up_to(self._db, high)
-            yield from _scan(self.path, bounded, low, high)
+            yield from _scan(self.path, self.damage, bounded, low, high)
         except EngineError as error:
             raise EngineError(str(error).replace(self.scratch, self.path)) from error
 
@@ -410,7 +425,7 @@ class RocksReader:
         """There is nothing to flush."""
 
     def open_view(self) -> RocksView:
-        return RocksView(self.path, self._db.iter())
+        return RocksView(self.path, self._db.iter(), self.damage)
 
     @property
     def size_bytes(self) -> int:
