@@ -1,12 +1,20 @@
 """
 Linearizable reads (ReadIndex; thesis, section 6.4).
 
-The reads of one turn form a round.  A round asks the leader once for its commit index,
-under its own context, and all its readers may read once that index is applied here.
+The reads of one turn form a round.  A round asks the leader for its commit index, and
+all its readers may read once that index is applied here.
 
-Rules: a reader joins only a round that has not asked yet, since a response is valid for
-the time of the request; a request without a response is repeated, as the leader may
-have changed; the number of readers is bounded, and there is no round without any.
+Rules:
+
+* a reader joins only a round that has not asked yet, since a response is valid for the
+  time of the request;
+* a round without a response asks again, as the request may be lost or the leader may
+  have changed.  The response to any of its requests will do: all were sent after its
+  readers had arrived;
+* no two requests have the same context.  A leader of an earlier release identifies
+  requests by their contexts, and takes delayed heartbeat responses for a confirmation
+  of a repeated one;
+* the number of readers is bounded, and there is no round without any.
 """
 
 from __future__ import annotations
@@ -29,13 +37,16 @@ MAX_ROUNDS: Final = 4
 ASK_AGAIN_AFTER: Final = 0.3
 """Seconds without a response after which a round asks again."""
 
-_CONTEXT = struct.Struct(">QQ")
+# The context of a request is the id of its round, followed by the attempt.
+_ROUND_ID = struct.Struct(">QQ")  # session, number of the round
+_ATTEMPT = struct.Struct(">Q")
 
 
 @define(slots=True, eq=False)
 class _Round:
     readers: list[tuple[float, Completion[None]]]
     asked_at: float
+    attempt: int = 0
 
 
 @define(slots=True)
@@ -49,7 +60,7 @@ class Reads:
     session: int
     timeout: float
     _gathering: list[tuple[float, Completion[None]]] = field(factory=list)
-    _asked: dict[bytes, _Round] = field(factory=dict)
+    _asked: dict[bytes, _Round] = field(factory=dict)  # by the id of the round
     confirmed: list[tuple[int, _Round]] = field(factory=list)
     _next: int = 0  # no lower index is waited for
     _waiting: int = 0
@@ -86,27 +97,28 @@ class Reads:
         if not self.can_ask:
             return
         self._number += 1
-        context = _CONTEXT.pack(self.session, self._number)
-        self._asked[context] = _Round(self._gathering, now)
+        round_id = _ROUND_ID.pack(self.session, self._number)
+        self._asked[round_id] = _Round(self._gathering, now)
         self._gathering = []
-        read_index(context)
+        read_index(round_id + _ATTEMPT.pack(0))
 
     def ask_again(
         self, now: float, read_index: Callable[[bytes], None], *, all_rounds: bool
     ) -> None:
         """
-        Repeat the requests that got no response.
+        Send a new request for each round that got no response.
 
         @param all_rounds: even the newest, as the leader has changed.
         """
-        for context, round_ in list(self._asked.items()):
+        for round_id, round_ in list(self._asked.items()):
             if all_rounds or now - round_.asked_at >= ASK_AGAIN_AFTER:
                 round_.asked_at = now
-                read_index(context)
+                round_.attempt += 1
+                read_index(round_id + _ATTEMPT.pack(round_.attempt))
 
     def confirm(self, state: ReadState) -> None:
         """The leader's commit index for a round."""
-        round_ = self._asked.pop(state.context, None)
+        round_ = self._asked.pop(state.context[: _ROUND_ID.size], None)
         if round_ is not None:
             self._next = min(self._next, state.index) if self.confirmed else state.index
             self.confirmed.append((state.index, round_))
@@ -134,10 +146,10 @@ class Reads:
     def expire(self, now: float, why: Unavailable) -> None:
         """Fail the reads whose time has run out."""
         late = self._cut(self._gathering, now)
-        for context, round_ in list(self._asked.items()):
+        for round_id, round_ in list(self._asked.items()):
             late += self._cut(round_.readers, now)
             if not round_.readers:
-                del self._asked[context]
+                del self._asked[round_id]
         for _, round_ in self.confirmed:
             late += self._cut(round_.readers, now)
         self.confirmed = [one for one in self.confirmed if one[1].readers]

@@ -1,5 +1,6 @@
 """
-Message handling for leaders: proposals, replication, reads, leadership transfer.
+Message handling for leaders: proposals, replication, leadership transfer.  Reads are
+handled in `kvdb.raft.read_index`.
 """
 
 from __future__ import annotations
@@ -16,12 +17,14 @@ from kvdb.raft.messages import (
     EntryType,
     Message,
     MessageType,
-    ReadState,
 )
 from kvdb.raft.progress import Progress, ProgressState
-from kvdb.raft.quorum import VoteResult
 from kvdb.raft.raft import Raft
-from kvdb.raft.readonly import ReadOnlyOption
+from kvdb.raft.read_index import (
+    answer_confirmed_reads,
+    handle_read_index,
+    release_postponed_reads,
+)
 from kvdb.raft.replication import (
     broadcast_append,
     broadcast_heartbeat,
@@ -48,7 +51,7 @@ def step_leader(raft: Raft, message: Message) -> None:
 
 
 def _beat(raft: Raft, message: Message) -> None:
-    broadcast_heartbeat(raft, raft.read_only.last_context)
+    broadcast_heartbeat(raft, raft.read_only.heartbeat_context())
 
 
 def _check_quorum(raft: Raft, message: Message) -> None:
@@ -118,51 +121,6 @@ def _admit_conf_change(raft: Raft, entry: Entry) -> bool:
     return False
 
 
-# Reads.
-
-
-def _read_index(raft: Raft, message: Message) -> None:
-    if not raft.log.matches(raft.log.committed, raft.term):
-        # The commit index may lag behind what an earlier leader committed, until an
-        # entry of this term is committed (thesis, section 6.4).  That leader may be
-        # this member before a restart, as the only voter: the commit index is written
-        # only occasionally.
-        raft.postponed_reads.append(message)
-    else:
-        _confirm_read(raft, message)
-
-
-def _confirm_read(raft: Raft, message: Message) -> None:
-    committed = raft.log.committed
-    alone = raft.tracker.is_singleton
-    if alone or raft.read_only.option is ReadOnlyOption.LEASE_BASED:
-        _respond_to_read(raft, message, committed)
-        return
-    raft.read_only.add(committed, message)
-    raft.read_only.ack(raft.id, message.context)
-    broadcast_heartbeat(raft, message.context)
-
-
-def _respond_to_read(raft: Raft, message: Message, index: int) -> None:
-    if message.from_ in (NO_NODE, raft.id):
-        raft.read_states.append(ReadState(index, message.context))
-        return
-    raft.send(
-        Message(
-            MessageType.READ_INDEX_RESP,
-            to=message.from_,
-            index=index,
-            context=message.context,
-        )
-    )
-
-
-def _release_postponed_reads(raft: Raft) -> None:
-    postponed, raft.postponed_reads = raft.postponed_reads, []
-    for message in postponed:
-        _confirm_read(raft, message)
-
-
 # Responses of followers.
 
 
@@ -220,7 +178,7 @@ def _append_accepted(raft: Raft, message: Message, progress: Progress) -> None:
     else:
         progress.inflights.free_to(message.index)
     if progress.match > raft.log.committed and maybe_commit(raft):
-        _release_postponed_reads(raft)
+        release_postponed_reads(raft)
         broadcast_append(raft)
     elif node != raft.id and progress.can_bump_commit(raft.log.committed):
         send_append(raft, node)
@@ -240,13 +198,8 @@ def _heartbeat_response(raft: Raft, message: Message, progress: Progress) -> Non
     progress.append_paused = False
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
         send_append(raft, message.from_)
-    if not message.context or raft.read_only.option is not ReadOnlyOption.SAFE:
-        return
-    acks = raft.read_only.ack(message.from_, message.context)
-    if not acks or raft.tracker.vote_result(acks) is not VoteResult.WON:
-        return
-    for request in raft.read_only.advance(message.context):
-        _respond_to_read(raft, request.message, request.index)
+    if message.context and raft.read_only.record_echo(message.from_, message.context):
+        answer_confirmed_reads(raft)
 
 
 def _snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
@@ -322,7 +275,7 @@ _OWN = {
     MessageType.BEAT: _beat,
     MessageType.CHECK_QUORUM: _check_quorum,
     MessageType.PROP: _propose,
-    MessageType.READ_INDEX: _read_index,
+    MessageType.READ_INDEX: handle_read_index,
     MessageType.FORGET_LEADER: _nothing,
 }
 _ABOUT_MEMBER = {

@@ -11,6 +11,7 @@ from kvdb.raft.confchange import Change, Changer, as_v2
 from kvdb.raft.messages import NO_NODE, ConfState, Role
 from kvdb.raft.progress import ProgressMap
 from kvdb.raft.raft import Raft
+from kvdb.raft.read_index import answer_confirmed_reads, release_postponed_reads
 from kvdb.raft.replication import broadcast_append, maybe_commit, send_append
 from kvdb.raft.tracker import Configuration
 
@@ -47,11 +48,14 @@ def switch_to(
         return state
     if maybe_commit(raft):
         # A smaller quorum may have committed more than the previous one.
+        release_postponed_reads(raft)
         broadcast_append(raft)
     else:
         for node in raft.tracker.progress:
             if node != raft.id:
                 send_append(raft, node, send_if_empty=False)
+    # The members whose responses the pending reads wait for may be gone.
+    answer_confirmed_reads(raft)
     if raft.transferee != NO_NODE and raft.transferee not in configuration.voters:
         raft.transferee = NO_NODE
     return state

@@ -102,7 +102,6 @@ class Raft:
     messages: list[Message] = field(factory=list)
     messages_after_append: list[Message] = field(factory=list)
     read_states: list[ReadState] = field(factory=list)
-    postponed_reads: list[Message] = field(factory=list)
 
     def soft_state(self) -> SoftState:
         """The volatile state."""
@@ -211,8 +210,7 @@ class Raft:
         self.tracker.reset_progress(self.id, self.log.last_index())
         self.pending_conf_index = 0
         self.uncommitted_size = 0
-        self.read_only.pending.clear()
-        self.postponed_reads.clear()
+        self.read_only.reset(term)
 
     def become_follower(self, term: int, leader: int) -> None:
         """Follow `leader`, or wait for one."""

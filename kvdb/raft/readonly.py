@@ -2,18 +2,39 @@
 Reads that wait for the leader to confirm its leadership (thesis, section 6.4).
 
 A leader may have been replaced without knowing it.  Before it answers a read with its
-commit index, it verifies that a quorum still follows it: heartbeats carry the context
-of a request, and the responses return it.  A confirmed request also confirms all
-requests before it.
+commit index, it verifies that a quorum still followed it after the read arrived.  It
+numbers the requests as they arrive, each heartbeat carries the newest number, and the
+response echoes it.  An echo of a number therefore vouches for the requests up to that
+number, and for none that arrived after the heartbeat was sent.
+
+Rules:
+
+* a number is used once in a term, and an echo counts only in the term of its number;
+* the context that the requester chose is only returned to it.  It cannot identify a
+  request here, since a requester may repeat it: delayed responses to the first copy
+  would confirm the second, and every request that arrived between the two.
 """
 
 from __future__ import annotations
 
 import enum
+import struct
+from collections import deque
+from typing import Final
 
 from attrs import define, field
 
 from kvdb.raft.messages import Message
+from kvdb.raft.quorum import joint_committed
+from kvdb.raft.tracker import Configuration
+
+MAX_PENDING_READS: Final = 1024
+"""Read requests that wait on a leader for a quorum's heartbeat responses."""
+
+MAX_POSTPONED_READS: Final = 1024
+"""Read requests that wait on a leader for the first commit of its term."""
+
+_HEARTBEAT_CONTEXT: Final = struct.Struct(">QQ")  # term, number of the newest request
 
 
 class ReadOnlyOption(enum.Enum):
@@ -28,48 +49,81 @@ class ReadOnlyOption(enum.Enum):
 @define(slots=True)
 class ReadRequest:
     """
-    @ivar index: the leader's commit index when the request arrived.
-    @ivar acks: the members that have confirmed the leader since.
+    A request for the read index that a quorum has yet to confirm.
+
+    @ivar index: the leader's commit index when it numbered the request.
     """
 
     message: Message
     index: int
-    acks: dict[int, bool] = field(factory=dict)
+    number: int
 
 
 @define(slots=True)
 class ReadOnly:
-    """Unconfirmed requests by context, oldest first."""
+    """
+    The read requests that a leader has not answered.
+
+    A request that finds its queue full is dropped, like a message that the network
+    loses: the requester asks again.
+
+    @ivar postponed: requests that wait for the first commit of the term, oldest first.
+    @ivar pending: requests that wait for a quorum, oldest first.
+    """
 
     option: ReadOnlyOption
-    pending: dict[bytes, ReadRequest] = field(factory=dict)
+    postponed: list[Message] = field(factory=list)
+    pending: deque[ReadRequest] = field(factory=deque)
+    _term: int = 0
+    _newest: int = 0  # the number of the latest request
+    _echoed: dict[int, int] = field(factory=dict)  # the highest number, by member
 
-    def add(self, index: int, message: Message) -> None:
-        """Add a request, unless there is one with the same context."""
-        self.pending.setdefault(message.context, ReadRequest(message, index))
+    def reset(self, term: int) -> None:
+        """Drop all requests, because the member's role or term has changed."""
+        self._term = term
+        self.postponed.clear()
+        self.pending.clear()
+        self._echoed.clear()
 
-    def ack(self, node: int, context: bytes) -> dict[int, bool]:
-        """
-        Record a confirmation by `node`, and return all confirmations of the request.
-        """
-        request = self.pending.get(context)
-        if request is None:
-            return {}
-        request.acks[node] = True
-        return request.acks
+    def postpone(self, message: Message) -> None:
+        """Keep a request until the leader has committed an entry of its term."""
+        if len(self.postponed) < MAX_POSTPONED_READS:
+            self.postponed.append(message)
 
-    def advance(self, context: bytes) -> list[ReadRequest]:
-        """Remove and return a request that a quorum confirmed, and all before it."""
-        if context not in self.pending:
-            return []
-        done = []
-        for pending in list(self.pending):
-            done.append(self.pending.pop(pending))
-            if pending == context:
-                break
-        return done
+    def add(self, leader: int, index: int, message: Message) -> bool:
+        """Number a request and queue it; return False if it was dropped."""
+        if len(self.pending) >= MAX_PENDING_READS:
+            return False
+        self._newest += 1
+        self.pending.append(ReadRequest(message, index, self._newest))
+        self._echoed[leader] = self._newest  # the leader vouches for itself
+        return True
 
-    @property
-    def last_context(self) -> bytes:
-        """The context of the newest request, or empty."""
-        return next(reversed(self.pending), b"")
+    def heartbeat_context(self) -> bytes:
+        """The context for a heartbeat that is sent now; empty if no request waits."""
+        if not self.pending:
+            return b""
+        return _HEARTBEAT_CONTEXT.pack(self._term, self._newest)
+
+    def record_echo(self, node: int, context: bytes) -> bool:
+        """Record the context of a heartbeat response; return whether it is news."""
+        if not self.pending or len(context) != _HEARTBEAT_CONTEXT.size:
+            return False
+        term, number = _HEARTBEAT_CONTEXT.unpack(context)
+        # A number that was never sent would vouch for requests that are still to come.
+        if term != self._term or not self._echoed.get(node, 0) < number <= self._newest:
+            return False
+        self._echoed[node] = number
+        return True
+
+    def take_confirmed(self, configuration: Configuration) -> list[ReadRequest]:
+        """Remove and return the requests for which a quorum of the voters vouches."""
+        confirmed = joint_committed(
+            configuration.incoming, configuration.outgoing, self._echoed
+        )
+        requests = []
+        while self.pending and self.pending[0].number <= confirmed:
+            requests.append(self.pending.popleft())
+        if not self.pending:
+            self._echoed.clear()  # so that removed members do not accumulate
+        return requests

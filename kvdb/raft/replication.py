@@ -100,7 +100,7 @@ def broadcast_heartbeat(raft: Raft, context: bytes) -> None:
     """
     Send a heartbeat to every other member.
 
-    @param context: of a read that waits to be confirmed, or empty.
+    @param context: what the members echo to confirm the pending reads, or empty.
     """
     for node, progress in raft.tracker.progress.items():
         if node == raft.id:

@@ -72,9 +72,47 @@ class ReadsTests(SynchronousTestCase):
         self.reads.ask_again(ASK_AGAIN_AFTER / 2, self.asked.append, all_rounds=False)
         self.assertEqual(self.asked, [context])
         self.reads.ask_again(ASK_AGAIN_AFTER, self.asked.append, all_rounds=False)
-        self.assertEqual(self.asked, [context] * 2)
+        self.assertEqual(len(self.asked), 2)
         self.reads.ask_again(ASK_AGAIN_AFTER, self.asked.append, all_rounds=True)
-        self.assertEqual(self.asked, [context] * 3)
+        self.assertEqual(len(self.asked), 3)
+
+    def test_no_context_is_used_twice(self) -> None:
+        """A leader of an earlier release confirms a repeated context too early."""
+        for _ in range(MAX_ROUNDS):
+            self.submit(0.0)
+            self.ask()
+            self.reads.ask_again(0.0, self.asked.append, all_rounds=True)
+        self.assertGreater(len(self.asked), 2 * MAX_ROUNDS)
+        self.assertEqual(len(set(self.asked)), len(self.asked))
+
+    def test_the_response_to_any_request_of_a_round_counts(self) -> None:
+        """Otherwise no read would complete while responses are slower than retries."""
+        for attempt in range(3):
+            self.asked.clear()
+            reader = self.submit(0.0)
+            self.ask()
+            for _ in range(2):
+                self.reads.ask_again(0.0, self.asked.append, all_rounds=True)
+            self.reads.confirm(ReadState(4, self.asked[attempt]))
+            self.reads.applied_to(4)
+            self.successResultOf(reader)
+
+    def test_a_response_for_another_round_or_run_does_not_count(self) -> None:
+        before_restart = Reads(session=4, timeout=10.0)
+        before_restart.submit(0.0, Deferred())
+        before_restart.ask(0.0, self.asked.append)
+        self.submit(0.0)
+        context = self.ask()
+        self.reads.confirm(ReadState(4, self.asked[0]))
+        self.assertEqual(self.reads.confirmed, [])
+        self.reads.ask_again(0.0, self.asked.append, all_rounds=True)
+        repeated = self.asked[-1]
+        self.reads.confirm(ReadState(4, context))
+        later = self.submit(0.0)
+        self.ask()
+        self.reads.confirm(ReadState(4, repeated))
+        self.reads.applied_to(4)
+        self.assertNoResult(later)
 
     def test_unexpected_responses_are_ignored(self) -> None:
         self.reads.confirm(ReadState(4, b"of another life"))

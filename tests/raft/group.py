@@ -16,6 +16,7 @@ from kvdb.raft.messages import (
     EntryType,
     Message,
     MessageType,
+    ReadState,
     Role,
     Snapshot,
 )
@@ -32,6 +33,7 @@ class Group:
     @ivar cut: pairs (from, to) whose messages are lost.
     @ivar lose: whether a message is lost in transit.
     @ivar applied: the data of the entries applied by each member.
+    @ivar reads: the answers that each member got to its requests for the read index.
     """
 
     def __init__(self, size: int, seed: int = 0, **config: object) -> None:
@@ -41,6 +43,7 @@ class Group:
         self.disks: dict[int, MemoryLog] = {}
         self.up: dict[int, RawNode] = {}
         self.applied: dict[int, list[bytes]] = {}
+        self.reads: dict[int, list[ReadState]] = {node: [] for node in self.ids}
         self.cut: set[tuple[int, int]] = set()
         self.lose: Callable[[Message], bool] = lambda message: False
         self.in_flight: list[Message] = []
@@ -89,6 +92,7 @@ class Group:
         for entry in ready.committed_entries:
             if entry.type is EntryType.NORMAL and entry.data:
                 self.applied[node].append(entry.data)
+        self.reads[node].extend(ready.read_states)
         self.in_flight.extend(ready.messages)
         raft.advance()
         return True

@@ -477,7 +477,9 @@ class Thesis(SynchronousTestCase):
                     group.up[node].advance()
             group.deliver()
         self.assertEqual(states, [])
-        self.assertEqual(len(raft.raft.read_only.pending[b"one"].acks), 2)
+        group.cut -= {(1, 3), (3, 1)}
+        group.tick()
+        self.assertEqual([state.context for state in group.reads[1]], [b"one"])
 
     def test_6_2_a_leader_without_a_quorum_steps_down(self) -> None:
         group = Group(3)
