@@ -1,0 +1,234 @@
+"""The contract, checked for each path and transport; see `tests.contract`."""
+
+import json
+
+import pytest
+
+from kvdb import database
+from kvdb.etcd.backend import shown_id
+from kvdb.etcd.errors import Code
+from kvdb.etcd.messages import METHODS
+from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
+from kvdb.store.account_change import AccountChange, ChangeAccounts
+from tests.contract.member import CHANGES, Member
+from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
+
+ACCESS = ("open", "file", "accounts")
+
+FAILURES = {
+    database.Unavailable: (503, Code.UNAVAILABLE, "request timed out"),
+    database.NoLeader: (503, Code.UNAVAILABLE, "no leader"),
+    database.Stopping: (503, Code.UNAVAILABLE, "server stopped"),
+    database.OutcomeUnknown: (504, Code.UNAVAILABLE, "request timed out"),
+    database.NoSpace: (507, Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+    database.TooLong: (413, Code.INVALID_ARGUMENT, "request is too large"),
+    database.NotCapable: (409, Code.FAILED_PRECONDITION, "the reason"),
+}
+"""For each error of a barrier or write: the HTTP status, and etcd's code and text."""
+
+WITHOUT_DATA = {
+    *("members", "leader", "status", "whoami", "live", "ready", "health", "version"),
+    *("metrics", "rates", "ui"),
+    "etcd",  # the JSON transport of the rows for etcd's API
+}
+"""The labels of the endpoints that neither read nor write keys or leases."""
+
+
+def for_paths(condition=lambda path: True):
+    """Run a test for these paths, over each of their transports."""
+    return pytest.mark.parametrize(
+        ("path", "transport"),
+        [
+            pytest.param(path, transport, id=f"{path.name}, {transport}")
+            for path in PATHS
+            if condition(path)
+            for transport in path.transports
+        ],
+    )
+
+
+@pytest.fixture
+def start(path, transport, monkeypatch):
+    """Starts a member whose `user` has, by default, just what the path requires."""
+    for name, value in path.limits.items():
+        monkeypatch.setattr(name, value)
+
+    def start(access, rights=None):
+        rights = path.needs.split() if rights is None else rights
+        return Member(path, transport, access, rights)
+
+    return start
+
+
+def ask_as_allowed(member):
+    return member.ask("root" if member.path.needs == "admin" else "user")
+
+
+def served(member):
+    """The answer to a client that has the permissions, which must be a success."""
+    answer = ask_as_allowed(member)
+    assert not answer.error, (member.access, answer)
+    return answer
+
+
+def assert_refused(member, user, statuses):
+    """The request fails with one of these statuses, and nothing is applied or sent."""
+    member.database.steps.clear()
+    answer = member.ask(user)
+    assert answer.status in statuses, (member.access, answer)
+    assert "write" not in member.database.steps
+    if member.path.is_etcd:
+        assert answer.body == []
+    else:
+        assert "etag" not in answer.headers
+
+
+# The table is complete.
+
+
+def test_every_method_for_keys_and_leases_has_a_path():
+    services = ("etcdserverpb.KV/", "etcdserverpb.Lease/")
+    methods = {name for name in METHODS if name.startswith(services)}
+    assert {f"etcdserverpb.{path.target}" for path in ETCD} == methods
+
+
+def test_every_endpoint_for_keys_and_leases_has_a_path():
+    covered = [endpoint_of(*p.target.split("?")[0].encode().split()) for p in HTTP]
+    missing = [
+        (row.method, row.path)
+        for row in ENDPOINTS
+        if row.label not in WITHOUT_DATA
+        # Changes of the membership share their addresses and their label with keys.
+        and row.handler.__module__ != "kvdb.rest.members"
+        and row not in covered
+    ]
+    assert missing == []
+
+
+@for_paths()
+def test_the_request_takes_its_path(path, transport, start):
+    for access in ACCESS:
+        member = start(access)
+        served(member)
+        assert member.database.trace == set(path.trace.split()), access
+        if path.is_plain:
+            slow_routes = {route for route, _, _ in member.site.counts}
+            assert ("key" in slow_routes) == (transport == "slow"), access
+
+
+# Permissions.
+
+
+@for_paths()
+def test_every_permission_is_required(path, start):
+    """That they are also sufficient is checked wherever a request is `served`."""
+    needs = path.needs.split()
+    denied = [Code.PERMISSION_DENIED if path.is_etcd else 403]
+    for access in ("file", "accounts"):
+        assert_refused(start(access), None, [Code.INVALID_ARGUMENT, 401])
+        for need in needs:
+            rights = [one for one in needs if one != need] + almost(need)
+            assert_refused(start(access, rights), "user", denied)
+
+
+def almost(need):
+    """Permissions that come close to a required one, and must not replace it."""
+    if need == "admin":
+        return ["read:", "write:"]
+    right, _, prefix = need.partition(":")
+    other = f"{'write' if right == 'read' else 'read'}:{prefix}"
+    return [other, f"{need}*"] if prefix.endswith("/") else [other]
+
+
+@for_paths(lambda path: path.kind is not STALE and path.needs not in ("", "admin"))
+def test_a_lagging_member_honors_a_revocation(path, transport, start):
+    member = start("accounts")
+    revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
+    member.database.unapplied = [revocation]
+    # The fast path has the client retry, and leaves that request to the slow path.
+    if transport == "fast":
+        assert_refused(member, "user", [503])
+    assert_refused(member, "user", [Code.PERMISSION_DENIED if path.is_etcd else 403])
+
+
+# The read barrier.
+
+
+@for_paths(lambda path: path.kind is not STALE)
+def test_a_lagging_member_answers_like_a_current_one(path, start):
+    for access in ACCESS:
+        current, lagging = start(access), start(access)
+        current.database.apply(*CHANGES)
+        lagging.database.unapplied = list(CHANGES)
+        expected = served(current)
+        assert served(lagging) == expected, access
+        if path.kind is READ:
+            assert served(start(access)) != expected, "old data would go unnoticed"
+
+
+@for_paths(lambda path: path.kind is STALE)
+def test_a_stale_read_needs_no_leader_and_shows_what_is_applied(start):
+    for access in ACCESS:
+        member = start(access)
+        before = served(member)
+        member.database.apply(*CHANGES)
+        assert served(member) != before, access
+        assert member.database.steps == set(), access
+
+
+# Failures.
+
+
+@for_paths(lambda path: path.kind is not STALE)
+def test_each_failure_of_the_database_becomes_its_error(path, start):
+    for access in ACCESS:
+        healthy, member = start(access), start(access)
+        expected = served(healthy)
+        steps = healthy.database.steps
+        assert ("write" if path.kind is WRITE else "barrier") in steps
+        for step in sorted(steps):
+            for kind, (status, code, text) in FAILURES.items():
+                member.database.failures = {step: kind("the reason")}
+                answer = ask_as_allowed(member)
+                case = access, step, kind
+                if path.is_etcd:
+                    assert answer.status == code, case
+                    assert (answer.error, answer.body) == (f"etcdserver: {text}", [])
+                else:
+                    assert answer.status == status, case
+                    assert ("retry-after" in answer.headers) == (status == 503), case
+        # The failures have changed nothing, and none of them is remembered.
+        member.database.failures = {}
+        member.database.random.seed(1)  # for the same ids of new leases
+        assert served(member) == expected, access
+
+
+# The header.
+
+
+@for_paths(lambda path: path.has_revision)
+def test_the_response_has_the_current_term_and_revision(path, start):
+    # Without changes only the term differs from that of the cached header.
+    for changes in ((), CHANGES):
+        member = start("open")
+        follower = member.database
+        follower.apply(*changes)
+        follower.current_term += 1
+        follower.has_elections = True
+        answer = served(member)
+        if path.is_etcd:
+            last = answer.body[-1]
+            assert last.get("range_response", last)["header"] == {
+                "cluster_id": "7",
+                "member_id": str(shown_id(1, follower.store.id_rotation)),
+                "revision": str(follower.store.revision),
+                "raft_term": str(follower.current_term),
+            }
+        else:
+            assert revision_in(answer) == follower.store.revision
+
+
+def revision_in(answer):
+    """The revision in a response of the HTTP API, which has no terms."""
+    header = answer.headers.get("etag") or answer.headers.get("x-kvdb-revision")
+    return int(header.strip('"')) if header else json.loads(answer.body)["revision"]
