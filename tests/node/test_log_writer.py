@@ -237,6 +237,42 @@ class WriterTests(SynchronousTestCase):
         self.assertEqual(self.disk.done, ["append [1]", "append [2]"])
         self.assertTrue(self.writer.idle)
 
+    def test_a_vote_merged_into_a_waiting_job_is_synced_before_its_response(
+        self,
+    ) -> None:
+        self.disk.full = True
+        self.submit(1)
+        self.submit(2, entries=False)
+        # Entries that need no sync themselves, so that only the vote requires one.
+        entries = Message(MessageType.STORAGE_APPEND, entries=[Entry(1, 2)])
+        self.writer.submit(entries, must_sync=False)
+        vote = Message(
+            MessageType.STORAGE_APPEND, term=8, vote=2, responses=[answer(3)]
+        )
+        self.writer.submit(vote, must_sync=True)
+        self.submit(4, entries=False)  # a later job must not cancel the sync
+        self.disk.full = False
+        self.writer.write()
+        self.assertEqual(self.disk.hard_state, HardState(8, 2, 0))
+        self.disk.syncs[0].callback(None)  # began before the vote was written
+        self.assertEqual(self.told, [1, 2])
+        self.disk.syncs[1].callback(None)
+        self.assertEqual(self.told, [1, 2, 3, 4])
+
+    def test_with_an_interval_a_merged_membership_is_synced_first(self) -> None:
+        self.writer.sync_interval = 0.05
+        self.submit(1)  # of another term, so it is synced
+        self.disk.syncs.pop().callback(None)
+        self.disk.full = True
+        self.submit(2)
+        self.writer.remember()
+        self.submit(3, entries=False)
+        self.disk.full = False
+        self.writer.write()
+        self.assertEqual((self.told, len(self.disk.syncs)), ([1], 1))
+        self.disk.syncs[0].callback(None)
+        self.assertEqual(self.told, [1, 2, 3])
+
     def test_writes_caused_by_a_response_come_after_it(self) -> None:
         self.submit(1)  # of another term, so it is synced
         self.disk.syncs[0].callback(None)
