@@ -76,8 +76,7 @@ class Elections:
         queue = Queue(self.backend, request.name)
         yield self.backend.linearize(caller, _needs(queue), request.lease)
         place = yield queue.join(request.lease, request.value)
-        record = self.backend.database.store.get(place.key)
-        if record is not None and record.value != request.value:
+        if place.value != request.value:  # an earlier call has created the key
             yield self._set(place.key, place.created, place.lease, request.value)
         yield queue.wait(place, caller)
         leader = LeaderKey(

@@ -30,15 +30,19 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.http.turns import Steps
 from kvdb.key_range import one_key
+from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.page_counts import PageCounts
 from kvdb.queries.range_query import (
     Found,
     NoMemory,
     RangeQuery,
+    Slot,
     TooLarge,
     run_query,
+    run_query_patiently,
 )
+from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
 from kvdb.store.record_codec import RECORD, encode_record
 from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
@@ -318,7 +322,9 @@ class KV:
             check_outcome(outcome)
         response = self.backend.encoded_header(outcome.revision)
         if request.prev_kv:
-            before = self.backend.database.store.before(request.key, outcome.revision)
+            store = self.backend.database.store
+            with after_commit():
+                before = store.before(request.key, outcome.revision)
             if before is not None:
                 previous = key_value_of(request.key, before)
                 response += PutResponse(prev_kv=previous).SerializeToString()
@@ -348,6 +354,8 @@ class KV:
             return DeleteRangeResponse(
                 header=backend.header(deletion.revision), deleted=deletion.deleted
             )
+        store = backend.database.store
+        store.admit_range()
         command = Transaction(success=(DeleteKeys(keys),))
         outcome = yield backend.database.write(command)
         check_outcome(outcome)
@@ -357,8 +365,18 @@ class KV:
         )
         if deleted:
             # In the turn of the outcome: later the history may be discarded.
-            view = backend.database.store.open_range_before(outcome.revision)
-            result = yield run_query(RangeQuery(keys), view, backend.turns)
+            changes = TransactionReads(store, command, outcome)
+            view: Any = changes.view()
+            turns, memory = backend.turns, backend.sorting
+            slot = Slot(memory)
+            try:
+                yield turns.turn()
+                with after_commit():
+                    query = RangeQuery(keys)
+                    result = yield run_query_patiently(query, view, turns, memory, slot)
+            finally:
+                changes.close()
+                slot.release()
             response.prev_kvs.extend([key_value(one) for one in result.records])
         return response
 

@@ -7,7 +7,8 @@ contender wakes one other.  The keys are those of etcd's client library, which d
 same from outside: its locks and elections and these exclude each other.
 
 Rules: a contender that gives up deletes its key; one whose lease ended while it waited
-has lost its place.
+has lost its place.  Once its key exists, no error says that nothing was done: deleting
+the key can fail too.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, field, frozen
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.logger import Logger
 
 from kvdb.access.rights import writes
@@ -34,6 +35,7 @@ from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import check_outcome
 from kvdb.http.turns import Steps
 from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.queries.after_commit import after_commit
 from kvdb.queries.range_query import Found, RangeQuery, run_query
 from kvdb.store.commands import GrantLease, Outcome
 from kvdb.store.transaction import (
@@ -92,12 +94,14 @@ class Place:
     @ivar created: the revision at which its key was created: the fencing token.
     @ivar revision: of the change that created it.
     @ivar lease: the lease, as clients see it.
+    @ivar value: the value of its key when the contender joined.
     """
 
     key: bytes
     created: int
     revision: int
     lease: int
+    value: bytes = b""
 
 
 @define(slots=True, eq=False)
@@ -121,6 +125,7 @@ class Queue:
         """
         self.backend.check_key(b"%s/%016x" % (self.name, 0))
         database = self.backend.database
+        database.store.admit_range()  # for `wait`
         if not lease:
             lease = database.new_lease_id()
             outcome = yield database.write(GrantLease(unsigned(lease), OWN_TTL))
@@ -131,11 +136,11 @@ class Queue:
         outcome = yield self._created(key, database.write(command))
         check_outcome(outcome)
         if outcome.results[0]:
-            return Place(key, outcome.revision, outcome.revision, lease)
+            return Place(key, outcome.revision, outcome.revision, lease, value)
         record = database.store.get(key)
         if record is None:  # deleted in the meantime
             return (yield self.join(lease, value))  # type: ignore[no-any-return]
-        return Place(key, record.create_revision, outcome.revision, lease)
+        return Place(key, record.create_revision, outcome.revision, lease, record.value)
 
     def _created(self, key: bytes, writing: Deferred[Outcome]) -> Deferred[Outcome]:
         """
@@ -159,26 +164,30 @@ class Queue:
         Wait until `place` is the first one.  If that fails or is cancelled, it is given
         up.
         """
-        backend = self.backend
         try:
-            while True:
-                # What is deleted while the queue is read is in the watch.
-                revision = backend.database.store.revision
-                before = yield self.newest(place.created - 1)
-                if before is None:
-                    break
-                key = backend.permissions.selection(caller, one_key(before[0]))
-                try:
-                    yield deletion_of(backend.database, key, revision)
-                except CompactedRevision:
-                    pass  # look again
-            record = backend.database.store.get(place.key)
-            if record is None or record.create_revision != place.created:
-                raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
-            yield backend.permissions.check_here(caller, [writes(self.keys)])
+            with after_commit(done="the contender's key was created"):
+                yield from self._wait(place, caller)
         except BaseException:
             self.leave(place.key, place.created).addErrback(_not_left)
             raise
+
+    def _wait(self, place: Place, caller: Caller) -> Steps[None]:
+        backend = self.backend
+        while True:
+            # What is deleted while the queue is read is in the watch.
+            revision = backend.database.store.revision
+            before = yield self.newest(place.created - 1)
+            if before is None:
+                break
+            key = backend.permissions.selection(caller, one_key(before[0]))
+            try:
+                yield deletion_of(backend.database, key, revision)
+            except CompactedRevision:
+                pass  # look again
+        record = backend.database.store.get(place.key)
+        if record is None or record.create_revision != place.created:
+            raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
+        yield backend.permissions.check_here(caller, [writes(self.keys)])
 
     def newest(self, most_create: int) -> Deferred[Found | None]:
         """The newest key that was created up to a revision, with its record."""
@@ -186,15 +195,20 @@ class Queue:
 
     def oldest(self) -> Deferred[Found | None]:
         """The key of the contender whose turn it is, with its record."""
-        return self._first(descending=False)
+        admitted = maybeDeferred(self.backend.database.store.admit_range)
+        return admitted.addCallback(lambda _: self._first(descending=False))
 
     def _first(self, descending: bool, most_create: int = 0) -> Deferred[Found | None]:
         query = RangeQuery(
             self.keys, 1, Target.CREATE, descending, most_create=most_create
         )
-        database, turns = self.backend.database, self.backend.turns
-        done: Deferred[Any] = turns.turn()  # many may begin together
-        done.addCallback(lambda _: run_query(query, database.store.open_range(), turns))
+        store, turns = self.backend.database.store, self.backend.turns
+
+        def read(_: None) -> Deferred[Any]:
+            view = store.open_range_before(store.revision + 1)
+            return run_query(query, view, turns)
+
+        done: Deferred[Any] = turns.turn().addCallback(read)  # many may begin together
         return done.addCallback(lambda result: next(iter(result.records), None))
 
     def leave(self, key: bytes, created: int) -> Deferred[Any]:

@@ -26,6 +26,9 @@ CHUNK_KEYS: Final = 256
 CHUNK_RECORD_BYTES: Final = 64 << 10
 """In a chunk, not counting its last record."""
 
+SLOW_SECONDS: Final = 5.0
+"""A stream that has lasted this long counts as a slow reader (`RangeView.hold`)."""
+
 
 @frozen(slots=True)
 class RangeStream:
@@ -59,12 +62,16 @@ class RangeStream:
         last = RangeResponse(header=backend.header())
         with closing(backend.database.store.open_range(revision)) as view:
             scan = view.scan(query.keys)
+            slow_at = backend.clock.seconds() + SLOW_SECONDS
             while found := next_slice(scan, CHUNK_KEYS, CHUNK_RECORD_BYTES):
                 wanted = query.limit - last.count if query.limit else len(found)
                 last.count += len(found)
-                if wanted <= 0 or query.count_only:
-                    yield None
-                else:
-                    yield first_field(encode_kvs(found[:wanted], request.keys_only))
+                chunk = None
+                if wanted > 0 and not query.count_only:
+                    if backend.clock.seconds() >= slow_at:
+                        view.hold()
+                    chunk = first_field(encode_kvs(found[:wanted], request.keys_only))
+                del found  # thousands of streams may be waiting for a turn
+                yield chunk
         last.more = not query.count_only and 0 < query.limit < last.count
         yield RangeStreamResponse(range_response=last)

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.access.rights import Need, reads, writes
@@ -53,12 +53,15 @@ from kvdb.etcd.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.http.turns import Steps
 from kvdb.key_range import KeyRange, one_key
+from kvdb.queries.after_commit import after_commit
 from kvdb.queries.lease_rights import leases_of
 from kvdb.queries.range_query import (
+    SMALL_BYTES,
     RangeQuery,
     RangeResult,
+    Slot,
     TooLarge,
-    run_query,
+    run_query_patiently,
 )
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.commands import Outcome
@@ -238,6 +241,16 @@ def is_read_only(request: TxnRequest) -> bool:
     )
 
 
+def reads_ranges(request: TxnRequest) -> bool:
+    """Whether the response to a transaction may need a view of the store."""
+    return any(
+        operation.request_range.range_end
+        or operation.request_delete_range.prev_kv
+        or (operation.HasField("request_txn") and reads_ranges(operation.request_txn))
+        for operation in (*request.success, *request.failure)
+    )
+
+
 def is_serializable(request: TxnRequest) -> bool:
     """Whether a transaction may read old data."""
     return all(
@@ -285,6 +298,7 @@ class _Responder:
         part.response_range.header.revision = reads.revision
         if request.range_end:
             view = reads.view(request.revision)
+            query = evolve(query, keys_only=request.keys_only)
             self.waiting.append((part, query, view, request.keys_only))
             return
         record = reads.get(request.key, request.revision)
@@ -327,7 +341,7 @@ class _Responder:
 
     def too_large(self) -> EtcdError:
         """The error for a response that is too large."""
-        if self.reads.revision == self.reads.before:
+        if not self.reads.has_changed:
             return errors.request_too_large()
         return errors.response_too_large()
 
@@ -354,6 +368,8 @@ class Txn:
         if put is None or request.ByteSize() > backend.max_request_bytes:
             return self._general(request, caller)
         backend.check_key(put.key)
+        if request.failure and request.failure[0].request_range.range_end:
+            backend.database.store.admit_range()
         write = Pending(
             partial(backend.database.write_for, put), partial(self._updated, request)
         )
@@ -387,6 +403,8 @@ class Txn:
         if request.ByteSize() > backend.max_request_bytes:
             raise errors.request_too_large()
         database = backend.database
+        if reads_ranges(request):
+            database.store.admit_range()
         command = command_of(request)
 
         def read(_: object) -> TxnResponse | Deferred[Any]:
@@ -417,7 +435,8 @@ class Txn:
         reads = TransactionReads(self.kv.backend.database.store, command, outcome)
         responder = _Responder(reads, iter(outcome.results))
         try:
-            responder.respond(request, response)
+            with after_commit(reads.has_changed):
+                responder.respond(request, response)
         except BaseException:
             responder.reads.close()
             raise
@@ -425,16 +444,20 @@ class Txn:
 
     @inlineCallbacks
     def _read(self, responder: _Responder, response: TxnResponse) -> Steps[TxnResponse]:
-        backend = self.kv.backend
+        turns, memory = self.kv.backend.turns, self.kv.backend.sorting
+        slot = Slot(memory)
         try:
             for part, query, view, keys_only in responder.waiting:
-                try:
-                    result = yield run_query(
-                        query, view, backend.turns, memory=backend.sorting
-                    )
-                except TooLarge as error:
-                    raise responder.too_large() from error
+                # One batch of outcomes may have more reads than a turn has time for.
+                yield turns.turn()
+                if responder.size > SMALL_BYTES:
+                    yield slot.take(turns)
+                with after_commit(responder.reads.has_changed):
+                    result = yield run_query_patiently(query, view, turns, memory, slot)
                 responder.fill(part, result, keys_only)
+        except TooLarge as error:
+            raise responder.too_large() from error
         finally:
             responder.reads.close()
+            slot.release()
         return response

@@ -15,6 +15,7 @@ Rules:
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from itertools import islice
 from typing import Final
 
@@ -22,9 +23,10 @@ from attrs import frozen
 from twisted.internet.defer import inlineCallbacks
 from twisted.internet.task import deferLater
 
-from kvdb.database import Database, NoSpace, OutcomeUnknown, Unavailable
+from kvdb.database import Database, NoSpace
 from kvdb.http.turns import Steps, Turns
 from kvdb.key_range import KeyRange
+from kvdb.queries.after_commit import after_commit
 from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason
 from kvdb.store.transaction import DeleteKeys, Transaction
 
@@ -90,30 +92,18 @@ def _delete_in_parts(
     low = keys.low
     while True:
         yield turns.turn()
-        rest = KeyRange(low, keys.high)
-        size, high = 0, keys.high
-        found = database.store.range(rest, KEYS_IN_PART + 1)
-        for key, record in islice(found, KEYS_IN_PART):
-            size += len(record.value)
-            if size > BYTES_IN_PART:
-                high = key + b"\0"
-                break
-        else:
-            following = next(found, None)
-            high = keys.high if following is None else following[0]
-        part = KeyRange(low, high)
-        command = Transaction(success=[DeleteKeys(part)])
-        began = turns.clock.seconds()
-        try:
-            outcome: Outcome = yield database.write(command)
-        except (Unavailable, NoSpace) as error:
-            if isinstance(error, NoSpace) and waits < MAX_WAITS:
+        with _partly_deleted(bool(deleted)):
+            high = _end_of_part(database, KeyRange(low, keys.high))
+            command = Transaction(success=[DeleteKeys(KeyRange(low, high))])
+            began = turns.clock.seconds()
+            try:
+                outcome: Outcome = yield database.write(command)
+            except NoSpace:
+                if waits >= MAX_WAITS:
+                    raise
                 waits += 1
                 yield deferLater(turns.clock, WAIT_SECONDS)
                 continue
-            if deleted:
-                raise _interrupted(error) from error
-            raise
         if outcome.status is OutcomeStatus.DONE:
             parts, waits = parts + 1, 0
             deleted += outcome.results[-1]
@@ -124,9 +114,21 @@ def _delete_in_parts(
             yield deferLater(turns.clock, turns.clock.seconds() - began)
 
 
-def _interrupted(error: Exception) -> OutcomeUnknown:
-    return OutcomeUnknown(
-        f"some of the keys were deleted, and then: {error}", "Retry to delete the rest."
+def _end_of_part(database: Database, rest: KeyRange) -> bytes | None:
+    """The end of the first part of the keys that are still to be deleted."""
+    size = 0
+    found = database.store.range(rest, KEYS_IN_PART + 1)
+    for key, record in islice(found, KEYS_IN_PART):
+        size += len(record.value)
+        if size > BYTES_IN_PART:
+            return key + b"\0"
+    following = next(found, None)
+    return rest.high if following is None else following[0]
+
+
+def _partly_deleted(has_changed: bool = True) -> AbstractContextManager[None]:
+    return after_commit(
+        has_changed, "some of the keys were deleted", "Retry to delete the rest."
     )
 
 
@@ -143,10 +145,8 @@ def end_lease(database: Database, lease_id: int) -> Steps[Outcome]:
         lease = database.store.leases.by_id.get(lease_id)
         if lease is None or not lease.is_ending:
             return Outcome(OutcomeStatus.DONE, revision)  # the leader was faster
-        try:
+        with _partly_deleted():
             outcome = yield database.write(EndLease(lease_id, lease.renewed_index))
-        except (Unavailable, NoSpace) as error:
-            raise _interrupted(error) from error
         if outcome.status is not OutcomeStatus.UNFINISHED:
             return Outcome(OutcomeStatus.DONE, max(revision, outcome.revision))
     return outcome

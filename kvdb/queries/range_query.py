@@ -15,6 +15,8 @@ Rules:
 * At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in key order is read
   again from the same view as it is sent; one in another order may have up to
   `MAX_SORTED_BYTES`, if there is memory for it (`SortMemory`).
+* At most `MAX_LARGE_QUERIES` keep more than `SMALL_BYTES`.  Others wait for one of them
+  to finish, which never depends on a client.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from itertools import islice
 from typing import Any, Final
 
 from attrs import define, field, frozen
-from twisted.internet.defer import inlineCallbacks
+from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
 
 from kvdb.http.turns import Steps, Turns
 from kvdb.key_range import KeyRange
@@ -40,6 +42,12 @@ MAX_SORTED_BYTES: Final = 32 << 20
 
 MAX_ALL_SORTED_BYTES: Final = 128 << 20
 """What all queries together keep beyond `MAX_KEPT_BYTES` for each."""
+
+SMALL_BYTES: Final = 32 << 10
+"""Keys and records that a query may keep without a `Slot`."""
+
+MAX_LARGE_QUERIES: Final = 64
+"""Queries that keep more than `SMALL_BYTES` at the same time."""
 
 OVERHEAD_BYTES: Final = 150
 """Approximate memory for a record in addition to its bytes."""
@@ -72,12 +80,40 @@ class NoMemory(TooLarge):
 @define(slots=True, eq=False)
 class SortMemory:
     """
-    Memory that long results in another order than that of the keys share.
+    The memory that the queries of a member share.
 
-    @ivar left: in bytes.
+    @ivar left: bytes for long results in another order than that of the keys.
+    @ivar slots: one for each query that keeps more than `SMALL_BYTES`.
+    @ivar overdraft: held by the one query that may exceed `left`.
     """
 
     left: int = MAX_ALL_SORTED_BYTES
+    slots: DeferredSemaphore = field(
+        factory=lambda: DeferredSemaphore(MAX_LARGE_QUERIES)
+    )
+    overdraft: DeferredLock = field(factory=DeferredLock)
+
+
+@define(slots=True, eq=False)
+class Slot:
+    """The permission for one request to keep more than `SMALL_BYTES` of records."""
+
+    _memory: SortMemory
+    is_taken: bool = False
+
+    @inlineCallbacks
+    def take(self, turns: Turns) -> Steps[None]:
+        """Wait until the request has a slot."""
+        if not self.is_taken:
+            yield self._memory.slots.acquire()
+            self.is_taken = True
+            yield turns.turn()
+
+    def release(self) -> None:
+        """Pass the slot on, if it was taken."""
+        if self.is_taken:
+            self.is_taken = False
+            self._memory.slots.release()
 
 
 @frozen(slots=True)
@@ -90,6 +126,7 @@ class RangeQuery:
     @ivar least_mod, most_mod, least_create, most_create: bounds for the revisions of
         the records; 0 for none.
     @ivar count_only: return no records.
+    @ivar keys_only: the values are not needed, and may be missing from the result.
     """
 
     keys: KeyRange
@@ -101,6 +138,7 @@ class RangeQuery:
     least_create: int = 0
     most_create: int = 0
     count_only: bool = False
+    keys_only: bool = False
 
     @property
     def has_filter(self) -> bool:
@@ -228,20 +266,22 @@ class _Collector:
         if query.limit and not self.sorts_all:
             most = query.limit + (query.order is not None)
             found = found[: max(0, most - before)]
+        if query.keys_only and query.order is not Target.VALUE:
+            found = [(key, record[: RECORD.size]) for key, record in found]
         self.kept += found
         self.kept_bytes += sum([len(key) + len(record) for key, record in found])
         self.kept_bytes += len(found) * OVERHEAD_BYTES
-        if not self.is_long and self.kept_bytes > MAX_KEPT_BYTES:
-            self._shrink()
-
-    def _shrink(self) -> None:
-        query = self.query
         if self.sorts_all and query.limit and len(self.kept) > 2 * query.limit:
             self._sort()
             del self.kept[query.limit :]
             self.kept_bytes = sum(
                 len(key) + len(record) + OVERHEAD_BYTES for key, record in self.kept
             )
+        if not self.is_long and self.kept_bytes > MAX_KEPT_BYTES:
+            self._overflow()
+
+    def _overflow(self) -> None:
+        query = self.query
         if self.sorts_all or query.order is not None or self.measure is None:
             if self.kept_bytes > MAX_SORTED_BYTES:
                 raise TooLarge(f"the result has more than {MAX_SORTED_BYTES >> 20} MiB")
@@ -287,6 +327,7 @@ class _Collector:
         more = bool(query.limit) and self.selected > query.limit
         if self.is_long:
             self.measure_some()
+            view.hold()
             long = LongRange(self.measured, query, view)
             return RangeResult(
                 view.revision, count, more, None, long, self.last_measured
@@ -319,6 +360,7 @@ def run_query(
     measure: Callable[[Sequence[Found]], int] | None = None,
     memory: SortMemory | None = None,
     known_count: int | None = None,
+    slot: Slot | None = None,
 ) -> Steps[RangeResult]:
     """
     Run a query in slices.
@@ -328,20 +370,37 @@ def run_query(
         is of no use: then `TooLarge` is raised.
     @param memory: what it shares with other queries.
     @param known_count: the number of keys in the range, which saves reading them all.
+    @param slot: that of a request with several queries, which releases it.
+    @raise Unavailable: the result is long, and there are too many slow readers.
     """
-    collector = _Collector(query, measure, memory or SortMemory())
-    result = None
-    try:
-        count = 0
+
+    def begin_scan() -> Iterator[Found]:
         scan = view.scan(query.keys)
         if known_count and query.limit and query.is_plain:
-            scan = islice(scan, min(query.limit + 1, known_count))
+            return islice(scan, min(query.limit + 1, known_count))
+        return scan
+
+    memory = memory or SortMemory()
+    own_slot = Slot(memory)
+    slot = slot or own_slot
+    collector = _Collector(query, measure, memory)
+    result = None
+    try:
+        count, scan = 0, begin_scan()
         while found := next_slice(scan, CHECKED_AFTER, CHECKED_BYTES):
             count += len(found)
             if not query.count_only:
                 if query.has_filter:
                     found = [one for one in found if query.selects(one[1])]
                 collector.add(found)
+            del found  # thousands of queries may be waiting for a turn
+            if collector.kept_bytes > SMALL_BYTES and not slot.is_taken:
+                if not memory.slots.tokens:
+                    # Start again afterwards, so that waiting takes no memory.
+                    collector.close()
+                    collector = _Collector(query, measure, memory)
+                    count, scan = 0, begin_scan()
+                yield slot.take(turns)
             while collector.has_backlog:
                 collector.measure_some()
                 if turns.is_over():
@@ -354,3 +413,26 @@ def run_query(
         collector.close()
         if result is None or result.long is None:
             view.close()
+        own_slot.release()
+
+
+@inlineCallbacks
+def run_query_patiently(
+    query: RangeQuery, view: RangeView, turns: Turns, memory: SortMemory, slot: Slot
+) -> Steps[RangeResult]:
+    """
+    Run a query that other queries must not cause to fail, because its request may have
+    committed.  If they use the shared memory, it runs again with memory of its own, one
+    such query at a time.
+
+    @param view: one that can still be read after `close`, such as a `ChangedView`.
+    @raise TooLarge: the result has more than `MAX_SORTED_BYTES`.
+    """
+    result: RangeResult
+    try:
+        result = yield run_query(query, view, turns, memory=memory, slot=slot)
+        return result
+    except NoMemory:
+        pass  # wait outside this block, whose traceback refers to the records
+    result = yield memory.overdraft.run(run_query, query, view, turns)
+    return result

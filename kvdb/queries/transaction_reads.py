@@ -58,6 +58,7 @@ class TransactionReads:
 
     @ivar before: the revision before the changes; the newest one without changes.
     @ivar revision: the one that the next operation sees.
+    @ivar has_changed: whether the transaction has changed any key.
     @ivar counts: of the keys that the next deletions have deleted.
     """
 
@@ -65,9 +66,8 @@ class TransactionReads:
         results = iter(outcome.results)
         kinds = set(map(type, branches_of(command, results)))
         self.counts = counts = deque(results)
-        self.revision = self.before = outcome.revision - (
-            PutKey in kinds or any(counts)
-        )
+        self.has_changed = PutKey in kinds or any(counts)
+        self.revision = self.before = outcome.revision - self.has_changed
         self._store = store
         self._puts: dict[bytes, PutKey] = {}
         self._records: dict[bytes, bytes] = {}  # of the puts, once a view needs them

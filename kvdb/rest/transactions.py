@@ -23,6 +23,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.http.turns import Steps
 from kvdb.json_fields import text_field
+from kvdb.queries.after_commit import after_commit
 from kvdb.queries.lease_rights import leases_of
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.rest.context import Context
@@ -69,10 +70,12 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
         raise refused(outcome)
     steps = wanted.success if outcome.results[0] else wanted.failure
     reads = TransactionReads(context.database.store, command, outcome)
+    with after_commit(reads.has_changed):
+        results = yield _results(context, steps, reads)
     fields = {
         "revision": outcome.revision,
         "succeeded": bool(outcome.results[0]),
-        "results": (yield _results(context, steps, reads)),
+        "results": results,
     }
     return json_response(200, fields)
 

@@ -22,6 +22,7 @@ from kvdb.store.engine.base import View
 from kvdb.store.history import history_key, unescape_key
 from kvdb.store.keyspace import bounds_of
 from kvdb.store.record_codec import RECORD
+from kvdb.store.shared_views import Scan, SharedView, SharedViews
 
 _REVISION: Final = struct.Struct(">Q")
 _TOP: Final = 2**64 - 1
@@ -39,36 +40,56 @@ class RangeView:
     """
 
     revision: int
-    _current: View
-    _replaced: View | None
+    _shared: SharedView
+    _views: SharedViews
     closed: Callable[[RangeView], None] = lambda _: None
     _is_open: bool = True
 
     def scan(self, keys: KeyRange) -> Iterator[tuple[bytes, bytes]]:
         """
         The keys in a range with their records (`RECORD`, then the value), in order.
-        One scan at a time.
         """
-        current = self._current.scan(*bounds_of(keys))
-        if self._replaced is None:
+        shared = self._shared
+        while True:
+            shared.interrupt_scan()
+            shared.scan = scan = self._scan_from_start(keys)
+            for found in scan:
+                yield found
+                if shared.scan is not scan:
+                    # Another reader has moved the engine views, or reopened them.
+                    keys = KeyRange(found[0] + b"\0", keys.high)
+                    break
+            else:
+                return
+
+    def _scan_from_start(self, keys: KeyRange) -> Scan:
+        shared = self._shared
+        current = shared.current.scan(*bounds_of(keys))
+        if self.revision >= shared.revision:
             return ((name[1:], record) for name, record in current)
-        return self._merge(current, self._scan_replaced(self._replaced, keys))
+        return self._merge(current, self._scan_replaced(shared.replaced, keys))
+
+    def hold(self) -> None:
+        """
+        Declare that the view stays open for as long as a client takes to read.
+
+        @raise Unavailable: there are too many such readers.
+        """
+        self._views.hold(self._shared)
 
     def close(self) -> None:
         """Release the engine's files; does nothing the second time."""
         if not self._is_open:
             return
         self._is_open = False
-        self._current.close()
-        if self._replaced is not None:
-            self._replaced.close()
+        self._views.release(self._shared)
         self.closed(self)
 
     def _merge(
         self,
         current: Iterator[tuple[bytes, bytes]],
         replaced: Iterator[tuple[bytes, bytes]],
-    ) -> Iterator[tuple[bytes, bytes]]:
+    ) -> Scan:
         past = next(replaced, None)
         for name, record in current:
             key = name[1:]

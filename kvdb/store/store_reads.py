@@ -27,12 +27,13 @@ from kvdb.store.members import MemberTable
 from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD, Event, decode_record
 from kvdb.store.releases import STORE_FORMATS
+from kvdb.store.shared_views import SharedViews
 from kvdb.store.transaction import Transaction
 from kvdb.store.transactor import transact
 
-MAX_OPEN_RANGES: Final = 256
-"""Long reads at the same time: each keeps files that the engine could otherwise
-delete."""
+MAX_OPEN_RANGES: Final = 65_536
+"""Reads of ranges in flight, from which on further ones are refused.  They share the
+engine's views (`kvdb.store.shared_views`), so each needs little memory."""
 
 
 @define(slots=True, eq=False, kw_only=True)
@@ -57,6 +58,7 @@ class StoreReads:
     _history: History = field(factory=History)
     _members: MemberTable = field(factory=MemberTable)
     open_ranges: set[RangeView] = field(factory=set)
+    shared_views: SharedViews = field(factory=SharedViews)
 
     @property
     def id_rotation(self) -> int:
@@ -192,25 +194,34 @@ class StoreReads:
 
         @raise CompactedRevision: that revision has been compacted.
         @raise ValueError: `revision` is in the future.
+        @raise Unavailable: too many are open.
         """
         if revision is not None:
             self._check_revision(revision)
+        self.admit_range()
         return self.open_range_before((revision or self.revision) + 1)
 
-    def open_range_before(self, revision: int) -> RangeView:
+    def admit_range(self) -> None:
         """
-        All keys as they were before the change at `revision`; see `before`.
+        Check that another range may be read.  A request that reads one after its commit
+        calls this before it is proposed.
 
         @raise Unavailable: too many are open.
         """
         if len(self.open_ranges) >= MAX_OPEN_RANGES:
             raise Unavailable(
-                f"{MAX_OPEN_RANGES} long reads are in progress, which is the maximum",
+                f"{MAX_OPEN_RANGES} ranges are being read, which is the maximum",
                 "Retry, or ask another member.",
             )
-        replaced = None if revision > self.revision else self.engine.open_view()
-        closed = self.open_ranges.discard
-        view = RangeView(revision - 1, self.engine.open_view(), replaced, closed)
+
+    def open_range_before(self, revision: int) -> RangeView:
+        """
+        All keys as they were before the change at `revision`; see `before`.  No limit
+        applies, because the request may have committed: see `admit_range`.
+        """
+        views, read = self.shared_views, revision - 1
+        shared = views.acquire(self.engine, self.revision, self._history.swept, read)
+        view = RangeView(read, shared, views, self.open_ranges.discard)
         self.open_ranges.add(view)
         return view
 

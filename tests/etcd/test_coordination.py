@@ -31,7 +31,7 @@ from kvdb.etcd.messages import (
     UnlockRequest,
 )
 from kvdb.store.commands import Delete, Put
-from kvdb.store.store_reads import MAX_OPEN_RANGES
+from kvdb.store.shared_views import MAX_HELD_VIEWS
 from tests.etcd.calling import CALLER, Stream, backend_of
 from tests.support.local_database import LocalDatabase
 
@@ -210,7 +210,7 @@ def test_a_leader_has_a_key(world: World) -> None:
 
 
 def test_very_many_may_queue_at_once(world: World) -> None:
-    locks, count = Locks(world.backend), MAX_OPEN_RANGES + 10
+    locks, count = Locks(world.backend), MAX_HELD_VIEWS + 10
     leases = [world.lease(number, 1000) for number in range(1, count)]
     world.backend.turns.is_over()
     world.clock.rightNow += 1  # this turn is over

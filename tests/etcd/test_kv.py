@@ -15,7 +15,7 @@ from kvdb.etcd.kv import FEW, KV
 from kvdb.etcd.messages import RangeRequest
 from kvdb.queries import range_query
 from kvdb.store.commands import Put
-from kvdb.store.store_reads import MAX_OPEN_RANGES
+from kvdb.store.shared_views import MAX_HELD_VIEWS
 from tests.etcd.calling import CALLER, Api, backend_of
 from tests.support.local_database import LocalDatabase, Reply, Server
 
@@ -37,10 +37,10 @@ def test_very_many_ranges_at_once(database: LocalDatabase) -> None:
     backend.turns.is_over()
     clock.rightNow += 1  # this turn is over
     found: list[Any] = []
-    for _ in range(MAX_OPEN_RANGES + 1):
+    for _ in range(MAX_HELD_VIEWS + 1):
         call_unary(service, ALL, CALLER).addBoth(found.append)
     clock.pump([0.01] * 5)
-    assert len(found) == MAX_OPEN_RANGES + 1
+    assert len(found) == MAX_HELD_VIEWS + 1
     assert all(isinstance(one, bytes) for one in found)
 
 

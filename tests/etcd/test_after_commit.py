@@ -1,0 +1,306 @@
+"""Nothing refuses a request after its commit, and bursts of reads all succeed."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+from twisted.internet.task import Clock
+from twisted.python.failure import Failure
+
+from kvdb.database import OutcomeUnknown, Stopping, Unavailable
+from kvdb.etcd import range_stream
+from kvdb.etcd.calls import call_unary
+from kvdb.etcd.elections import Elections
+from kvdb.etcd.kv import KV
+from kvdb.etcd.locks import Locks
+from kvdb.etcd.messages import (
+    CampaignRequest,
+    DeleteRangeRequest,
+    LockRequest,
+    PutRequest,
+    RangeRequest,
+    TxnRequest,
+)
+from kvdb.etcd.range_stream import RangeStream
+from kvdb.etcd.txn import Txn
+from kvdb.key_range import ALL_KEYS, with_prefix
+from kvdb.queries import deletion, range_query
+from kvdb.store import shared_views, store_reads
+from kvdb.store.commands import Compact, Delete, GrantLease, Put
+from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.history import history_key
+from kvdb.store.shared_views import MAX_HELD_VIEWS, REOPENED_FROM
+from kvdb.store.transaction import MAX_CHANGED_KEYS
+from tests.etcd.calling import CALLER, Stream, backend_of
+from tests.support.local_database import LocalDatabase, Server
+
+QUEUE = {"key": b"lock/", "range_end": b"lock0"}
+OWNER = {
+    "request_range": {
+        **QUEUE,
+        "limit": 1,
+        "sort_order": RangeRequest.ASCEND,
+        "sort_target": RangeRequest.CREATE,
+    }
+}
+BURST = MAX_HELD_VIEWS + 50
+
+
+class BusyClock(Clock):
+    """Time passes whenever it is read, so that reads take many turns."""
+
+    def seconds(self):
+        self.rightNow += 0.0002
+        return self.rightNow
+
+
+class Member:
+    """The services of a member whose calls are in flight together."""
+
+    def __init__(self):
+        self.clock = BusyClock()
+        self.database = LocalDatabase()
+        self.store = self.database.store
+        self.backend = backend_of(self.database, self.clock)
+        self.kv = KV(self.backend)
+        self.txn = Txn(self.kv).txn
+
+    def begin(self, service, request):
+        """A list that will contain the call's response or failure."""
+        result = []
+        call_unary(service, request, CALLER).addBoth(result.append)
+        return result
+
+    def turn(self):
+        call = self.clock.calls.pop(0)
+        call.called = 1
+        call.func(*call.args)
+
+    def finish(self):
+        while self.clock.calls:
+            self.turn()
+
+    def call(self, service, request):
+        result = self.begin(service, request)
+        self.finish()
+        return result[0].value if isinstance(result[0], Failure) else result[0]
+
+    def stream(self, request):
+        responses = Stream()
+        call = RangeStream(self.kv).range_stream(responses, CALLER)
+        call.received(request)
+        return responses
+
+    def fill(self, count, value=b""):
+        for number in range(count):
+            self.database.write(Put(b"lock/%05d" % number, value))
+
+    def add_slow_readers(self, count=MAX_HELD_VIEWS):
+        for _ in range(count):
+            self.database.write(Put(b"other", b""))
+            self.store.open_range().hold()
+
+    def discard_history(self):
+        self.database.write(Compact(self.store.revision))
+        while self.store.compact_slice(1000):
+            pass
+
+
+def lock_request(number):
+    """The transaction with which etcd's client library queues for a lock."""
+    key = b"lock/%05d" % number
+    return TxnRequest(
+        compare=[{"key": key, "target": 1, "create_revision": 0}],
+        success=[{"request_put": {"key": key}}, OWNER],
+        failure=[{"request_range": {"key": key}}, OWNER],
+    )
+
+
+@pytest.mark.parametrize("slow_readers", [0, MAX_HELD_VIEWS])
+@pytest.mark.parametrize("compacts", [False, True])
+def test_a_burst_of_lock_transactions_succeeds(slow_readers, compacts):
+    member = Member()
+    member.add_slow_readers(slow_readers)
+    calls = []
+    for number in range(BURST):
+        calls.append(member.begin(member.txn, lock_request(BURST - number)))
+        if compacts and number % 100 == 99:
+            member.discard_history()
+    assert len(member.store.open_ranges) > slow_readers + MAX_HELD_VIEWS
+    assert len(member.store.shared_views) <= slow_readers + REOPENED_FROM + 3
+    member.finish()
+    for count, [response] in enumerate(calls, 1):
+        found = response.responses[1].response_range
+        assert found.count == count
+        assert [one.key for one in found.kvs] == [b"lock/%05d" % BURST]
+    assert len(member.store.shared_views) == slow_readers
+
+
+def test_short_reads_succeed_while_slow_readers_hold_all_views(monkeypatch):
+    monkeypatch.setattr(range_stream, "SLOW_SECONDS", 1000)
+    member = Member()
+    member.fill(40)
+    member.add_slow_readers()
+    member.database.write(Put(b"other", b""))
+    sorted_range = RangeRequest(**OWNER["request_range"])
+    ranges = [member.begin(member.kv.range, sorted_range) for _ in range(BURST)]
+    streams = [member.stream(RangeRequest(**QUEUE)) for _ in range(BURST)]
+    deleted = member.call(
+        member.kv.delete_range, DeleteRangeRequest(key=b"other", prev_kv=True)
+    )
+    assert [one.key for one in deleted.prev_kvs] == [b"other"]
+    assert all(isinstance(response, bytes) for [response] in ranges)
+    assert all(one.sent[-1].range_response.count == 40 for one in streams)
+
+
+def test_slow_readers_are_limited(monkeypatch):
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 1000)
+    monkeypatch.setattr(range_stream, "SLOW_SECONDS", 0)
+    member = Member()
+    member.add_slow_readers()
+    member.fill(40)
+    request = RangeRequest(**QUEUE, revision=member.store.revision)
+    assert isinstance(member.call(member.kv.range, request), Unavailable)
+    stream = member.stream(request)
+    member.finish()
+    assert stream.error.text == "etcdserver: request timed out"
+    assert len(member.store.open_ranges) == MAX_HELD_VIEWS
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_readers_that_share_views_each_see_their_revision(seed, monkeypatch):
+    monkeypatch.setattr(shared_views, "REOPENED_FROM", 1)
+    random, member = Random(seed), Member()
+    store, readers = member.store, []
+    for _ in range(1500):
+        key, action = b"%d" % random.randrange(20), random.random()
+        if action < 0.25:
+            member.database.write(random.choice([Put(key, key), Delete(key)]))
+        elif action < 0.27:
+            member.discard_history()
+        elif action < 0.33:
+            view = store.open_range()
+            expected = store.few(ALL_KEYS, 100, 1 << 20)
+            readers.append((view, view.scan(ALL_KEYS), iter(expected)))
+        elif readers:
+            view, scan, expected = reader = random.choice(readers)
+            found = next(scan, None)
+            assert found == next(expected, None)
+            if found is None:
+                view.close()
+                readers.remove(reader)
+
+
+def test_the_limit_on_reads_is_checked_before_the_commit(monkeypatch):
+    member = Member()
+    member.fill(1)
+    monkeypatch.setattr(store_reads, "MAX_OPEN_RANGES", 0)
+    written = len(member.database.outcomes)
+    update = lock_request(0)
+    del update.success[1], update.failure[0]
+    for service, request in [
+        (member.txn, lock_request(1)),
+        (member.txn, update),
+        (member.txn, TxnRequest(success=[{"request_txn": lock_request(1)}])),
+        (member.kv.delete_range, DeleteRangeRequest(**QUEUE, prev_kv=True)),
+        (Locks(member.backend).lock, LockRequest(name=b"lock")),
+    ]:
+        assert isinstance(member.call(service, request), Unavailable)
+    assert len(member.database.outcomes) == written
+
+
+def test_large_reads_wait_for_memory(monkeypatch):
+    monkeypatch.setattr(range_query, "MAX_LARGE_QUERIES", 2)
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 50_000)
+    member = Member()
+    member.fill(400, bytes(200))
+    memory = member.backend.sorting
+    memory.left = 0
+    request = TxnRequest(
+        success=[{"request_put": {"key": b"a"}}, {"request_range": QUEUE}]
+    )
+    calls = [member.begin(member.txn, request) for _ in range(10)]
+    most_waiting = 0
+    while member.clock.calls:
+        member.turn()
+        most_waiting = max(most_waiting, len(memory.slots.waiting))
+    assert most_waiting == 8
+    for [response] in calls:
+        found = response.responses[1].response_range
+        assert len(found.kvs) == found.count == 400
+    assert (memory.slots.tokens, memory.left) == (2, 0)
+
+
+def test_a_damaged_store_after_the_commit_is_an_unknown_outcome():
+    put = {"request_put": {"key": b"a"}}
+    one_key = {"request_range": {"key": b"lock/00000"}}
+    for name, request in [
+        ("txn", lock_request(1)),
+        ("txn", TxnRequest(success=[put, one_key])),
+        ("put", PutRequest(key=b"lock/00000", prev_kv=True)),
+        ("delete_range", DeleteRangeRequest(**QUEUE, prev_kv=True)),
+    ]:
+        member = Member()
+        member.fill(1)
+        revision = member.store.revision
+        corrupt = {history_key(b"lock/00000", revision)}
+        if name == "txn":
+            corrupt.add(b"klock/00000")
+            member.store._keys.recent.discard(b"klock/00000")
+        member.store.engine.corrupt_keys = frozenset(corrupt)
+        service = member.txn if name == "txn" else getattr(member.kv, name)
+        error = member.call(service, request)
+        assert isinstance(error, OutcomeUnknown)
+        assert str(error).startswith("the request was applied")
+        assert member.store.revision == revision + 1
+        assert not member.store.open_ranges
+
+
+def test_a_damaged_store_fails_a_transaction_without_changes_as_a_read():
+    member = Member()
+    member.fill(2)
+    member.store.engine.corrupt_keys = frozenset({b"klock/00001"})
+    assert isinstance(member.call(member.txn, lock_request(0)), EngineDamaged)
+
+
+def test_a_damaged_store_after_an_http_transaction_is_an_unknown_outcome():
+    server = Server()
+    store = server.database.store
+    store.engine.corrupt_keys = frozenset({b"k/b"})
+    body = {"then": [{"put": "/a", "value": "1"}, {"get": "/b"}]}
+    reply = server.ask("POST", "/_/txn", json.dumps(body).encode())
+    assert reply.status == 504
+    assert b"the request was applied" in reply.body
+    assert store.get(b"/a").value == b"1"
+
+
+def test_a_damaged_store_during_a_deletion_in_parts_is_an_unknown_outcome():
+    member = Member()
+    member.fill(MAX_CHANGED_KEYS + 200)
+    result = []
+    keys, turns = with_prefix(b"lock/"), member.backend.turns
+    deletion.delete_range(member.database, keys, turns).addBoth(result.append)
+    member.store.engine.corrupt_keys = frozenset({b"klock/01100"})
+    member.finish()
+    assert isinstance(result[0].value, OutcomeUnknown)
+    assert str(result[0].value).startswith("some of the keys were deleted")
+
+
+@pytest.mark.parametrize("campaigns", [False, True])
+def test_a_contender_whose_key_may_remain_gets_an_unknown_outcome(campaigns):
+    member = Member()
+    member.fill(1)
+    member.database.write(GrantLease(10, 100))
+    if campaigns:
+        request = CampaignRequest(name=b"lock", lease=10)
+        result = member.begin(Elections(member.backend).campaign, request)
+    else:
+        request = LockRequest(name=b"lock", lease=10)
+        result = member.begin(Locks(member.backend).lock, request)
+    member.finish()
+    member.database.failure = Stopping()
+    member.database.watches.end_all(Stopping())
+    assert member.store.get(b"lock/a") is not None
+    assert isinstance(result[0].value, OutcomeUnknown)
