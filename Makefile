@@ -40,7 +40,8 @@ COMPILE = $(BIN)/python -c 'import kvdb.server.service' & $(BIN)/python -c \
 
 # With COVERAGE=90, "make test" and "make slow" count lines, and the latter fails if they
 # ran less than so many percent of a package.  It takes as long as the tests themselves.
-PYTEST = $(BIN)/python -m pytest -q --dist worksteal \
+# With CI=true, a skip that tests/skips.py does not allow fails the run.
+PYTEST = $(BIN)/python -m pytest -q --dist worksteal $(if $(filter true 1,$(CI)),--fail-on-skip) \
 	$(if $(COVERAGE),--cov --cov-append --cov-report=)
 
 $(BIN)/python:

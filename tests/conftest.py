@@ -17,12 +17,18 @@ from twisted.internet import reactor
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import provider
 
+from tests import skips
 
-def pytest_configure() -> None:
-    """
-    Restore the default handling of SIGINT for the processes of tests: `nohup make test
-    &` starts with the signal ignored, and children inherit that.
-    """
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    skips.pytest_addoption(parser)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Set up the report of skips, signals and Hypothesis."""
+    skips.pytest_configure(config)
+    # `nohup make test &` starts with SIGINT ignored, and the processes of tests would
+    # inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     # The duration of an example depends on the machine, and is not a property.

@@ -1,0 +1,103 @@
+"""The report of skipped tests, in real runs of pytest with this project's conftest."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.skips import ALLOWED
+from tests.support import ROOT
+from tests.support.processes import PATIENCE
+
+EVERY_KIND = {
+    "test_kinds.py": """
+import pytest
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+@pytest.fixture
+def program(): pytest.skip("by a fixture")
+def test_fixture(program): pass
+
+@pytest.mark.skipif(True, reason="by a mark")
+def test_mark(): pass
+
+def test_body(): pytest.skip("by the test")
+
+class Trial(SynchronousTestCase):
+    def test_trial(self): raise SkipTest("by trial")
+
+@pytest.mark.xfail
+def test_expected_failure(): assert False
+""",
+    "test_module.py": "import pytest; pytest.importorskip('none', reason='by import')",
+}
+PASSING = {"test_passing.py": "def test_passing(): pass"}
+
+
+def run(directory: Path, files: dict[str, str], *options: str) -> tuple[int, list[str]]:
+    """Run pytest on `files`; return its exit status and its lines about skips."""
+    for name, text in (PASSING | files).items():
+        path = directory / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib"]
+    done = subprocess.run(
+        [*command, "-p", "tests.conftest", *options],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=False,
+    )
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+    lines = done.stdout.splitlines()
+    return done.returncode, [line for line in lines if line.startswith("SKIPPED")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "status", "verdict"),
+    [
+        ([], 0, ""),
+        (["--fail-on-skip"], 1, " (NOT ALLOWED)"),
+        (["--fail-on-skip", "-n", "2"], 1, " (NOT ALLOWED)"),
+    ],
+)
+def test_every_kind_of_skip_is_printed_once(
+    tmp_path: Path, options: list[str], status: int, verdict: str
+) -> None:
+    skips = [
+        "test_kinds.py::Trial::test_trial: by trial",
+        "test_kinds.py::test_body: by the test",
+        "test_kinds.py::test_fixture: by a fixture",
+        "test_kinds.py::test_mark: by a mark",
+        "test_module.py: by import",
+    ]
+    expected = [f"SKIPPED {skip}{verdict}" for skip in skips]
+    assert run(tmp_path, EVERY_KIND, *options) == (status, expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_a_listed_test_may_skip_only_for_the_listed_reason(
+    tmp_path: Path, is_listed: bool
+) -> None:
+    entry = ALLOWED[0]
+    path, name = entry.tests.split("::")
+    reason = entry.reason if is_listed else "another reason"
+    files = {path: f"import pytest\ndef {name}(): pytest.skip({reason!r})"}
+    verdict = f"allowed: {entry.why}" if is_listed else "NOT ALLOWED"
+    status, lines = run(tmp_path, files, "--fail-on-skip")
+    assert lines == [f"SKIPPED {entry.tests}: {reason} ({verdict})"]
+    assert status == (0 if is_listed else 1)
+
+
+def test_the_list_names_existing_tests() -> None:
+    for entry in ALLOWED:
+        path, name, *_ = entry.tests.split("::")
+        assert f" {name}(" in (ROOT / path).read_text()
