@@ -23,6 +23,8 @@ PAGE = "README.md"
 def any_figures(text: str) -> str:
     """Times, revisions, sizes and the leader differ from run to run."""
     text = re.sub(r"\b(leader|follower|learner)\b", "role", text)
+    # A new member's last report of its size may be from before it caught up.
+    text = re.sub(r"\b[KM]iB\b", "MiB", text)
     return re.sub(r"\d+(\.\d+)?", "0", text)
 
 
