@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import http.client
+import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from tests.support.processes import PATIENCE, Process, local_cluster
+from kvdb.node.settings import NodeSettings
+from tests.support.processes import PATIENCE, Process
+from tests.support.steady import steady_cluster
 
 WRITERS = 150
 VALUE_BYTES = 1 << 20
@@ -35,18 +38,47 @@ def peak_mib(node: Process) -> int:
     return int(line.split()[1]) >> 10
 
 
+def reactor_cpu(node: Process) -> float:
+    """The CPU time of a node's main thread, in seconds."""
+    assert node.process is not None, "it was never started"
+    pid = node.process.pid
+    fields = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()
+    user, system = fields[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def cpu_for_a_heartbeat(leader: Process, nodes: list[Process]) -> float:
+    """
+    The most CPU time that any member's reactor uses while the leader serves one
+    linearizable read, for which a majority must answer a heartbeat.
+    """
+    begun = [reactor_cpu(node) for node in nodes]
+    assert leader.get("absent") is None
+    return max(reactor_cpu(n) - was for n, was in zip(nodes, begun, strict=True))
+
+
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no /proc")
 def test_many_large_values_through_a_follower(tmp_path: Path) -> None:
     """
     Each write succeeds or is refused, none is unknown; no member runs out of memory or
     loses leadership.
+
+    The members have long timeouts, so that other programs on the machine cannot cause
+    an election.  That the writes would not cause one with the default timeout is
+    checked in the members' CPU time, which does not count waiting for a CPU.
     """
-    with local_cluster(tmp_path, 3) as cluster:
+    with steady_cluster(tmp_path) as cluster:
         leader = cluster.leader()
         term = leader.status()["term"]
         follower = next(n for n in cluster.nodes.values() if n is not leader)
         with ThreadPoolExecutor(WRITERS) as pool:
-            statuses = list(pool.map(lambda n: put(follower, n), range(WRITERS)))
+            writes = [pool.submit(put, follower, n) for n in range(WRITERS)]
+            nodes = list(cluster.nodes.values())
+            longest = cpu_for_a_heartbeat(leader, nodes)
+            while not all(write.done() for write in writes):
+                longest = max(longest, cpu_for_a_heartbeat(leader, nodes))
+        assert longest < NodeSettings().election_timeout
+        statuses = [write.result() for write in writes]
         found = Counter(statuses)
         assert set(found) <= {204, 503}, found
         assert found[204] >= WRITERS // 10, found

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import time
 from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.test_large_values import peak_mib
-from tests.support.processes import Process, ask, local_cluster, until
+from tests.end_to_end.test_large_values import peak_mib, reactor_cpu
+from tests.support.processes import PATIENCE, Process, ask, local_cluster, until
+from tests.support.steady import LONG_REQUESTS
 
 VALUE_BYTES = 1 << 20
 ASKED_BYTES = 128 << 10
@@ -23,10 +23,11 @@ CONNECTIONS = 250
 """Number of connections, each of which could hold a MiB."""
 
 MOST_TOGETHER_MIB = 180
-LIVE_SECONDS = 1.0
+
+MOST_WORK_PAGES = 10
 """
-Time within which the node must respond under this load; far more than it needs, since
-other tests run in parallel.
+Limit of the reactor's work for a client that does not read, as a number of pages of
+keys, the most expensive response.  The client has asked for thousands of responses.
 """
 
 ASKED = (
@@ -42,29 +43,46 @@ ASKED = (
 
 
 def greedy(node: Process, line: bytes, asked_bytes: int = ASKED_BYTES) -> socket.socket:
-    """A client that sends as much as the node accepts."""
-    client = socket.create_connection(("127.0.0.1", node.port))
+    """Send many requests, and wait until the node has begun to respond to them."""
+    client = socket.create_connection(("127.0.0.1", node.port), PATIENCE)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-    client.settimeout(0.2)
+    # The system takes all requests, even if the node stops reading them.
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * asked_bytes)
     request = line + b" HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    with contextlib.suppress(TimeoutError):
-        client.sendall(request * max(1, asked_bytes // len(request)))
+    client.sendall(request * max(1, asked_bytes // len(request)))
+    assert client.recv(1, socket.MSG_PEEK) == b"H"
     return client
+
+
+def cpu_for_pages(node: Process, count: int) -> float:
+    """The CPU time in which a node's reactor serves `count` pages of keys."""
+    begun = reactor_cpu(node)
+    for _ in range(count):
+        assert ask("GET", node.url + "/_/kv?prefix=/v").status == 200
+    return reactor_cpu(node) - begun
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no /proc")
 def test_memory_is_bounded_and_the_node_responds(tmp_path: Path) -> None:
-    """With two connections for each kind of request."""
-    with local_cluster(tmp_path, 1) as cluster, contextlib.ExitStack() as clients:
+    """
+    With two connections for each kind of request.  The delay of a probe is measured in
+    the reactor's CPU time, and compared with that of ordinary requests: neither the
+    machine's speed nor its load changes the result.
+    """
+    with (
+        local_cluster(tmp_path, 1, *LONG_REQUESTS) as cluster,
+        contextlib.ExitStack() as clients,
+    ):
         node = cluster.leader()
         for _ in range(3):
             assert node.put("v", bytes(VALUE_BYTES)).status == 204
         before = node.status()["term"]
+        most_cpu = cpu_for_pages(node, MOST_WORK_PAGES)
         for line in ASKED * 2:
+            begun = reactor_cpu(node)
             clients.enter_context(contextlib.closing(greedy(node, line)))
-            begun = time.monotonic()
             assert ask("GET", node.url + "/_/live").status == 200
-            assert time.monotonic() - begun < LIVE_SECONDS
+            assert reactor_cpu(node) - begun < most_cpu, line[:50]
         half = greedy(node, ASKED[1])
         clients.enter_context(contextlib.closing(half))
         half.shutdown(socket.SHUT_WR)
@@ -79,7 +97,10 @@ def test_memory_is_bounded_for_all_connections_together(tmp_path: Path) -> None:
     """
     The connections that were unread for longest are closed, and their memory is freed.
     """
-    with local_cluster(tmp_path, 1) as cluster, contextlib.ExitStack() as clients:
+    with (
+        local_cluster(tmp_path, 1, *LONG_REQUESTS) as cluster,
+        contextlib.ExitStack() as clients,
+    ):
         node = cluster.leader()
         assert node.put("v", bytes(VALUE_BYTES)).status == 204
         for _ in range(CONNECTIONS):
