@@ -8,6 +8,7 @@ programs that run the client on an asyncio event loop.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -77,7 +78,11 @@ class HostEndpoint:
             return []
         found = _Addresses()
         self._reactor.nameResolver.resolveHostName(found, self._host, self._port)
-        return await found.hosts
+        try:
+            return await found.hosts
+        except CancelledError:
+            found.cancel()
+            raise
 
     def _way(self, host: str) -> Any:
         kind = TCP6ClientEndpoint if isIPv6Address(host) else TCP4ClientEndpoint
@@ -95,9 +100,16 @@ class _Addresses:
 
     hosts: Deferred[list[str]] = field(factory=Deferred)
     _found: list[str] = field(factory=list)
+    _resolution: IHostResolution | None = None
+
+    def cancel(self) -> None:
+        """Let the resolver forget this receiver, or retries would pile up there."""
+        if self._resolution is not None:
+            with suppress(NotImplementedError):  # Twisted's own resolver cannot
+                self._resolution.cancel()
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Twisted's cannot be cancelled."""
+        self._resolution = resolutionInProgress
 
     def addressResolved(self, address: IAddress) -> None:
         if isinstance(address, (IPv4Address, IPv6Address)):

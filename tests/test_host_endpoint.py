@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
@@ -67,6 +68,19 @@ def test_the_next_address_is_tried_in_parallel() -> None:
     protocol.makeConnection(None)
     assert isinstance(results[0], Protocol)
     assert reactor.connectors[0].stoppedConnecting
+
+
+def test_a_cancelled_attempt_cancels_its_lookup() -> None:
+    resolution = Mock()
+
+    class Silent(Reactor):
+        def resolveHostName(self, receiver: Any, name: str, port: int) -> None:
+            receiver.resolutionBegan(resolution)
+
+    connecting, results = connect(Silent())
+    connecting.cancel()
+    assert results[0].check(ConnectingCancelledError)
+    resolution.cancel.assert_called_once_with()
 
 
 def test_all_addresses_refuse() -> None:

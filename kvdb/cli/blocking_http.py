@@ -15,7 +15,6 @@ import os
 import re
 import select
 import socket
-import threading
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -32,12 +31,16 @@ from kvdb.client.exchange import (
     NoResponse,
     TooLong,
 )
+from kvdb.client.lookups import Lookups, TooManyLookups
 
 SOCKET_READ_BYTES: Final = 256 << 10
 
 MAX_LINE_BYTES: Final = 64 << 10
 MAX_RESPONSE_HEADERS: Final = 1000
 """Bounds of the head of a response."""
+
+_LOOKUPS: Final = Lookups()
+"""Shared by all connections, because each retry makes a new connection."""
 
 
 class Connection:
@@ -122,16 +125,12 @@ class Connection:
     def _addresses(self) -> list[Any]:
         url = urlsplit(self._endpoint)
         host, port = (url.hostname or "").encode(), url.port or 80
-        found: list[Any] = []
-
-        def resolve() -> None:
-            with suppress(OSError):
-                found.extend(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-
-        thread = threading.Thread(target=resolve, daemon=True)  # it has no timeout
-        thread.start()
-        thread.join(self._left())
-        return list(found)
+        try:
+            return _LOOKUPS.wait_for(host, port, self._left())
+        except TooManyLookups as error:
+            raise NoResponse(str(error), False) from None
+        except OSError:
+            return []  # the caller tells a timeout from an unknown name
 
     # The request.
 

@@ -16,6 +16,7 @@ from kvdb.cli.console import INTERRUPTED
 from kvdb.cli.processes import ChildProcess
 from kvdb.cli.session import Readable
 from kvdb.cli.signals import handle_signals, status_of
+from kvdb.client.resolver import Resolver
 
 
 @define(slots=True, eq=False)
@@ -82,6 +83,7 @@ class Run:
         @raise Exception: any error of `work`.
         """
         handle_signals(self._signal)
+        self.reactor.installNameResolver(Resolver(self.reactor.callFromThread))
         self.reactor.callWhenRunning(self._begin, work)
         self.reactor.run(installSignalHandlers=False)
         [result] = self._results

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from kvdb.client.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.logs import is_device
 from kvdb.server.security import load_access, load_tls
@@ -233,7 +234,8 @@ def _check_lock(directory: Path) -> None:
 
 def _check_port(host: str, port: int, what: str) -> str:
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        # In a thread, so that a signal ends the process while the lookup hangs.
+        found = Lookups().wait_for(host, port)
     except (OSError, UnicodeError) as error:  # UnicodeError: an impossible name
         reason = getattr(error, "strerror", None) or "invalid host name"
         raise StartupError(f"{what}: cannot resolve {host} ({reason})") from error

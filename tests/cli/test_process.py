@@ -30,6 +30,9 @@ class Reactor:
 
     callFromThread = callWhenRunning
 
+    def installNameResolver(self, resolver: Any) -> None:
+        """These jobs look up no names."""
+
     def run(self, installSignalHandlers: bool) -> None:
         assert not installSignalHandlers, "they are the command's"
         while not self.stopped:
