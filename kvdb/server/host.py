@@ -13,7 +13,6 @@ import signal
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from threading import Thread
 from typing import Any, Protocol
 
@@ -24,6 +23,8 @@ from twisted.logger import ILogObserver, Logger, LogLevel
 
 from kvdb.http.port import BACKLOG, ImmediateWritePort
 from kvdb.server import logs
+from kvdb.server.log_destinations import Stream
+from kvdb.server.log_queue import LogQueue
 from kvdb.server.systemd import READY, STOPPING, notify, status_line
 from kvdb.store.engine.base import Engines
 from kvdb.store.engine.rocks import RocksEngines
@@ -153,29 +154,30 @@ class RealHost:
         self.notify("\n".join([*first, STOPPING, status_line(why)]))
         level = LogLevel.critical if status else LogLevel.info
         log.emit(level, "{why}", why=why)
+        # Standard error may be a full pipe too.  Its thread is started now, because
+        # Python 3.12 starts none in an exit handler.  sys.stderr is not used, because
+        # the runner has redirected it to its log.
+        errors = None
+        if sys.__stderr__ is not None:
+            errors = LogQueue(Stream(sys.__stderr__), notice=lambda _: "")
+            errors.start()
 
         @atexit.register
         def leave() -> None:
-            self._say_last(why, level)
+            self._say_last(why, level, errors)
             if status:
                 os._exit(status)
 
         self.reactor.callWhenRunning(self._stop)
 
-    def _say_last(self, why: str, level: Any) -> None:
+    def _say_last(self, why: str, level: Any, errors: LogQueue | None) -> None:
         """Repeat the reason after the last messages of the runner."""
         # The runner has stopped logging: write to the same log directly.
         if self.log_observer is not None:
             last = Logger(namespace="kvdb.server", observer=self.log_observer)
             last.emit(level, "{why}", why=why)
-        with suppress(OSError, ValueError):  # closed or full
-            sys.stdout.flush()
-        # Not sys.stderr, which the runner has redirected to its log.
-        errors = sys.__stderr__
-        with suppress(OSError, ValueError):
-            if errors is not None:
-                errors.write(self._last_line(why, level))
-                errors.flush()
+        if errors is not None:
+            errors.write(self._last_line(why, level))
 
     def _last_line(self, why: str, level: Any) -> str:
         if not self.logs_json:

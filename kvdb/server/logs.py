@@ -11,21 +11,27 @@ Rules:
   `message`, then its own fields if they are strings, numbers or booleans, and `error`
   and `traceback` of a failure.
 * No content of an event can raise an exception here: it could not be logged.
+* Events are formatted at once, and written by a thread: see `kvdb.server.log_queue`.
 * No event of kvdb contains a key or a value; tests/server/test_logs.py checks that.
 """
 
 from __future__ import annotations
 
+import atexit
+import io
 import json
 import math
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import IO, Any, Final, cast
 
+from attrs import frozen
 from twisted.logger import (
     FileLogObserver,
     FilteringLogObserver,
@@ -38,9 +44,11 @@ from twisted.logger import (
     formatTime,
 )
 from twisted.python.components import Componentized
-from twisted.python.logfile import LogFile
 from twisted.python.usage import Options
 from zope.interface import provider
+
+from kvdb.server.log_destinations import RotatedFile, Stream, Syslog, syslog_observer
+from kvdb.server.log_queue import Destination, LogQueue
 
 TEXT: Final = "text"
 JSON: Final = "json"
@@ -179,81 +187,142 @@ def observer_to(
     return observer
 
 
+def dropped_notice(make: Callable[[IO[Any]], Any], count: int) -> str:
+    """The line that reports dropped lines, as the observers of `make` format it."""
+    file = io.StringIO()
+    make(file)(
+        {
+            "log_time": time.time(),
+            "log_level": LogLevel.warn,
+            "log_namespace": "kvdb.server",
+            "log_format": "log lines were dropped here, because the log could not be"
+            " written in time or at all: {dropped}",
+            "dropped": count,
+        }
+    )
+    return file.getvalue()
+
+
+@frozen(slots=True)
+class Log:
+    """
+    The log of this process.
+
+    @ivar queue: the lines on their way to the destination.
+    @ivar observer: for `twistd`, the observer to set on its application
+        (`put_on_application`); None for `twist`, which makes its own.
+    """
+
+    queue: LogQueue
+    observer: ILogObserver | None
+
+
 def set_up(
     runner: Options | None,
     form: str | None,
     level: str | None,
     reactor: Any,
     namespaces: str | None = None,
-) -> ILogObserver | None:
+) -> Log | None:
     """
     Configure the log of the runner.
 
     @param runner: the options of twistd or twist; None without either, as in tests.
     @param form, level: None for the default.
-    @param reactor: rotates the log file on SIGUSR1, as `twistd` does.
+    @param reactor: the log never makes it wait.
     @param namespaces: see `FORMER_NAMESPACES`.
-    @return: for `twistd`, the observer to set on its application
-        (`put_on_application`); None for `twist`.
+    @return: None if there is no runner, or the user's own observer writes the log.
     @raise SystemExit: with the reason, if the log cannot be opened or configured.
     """
     if runner is None:
         return None
-    if "fileLogObserverFactory" in runner:  # twist
-        if form is not None:
-            runner["fileLogObserverFactory"] = _OBSERVERS[form]
-        if namespaces is not None:
-            make = runner["fileLogObserverFactory"]
-            runner["fileLogObserverFactory"] = partial(_renaming, make, namespaces)
-        if level is not None:
-            runner["logLevel"] = LogLevel.levelWithName(level)
-        return None
+    if "fileLogObserverFactory" in runner:
+        log = _set_up_twist(runner, form, level, namespaces)
+        log.queue.start()
+    else:
+        _refuse_unused_options(runner, form, level, namespaces)
+        if runner.get("logger"):
+            return None
+        log = _set_up_twistd(runner, form, level, namespaces, reactor)
+        if runner.get("nodaemon"):
+            log.queue.start()
+        else:  # the tree of services starts the queue, after the fork
+            atexit.register(log.queue.write_if_never_started)
+    reactor.addSystemEventTrigger("before", "startup", log.queue.stop_waiting)
+    reactor.addSystemEventTrigger("after", "shutdown", log.queue.resume_waiting)
+    return log
+
+
+def _set_up_twist(
+    runner: Options, form: str | None, level: str | None, namespaces: str | None
+) -> Log:
+    make = runner["fileLogObserverFactory"] if form is None else _OBSERVERS[form]
+    if namespaces is not None:
+        make = partial(_renaming, make, namespaces)
+    if level is not None:
+        runner["logLevel"] = LogLevel.levelWithName(level)
+    queue = LogQueue(Stream(runner["logFile"]), partial(dropped_notice, make))
+    runner["fileLogObserverFactory"], runner["logFile"] = make, queue
+    return Log(queue, None)
+
+
+def _refuse_unused_options(
+    runner: Options, form: str | None, level: str | None, namespaces: str | None
+) -> None:
     for name in ("logger", "syslog"):
-        if runner.get(name):
-            if form is None and level is None and namespaces is None:
-                return None
+        if runner.get(name) and (form or level or namespaces):
             raise SystemExit(
                 f"kvdb: --log-format and --log-level cannot be combined with twistd's"
                 f" --{name}" + (", nor can --log-namespaces" if namespaces else "")
             )
-    return observer_to(
-        _open(runner, reactor), form or TEXT, level or DEFAULT_LEVEL, namespaces
-    )
 
 
-def _open(runner: Options, reactor: Any) -> IO[Any]:
+def _set_up_twistd(
+    runner: Options,
+    form: str | None,
+    level: str | None,
+    namespaces: str | None,
+    reactor: Any,
+) -> Log:
+    if runner.get("syslog"):
+        notice = partial(dropped_notice, syslog_observer)
+        queue = LogQueue(Syslog(runner["prefix"]), notice)
+        return Log(queue, syslog_observer(cast("IO[str]", queue)))
+    form, level = form or TEXT, level or DEFAULT_LEVEL
+    destination = _open(runner)
+    make = partial(_renaming, _OBSERVERS[form], namespaces)
+    queue = LogQueue(destination, partial(dropped_notice, make))
+    if isinstance(destination, RotatedFile) and not signal.getsignal(signal.SIGUSR1):
+        signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(queue.rotate))
+    return Log(queue, observer_to(cast("IO[str]", queue), form, level, namespaces))
+
+
+def _open(runner: Options) -> Destination:
     """Open the file that `twistd` would log to: it accepts an observer, but does not
     open its file for it."""
     name, in_foreground = runner.get("logfile"), runner.get("nodaemon")
     if in_foreground and name in (None, "", "-"):
-        return sys.stdout  # the current one: twistd will replace it
+        return Stream(sys.stdout)  # the current one: twistd will replace it
     if name == "-":
         raise SystemExit(
             "kvdb: --logfile=- requires -n: a daemon has no standard output"
         )
     try:
         if name and is_device(name):
-            return open(name, "a", encoding="utf-8")
-        file = LogFile.fromFullPath(
-            name or DEFAULT_FILE, maxRotatedFiles=MAX_ROTATED_FILES
-        )
+            return Stream.open(name)
+        return RotatedFile(name or DEFAULT_FILE, MAX_ROTATED_FILES)
     except OSError as error:
         raise SystemExit(
             f"kvdb: --logfile: {name or DEFAULT_FILE} cannot be written"
             f" ({error.strerror})"
         ) from None
-    if not signal.getsignal(signal.SIGUSR1):
-
-        def rotate(*_: object) -> None:
-            reactor.callFromThread(file.rotate)
-
-        signal.signal(signal.SIGUSR1, rotate)
-    return cast("IO[Any]", file)
 
 
 def is_device(path: str) -> bool:
-    """Whether `path` is a device like `/dev/null`, which rotation must not rename."""
-    return os.path.exists(path) and os.path.abspath(path).startswith("/dev/")
+    """Whether `path` is a FIFO or a device, which rotation must not rename."""
+    return os.path.exists(path) and (
+        os.path.abspath(path).startswith("/dev/") or Path(path).is_fifo()
+    )
 
 
 def put_on_application(application: object, observer: ILogObserver | None) -> None:

@@ -36,9 +36,10 @@ from twisted.internet.defer import (
 )
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory
-from twisted.logger import ILogObserver, Logger
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.client.resolver import Resolver
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Hosts, Origins
@@ -356,14 +357,15 @@ class Kvdb(MultiService):
     The root of the tree: a whole node.
 
     @ivar http: has the port once started.
-    @ivar log_observer: to set on the application, see `logs.put_on_application`.
+    @param process_log: None unless a runner has started the node.
     """
 
-    log_observer: ILogObserver | None = None
-
-    def __init__(self, settings: Settings, host: Host) -> None:
+    def __init__(
+        self, settings: Settings, host: Host, process_log: logs.Log | None = None
+    ) -> None:
         super().__init__()
         self._host = host
+        self._process_log = process_log
         security = Security(host, settings)
         log_service = LogService(host, settings)
         store_service = StoreService(host, settings, log_service)
@@ -382,8 +384,15 @@ class Kvdb(MultiService):
 
     def setServiceParent(self, parent: Any) -> None:
         """Set the log observer on the application before it begins to log."""
-        logs.put_on_application(parent, self.log_observer)
+        if self._process_log is not None:
+            logs.put_on_application(parent, self._process_log.observer)
         super().setServiceParent(parent)
+
+    def privilegedStartService(self) -> None:
+        """Start writing the log.  This is twistd's first call after a daemon's fork."""
+        if self._process_log is not None:
+            self._process_log.queue.start()
+        super().privilegedStartService()
 
     def startService(self) -> None:
         """Start the children; an expected error ends the process with its message."""
@@ -498,25 +507,26 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         reactor.seconds = time.monotonic  # type: ignore[attr-defined]
         reactor.addSystemEventTrigger("before", "startup", _take_interrupts, reactor)  # type: ignore[attr-defined]
         reactor.addSystemEventTrigger("before", "shutdown", _ignore_signals)  # type: ignore[attr-defined]
+        reactor.installNameResolver(Resolver(reactor.callFromThread))  # type: ignore[attr-defined]
         room = allow_open_files()
     settings = evolve(options.settings(), room_for_connections=room)
     try:
         settings = evolve(settings, client_address=check(settings, _owner(options)))
     except StartupError as error:
         raise SystemExit(f"kvdb: {error}") from None
-    host = RealHost(reactor)
-    kvdb = Kvdb(settings, host)
-    if is_managed():
-        telling = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
-        telling.setServiceParent(kvdb)
-    kvdb.log_observer = logs.set_up(
+    process_log = logs.set_up(
         options.parent,
         options["log-format"],
         options["log-level"],
         reactor,
         options["log-namespaces"],
     )
-    host.log_observer = kvdb.log_observer
+    host = RealHost(reactor)
+    kvdb = Kvdb(settings, host, process_log)
+    if is_managed():
+        telling = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
+        telling.setServiceParent(kvdb)
+    host.log_observer = None if process_log is None else process_log.observer
     host.logs_json = options["log-format"] == logs.JSON
     host.namespaces = options["log-namespaces"]
     for line in options.notes():

@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import json
 import math
+import os
 import re
 import signal
 import socket
 import subprocess
 import sys
+import syslog
 from pathlib import Path
+from threading import current_thread
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.application.service import Application
+from twisted.internet.testing import MemoryReactor
 from twisted.logger import ILogObserver, Logger, LogLevel, LogPublisher, formatEvent
 from twisted.python.failure import Failure
-from twisted.python.logfile import LogFile
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.server import logs
+from kvdb.server.log_destinations import syslog_observer
 from kvdb.server.options import Options
 from tests.support.processes import (
     PATIENCE,
@@ -175,56 +180,94 @@ class SetUpTests(SynchronousTestCase):
         self.assertIsNone(logs.set_up(None, "json", "debug", None))
 
     def test_options_of_twist(self) -> None:
+        path = Path(self.mktemp())
+        file = self.enterContext(path.open("w"))
         own = object()
-        runner: Any = {"fileLogObserverFactory": own, "logLevel": own}
-        self.assertIsNone(logs.set_up(runner, None, None, None))
-        self.assertEqual(runner, {"fileLogObserverFactory": own, "logLevel": own})
-        self.assertIsNone(logs.set_up(runner, "json", "warn", None))
+        options = {"fileLogObserverFactory": own, "logLevel": own, "logFile": file}
+        runner: Any = dict(options)
+        log = logs.set_up(runner, None, None, MemoryReactor())
+        assert log is not None
+        self.assertIsNone(log.observer)
+        self.assertEqual(runner, options | {"logFile": log.queue})
+        runner = dict(options)
+        logs.set_up(runner, "json", "warn", MemoryReactor())
         self.assertIs(runner["fileLogObserverFactory"], logs.json_log_observer)
         self.assertIs(runner["logLevel"], LogLevel.warn)
+        logs.json_log_observer(runner["logFile"])(event("x", LogLevel.warn))
+        self.assertEqual(json.loads(path.read_text())["message"], "x")
 
     def test_a_custom_observer_has_precedence(self) -> None:
+        runner: Any = {"logger": "x"}
+        self.assertIsNone(logs.set_up(runner, None, None, None))
         for name in ("logger", "syslog"):
-            runner: Any = {name: "x"}
-            self.assertIsNone(logs.set_up(runner, None, None, None))
             error = self.assertRaises(
-                SystemExit, logs.set_up, runner, "json", None, None
+                SystemExit, logs.set_up, {name: "x"}, "json", None, None
             )
             self.assertIn(f"twistd's --{name}", str(error))
 
+    def test_syslog_is_called_in_another_thread(self) -> None:
+        calls: list[Any] = []
+        self.patch(syslog, "openlog", lambda prefix, *_: calls.append(prefix))
+        self.patch(
+            syslog, "syslog", lambda *line: calls.append((*line, current_thread().name))
+        )
+        runner: Any = {"syslog": 1, "prefix": "own", "nodaemon": 1}
+        log = logs.set_up(runner, None, None, MemoryReactor())
+        assert log is not None
+        assert log.observer is not None
+        Logger("test", observer=log.observer).info("two\nlines\0")
+        self.assertEqual(
+            calls,
+            [
+                "own",
+                (syslog.LOG_INFO, "[-] two", "log"),
+                (syslog.LOG_INFO, "[-] \tlines\\x00", "log"),
+            ],
+        )
+        notice = logs.dropped_notice(syslog_observer, 7)
+        self.assertRegex(notice, r"^6 \[-\] log lines were dropped.* 7$")
+
     def test_twistd_in_the_foreground(self) -> None:
-        file = io.StringIO()
-        self.patch(sys, "stdout", file)
+        path = Path(self.mktemp())
+        self.patch(sys, "stdout", self.enterContext(path.open("w")))
         for name in (None, "", "-"):
             runner: Any = {"nodaemon": 1, "logfile": name}
-            observer = logs.set_up(runner, "json", None, None)
-            assert observer is not None
-            observer(event("x", LogLevel.info))
-            observer(event("x", LogLevel.debug))
-        self.assertEqual(file.getvalue().count('"message": "x"'), 3)
+            log = logs.set_up(runner, "json", None, MemoryReactor())
+            assert log is not None
+            assert log.observer is not None
+            log.observer(event("x", LogLevel.info))
+            log.observer(event("x", LogLevel.debug))
+        self.assertEqual(path.read_text().count('"message": "x"'), 3)
 
     def test_log_file_of_a_daemon(self) -> None:
         before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)
         self.addCleanup(signal.signal, signal.SIGUSR1, before)
         directory = Path(self.mktemp())
         directory.mkdir()
-        asked: list[Any] = []
 
-        class Reactor:
+        class Reactor(MemoryReactor):
             def callFromThread(self, work: Any) -> None:
-                asked.append(work)
+                work()
 
         path = directory / "own.log"
+        path.touch(0o640)
+        (directory / "own.log.100").touch()
+        umasks: list[int] = []
+        self.patch(os, "umask", umasks.append)
         runner: Any = {"nodaemon": 0, "logfile": str(path)}
-        observer = logs.set_up(runner, None, None, Reactor())
-        assert observer is not None
-        observer(event("x", LogLevel.info))
-        self.assertIn("[test#info] x", path.read_text())
+        log = logs.set_up(runner, None, None, Reactor())
+        assert log is not None
+        assert log.observer is not None
+        log.observer(event("x", LogLevel.info))
+        self.assertEqual(path.read_text(), "", "no thread may run before the fork")
+        log.queue.start()
+        log.queue.resume_waiting()
         signal.raise_signal(signal.SIGUSR1)
-        [rotate] = asked
-        self.assertIsInstance(rotate.__self__, LogFile)
-        self.assertEqual(rotate.__self__.maxRotatedFiles, 100)
-        rotate.__self__.close()
+        log.observer(event("y", LogLevel.info))
+        self.assertEqual(sorted(os.listdir(directory)), ["own.log", "own.log.1"])
+        self.assertIn("[test#info] x", (directory / "own.log.1").read_text())
+        self.assertIn("[test#info] y", path.read_text())
+        self.assertEqual((path.stat().st_mode & 0o777, umasks), (0o640, []))
         for name, text in (("-", "standard output"), (f"{path}/x", "cannot be")):
             runner = {"nodaemon": 0, "logfile": name}
             error = self.assertRaises(
@@ -343,6 +386,66 @@ def test_log_formats_of_twist(tmp_path: Path, form: str | None) -> None:
         assert "[kvdb.server#info] member 1 serves clients" in text
     else:
         assert any("serves clients" in event["message"] for event in events(text))
+
+
+def fill(fifo: Path) -> None:
+    """Fill a FIFO, as earlier lines would have."""
+    descriptor = os.open(fifo, os.O_WRONLY | os.O_NONBLOCK)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(descriptor, b"\n")
+    os.close(descriptor)
+
+
+@pytest.mark.parametrize(
+    ("runner", "reader"),
+    [
+        (["kvdb"], "stuck"),
+        (["kvdb"], "gone"),
+        (["twist", "kvdb"], "stuck"),
+        (["twistd", "-n", "--pidfile=", "--logfile=fifo", "kvdb"], "stuck"),
+    ],
+)
+@pytest.mark.slow
+def test_a_node_serves_and_stops_although_nobody_reads_its_log(
+    tmp_path: Path, runner: list[str], reader: str
+) -> None:
+    node, fifo = single(tmp_path), tmp_path / "fifo"
+    os.mkfifo(fifo)
+    command = [str(Path(TWISTD).with_name(runner[0])), *runner[1:], *node.options]
+    with fifo.open("rb+", 0) as reading, fifo.open("wb") as output:
+        fill(fifo)
+        if reader == "gone":
+            reading.close()
+        process = subprocess.Popen(command, cwd=tmp_path, stdout=output, stderr=output)
+        try:
+            until(lambda: serves(node), "it serves")
+            assert node.put("k", b"v").status == 204
+            process.terminate()
+            assert process.wait(PATIENCE) == -signal.SIGTERM
+        finally:
+            process.kill()
+            process.wait()
+
+
+@pytest.mark.slow
+def test_a_node_that_fails_exits_although_nobody_reads_its_log(tmp_path: Path) -> None:
+    with local_cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes.values()
+    command = [sys.executable, "-m", "kvdb", *node.options, "--id=2"]
+    command += [f"--cluster=2={node.peer_url}", "--data-dir=data/kvdb-1"]
+    os.mkfifo(fifo := tmp_path / "fifo")
+    with fifo.open("rb+", 0) as output:
+        fill(fifo)
+        ended = subprocess.run(
+            command,
+            cwd=tmp_path,
+            stdout=output,
+            stderr=output,
+            timeout=PATIENCE,
+            check=False,
+        )
+    assert ended.returncode == 1
 
 
 # Secrets.

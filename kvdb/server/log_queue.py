@@ -1,0 +1,182 @@
+"""
+A bounded queue between the code that logs and the destination of the log.
+
+A write to a full pipe, a hung disk or a stalled syslog daemon blocks for as long as the
+other side likes.  So a thread writes the log, and the reactor only appends to a queue.
+
+Rules:
+
+* A line that does not fit into the queue, or whose write fails, is dropped and counted.
+  When the destination works again, a notice in the place of the gap gives the number.
+* While the reactor runs, nobody waits for the destination.  Before and after that, the
+  process can end at any moment without running exit handlers: twistd ends by sending
+  itself a signal.  So `write` then waits for its line, up to `LOG_FLUSH_SECONDS` for
+  all lines together.
+* Signal handlers and finalizers log too, in the middle of any other call.  That is why
+  the lock is reentrant.
+"""
+
+from __future__ import annotations
+
+import select
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
+
+MAX_QUEUED_LOG_BYTES: Final = 1 << 20
+"""The size of the lines that may wait for the destination."""
+
+LOG_FLUSH_SECONDS: Final = 2.0
+"""How long a start, or an exit, waits in total for a destination that is stuck."""
+
+LOG_BATCH_BYTES: Final = select.PIPE_BUF
+"""The size up to which lines are written together.  After each write the thread has to
+wait for the interpreter lock, so single lines would limit the rate.  A pipe does not
+mix a write of this size with those of other processes."""
+
+
+class Destination(Protocol):
+    """Where the log goes.  Its methods may block and may raise."""
+
+    def write(self, lines: Sequence[bytes]) -> None:
+        """Write these lines, which are in UTF-8."""
+
+    def rotate(self) -> None:
+        """Begin a new file, if the destination is a file that can be rotated."""
+
+
+class LogQueue:
+    """
+    A text file for log observers, whose `write` takes one event.
+
+    @param notice: formats the line that reports a number of dropped lines.
+    @ivar dropped: the number of lines that were dropped since the start.
+    """
+
+    def __init__(self, destination: Destination, notice: Callable[[int], str]) -> None:
+        self.dropped = 0
+        self._destination = destination
+        self._notice = notice
+        self._changed = threading.Condition(threading.RLock())
+        self._queue: deque[bytes | int] = deque()  # a number stands for dropped lines
+        self._queued_bytes = 0
+        self._unreported = 0
+        self._must_rotate = False
+        self._is_writing = False
+        self._wait_seconds = LOG_FLUSH_SECONDS
+        self._thread: threading.Thread | None = None
+
+    def start(self) -> None:
+        """Start writing.  A daemon forks first, as threads do not survive a fork."""
+        if self._thread is None:
+            thread = threading.Thread(target=self._run, name="log", daemon=True)
+            thread.start()
+            self._thread = thread
+
+    def stop_waiting(self) -> None:
+        """Let `write` return at once from now on, because the reactor is starting."""
+        self._wait_seconds = 0.0
+
+    def resume_waiting(self) -> None:
+        """Wait for the queued lines and all later ones, as the reactor has stopped."""
+        with self._changed:
+            self._wait_seconds = LOG_FLUSH_SECONDS
+            self._wait_until_written()
+
+    def write_if_never_started(self) -> None:
+        """Write the queued lines of a daemon that exits before it has started."""
+        while self._thread is None and self._has_work():
+            self._write_next()
+
+    def write(self, text: str) -> None:
+        """Queue a line, or drop it if the queue is full."""
+        line = _encode(text)
+        with self._changed:
+            if self._queued_bytes + len(line) <= MAX_QUEUED_LOG_BYTES:
+                self._queued_bytes += len(line)
+                self._queue.append(line)
+            else:
+                self.dropped += 1
+                if self._queue and isinstance(gap := self._queue[-1], int):
+                    self._queue[-1] = gap + 1
+                else:
+                    self._queue.append(1)
+            self._changed.notify_all()
+            self._wait_until_written()
+
+    def flush(self) -> None:
+        """Do nothing: observers call this after each line, and must not wait."""
+
+    def rotate(self) -> None:
+        """Have the destination begin a new file before the next write."""
+        with self._changed:
+            self._must_rotate = True
+            self._changed.notify_all()
+
+    def _has_work(self) -> bool:
+        return bool(self._queue) or self._must_rotate
+
+    def _wait_until_written(self) -> None:
+        if self._wait_seconds <= 0 or self._thread in (
+            None,
+            threading.current_thread(),
+        ):
+            return
+        began = time.monotonic()
+        self._changed.wait_for(
+            lambda: not (self._has_work() or self._is_writing), self._wait_seconds
+        )
+        self._wait_seconds -= time.monotonic() - began
+
+    # The thread that writes.
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                self._is_writing = False
+                self._changed.notify_all()
+                self._changed.wait_for(self._has_work)
+                self._is_writing = True
+            self._write_next()
+
+    def _write_next(self) -> None:
+        with self._changed:
+            must_rotate, self._must_rotate = self._must_rotate, False
+            if self._queue and isinstance(gap := self._queue[0], int):
+                self._queue.popleft()
+                self._unreported += gap
+            lines = self._take_batch()
+        # Errors of the destination cannot be logged, and must not end this thread.
+        if must_rotate:
+            with suppress(Exception):
+                self._destination.rotate()
+        try:
+            if self._unreported:
+                self._destination.write([_encode(self._notice(self._unreported))])
+                self._unreported = 0
+            if lines:
+                self._destination.write(lines)
+        except Exception:
+            with self._changed:
+                self._unreported += len(lines)
+                self.dropped += len(lines)
+        with self._changed:
+            self._queued_bytes -= sum(map(len, lines))
+
+    def _take_batch(self) -> list[bytes]:
+        lines: list[bytes] = []
+        size = 0
+        while self._queue and isinstance(line := self._queue[0], bytes):
+            size += len(line)
+            if lines and size > LOG_BATCH_BYTES:
+                break
+            lines.append(line)
+            self._queue.popleft()
+        return lines
+
+
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "backslashreplace")
