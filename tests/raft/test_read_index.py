@@ -190,6 +190,13 @@ def test_a_learner_can_read_but_confirms_nothing():
     assert answered(group, 3) == [b"a"]
 
 
+def test_the_only_voter_answers_a_learner():
+    group = led_by_1(2)
+    change(group, ConfChangeType.ADD_LEARNER_NODE, 2)
+    read(group, 2, b"a")
+    assert (answered(group, 1), answered(group, 2)) == ([], [b"a"])
+
+
 def test_the_only_voter_answers_once_it_has_committed_in_its_term():
     group = new_group(1)
     member = group.up[1]
@@ -259,41 +266,36 @@ def test_postponed_reads_share_one_heartbeat():
 
 @pytest.mark.parametrize("seed", range(20))
 def test_no_read_index_is_below_what_was_committed_when_the_read_began(seed):
-    """Messages are delayed, reordered and duplicated, and contexts are repeated."""
+    """
+    Messages to the first leader are delayed, reordered and duplicated.  It is replaced
+    halfway, and never learns of that.
+    """
     random = Random(seed)
     group = led_by_1(3, check_quorum=False)
-    committed_at_start, asked, delayed, slow = {}, [], [], 1
+    first_term = group.up[1].raft.term
+    delayed, committed_at_start = [], {}
 
     def delay(message):
-        if slow in (message.to, message.from_) and random.random() < 0.8:
+        if message.to == 1 and message.term <= first_term:
             delayed.append(message)
-            return True
-        return False
+        return message.to == 1
 
     group.lose = delay
-    for step in range(600):
-        node, action = random.choice(group.ids), random.random()
-        if action < 0.25:
-            asked.append((node, b"%d" % step))
-            committed_at_start[asked[-1][1]] = max(
+    for step in range(200):
+        if step == 100:
+            group.elect(3)
+        action = random.random()
+        if action < 0.2:
+            context = b"%d" % step
+            committed_at_start[context] = max(
                 member.raft.log.committed for member in group.up.values()
             )
-            read(group, *asked[-1])
-        elif action < 0.5 and asked:
-            read(group, *random.choice(asked[-8:]))
-        elif action < 0.53:
-            slow = random.choice(group.leaders() or [slow])
-            group.up[node].campaign()
-        elif action < 0.6:
-            for leader in group.leaders():
-                group.up[leader].propose([b"x"])
+            read(group, random.choice(group.ids), context)
+        elif action < 0.25:
+            group.propose(random.choice(group.leaders()), b"x")
         elif delayed:
-            # The slow member never learns of a higher term from a delayed message, so
-            # that it remains a deposed leader for long.
-            message = random.choice(delayed[-40:])
-            if message.term <= group.up[message.to].raft.term:
-                deliver(group, message)
-        group.settle()
+            deliver(group, *random.choices(delayed, k=3))
+    assert group.leaders() == [1, 3]
     states = [state for node in group.ids for state in group.reads[node]]
     assert states
     for state in states:

@@ -1,0 +1,72 @@
+"""Learners, and membership changes while members are down or restart."""
+
+import pytest
+
+from tests.node.cluster import url
+from tests.upstream.members import Client, after_power_loss, three
+
+
+def learners(client):
+    members = client.call("MemberList", linearizable=True).members
+    return [one.peerURLs[0] for one in members if one.isLearner]
+
+
+def add(client):
+    client.cluster.add(4)
+    return client.call("MemberAdd", peerURLs=[url(4)], isLearner=True).member.ID
+
+
+def test_a_learner_that_never_started_is_not_promoted():
+    """The log is so short that a member without any of it is only slightly behind."""
+    cluster, leader, _ = three()
+    learner = add(leader)
+    cluster.run(3)
+    assert "in sync with leader" in leader.call("MemberPromote", ID=learner)
+    assert learners(leader) == [url(4)]
+
+
+def test_a_new_peer_url_does_not_promote_a_learner():
+    cluster, leader, _ = three()
+    leader.call("MemberUpdate", ID=add(leader), peerURLs=[url(5)])
+    cluster.settle()
+    assert learners(leader) == [url(5)]
+    assert {node.replica.store.conf_state.learners for node in cluster.nodes()} == {
+        (4,)
+    }
+
+
+@pytest.mark.parametrize("flushed", [False, True])
+def test_a_promotion_and_a_removal_survive_a_restart(flushed):
+    cluster, leader, follower = three()
+    add(leader)
+    cluster.machines[4].start()
+    cluster.until(lambda: 4 in leader.node.replica.store.conf_state.voters)
+    [removed] = {1, 2, 3} - {one.node.pump.node_id for one in (leader, follower)}
+    cluster.result(leader.node.remove_member(removed))
+    cluster.until(cluster.machines[removed].is_down)
+    cluster.settle()
+    follower = after_power_loss(follower, flushed=flushed)
+    assert learners(follower) == []
+    expected = sorted({1, 2, 3, 4} - {removed})
+    assert sorted(follower.node.members()) == expected
+    assert (
+        sorted(follower.node.pump.raw_node.raft.tracker.configuration.voters)
+        == expected
+    )
+
+
+def test_a_member_can_be_added_while_another_is_down():
+    cluster, leader, follower = three()
+    cluster.machines[follower.node.pump.node_id].stop()
+    add(leader)
+    cluster.machines[4].start()
+    cluster.until(lambda: 4 in leader.node.replica.store.conf_state.voters)
+    assert Client(cluster, cluster.node(4)).put(b"a") == 2
+
+
+def test_the_member_list_of_a_lagging_member_is_linearizable():
+    cluster, leader, follower = three()
+    cluster.isolate(follower.node.pump.node_id)
+    add(leader)
+    cluster.clock.callLater(0.1, cluster.cut.clear)
+    assert learners(follower) == [url(4)]
