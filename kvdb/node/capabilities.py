@@ -7,7 +7,8 @@ that they do not know, so it is refused until all members are upgraded.
 Rules:
 
 * what the store has recorded all members to know (`kvdb.store.releases`) is known for
-  good, whoever is down;
+  good, whoever is down.  Only the format in which a cluster is founded is an
+  assumption, which a founder with an earlier release refutes;
 * until then each member counts by the protocol version that it last spoke with this
   one.  Before its first connection it counts as an earlier release;
 * members propose nothing by themselves that is not known to all.
@@ -60,7 +61,14 @@ class Capabilities(PumpObserver):
         """Whether all members are known to speak a version of the peer protocol."""
         if not self.store.members:
             return False  # it is joining a cluster that it does not know yet
-        return self.store.known_version >= version or not self._lacking(version)
+        if self.store.known_version < version:
+            return not self._lacking(version)
+        is_assumed = self.store.format_version == FOUNDING_FORMAT
+        return not (is_assumed and self.has_met_earlier_than(version))
+
+    def has_met_earlier_than(self, version: int) -> bool:
+        """Whether a member was last seen to speak a version below `version`."""
+        return any(self._lacking(version).values())
 
     def _lacking(self, version: int) -> dict[int, int]:
         """
@@ -94,7 +102,7 @@ class Capabilities(PumpObserver):
 
     def warnings(self) -> Iterator[str]:
         """Whether something is refused."""
-        if self._is_new and not any(self._lacking(MAX_VERSION).values()):
+        if self._is_new and not self.has_met_earlier_than(MAX_VERSION):
             return  # the others are yet to start
         if self.store.members and not self.has(MAX_VERSION):
             why = _explain(self._lacking(MAX_VERSION), MAX_VERSION)

@@ -10,7 +10,8 @@ Rules:
 
 * a task that failed is retried at the next tick, and runs only once at a time;
 * names and URLs are recorded once all members can apply that;
-* once all have this release, the leader records it (`kvdb.node.capabilities`).
+* once all have this release, the leader records it (`kvdb.node.capabilities`);
+* members agree on the form of their ids through the log (`kvdb.store.member_ids`).
 """
 
 from __future__ import annotations
@@ -31,8 +32,15 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE, ConfChangeType
 from kvdb.store.commands import RegisterInstance, SetMember
+from kvdb.store.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT
 from kvdb.store.member_rules import CAUGHT_UP_ENTRIES, can_commit
-from kvdb.store.releases import COMMAND_VERSIONS, MAX_VERSION, NEWEST
+from kvdb.store.releases import (
+    COMMAND_VERSIONS,
+    FOUNDING_FORMAT,
+    MAX_VERSION,
+    NEWEST,
+    STORE_FORMATS,
+)
 from kvdb.wal.starts import NO_INSTANCE
 
 log = Logger(namespace="kvdb.node")
@@ -48,8 +56,11 @@ class MemberUpkeep(PumpObserver):
     reports: Reports
     forget_moves: Callable[[], None]
     _under_way: set[tuple[str, int]] = field(factory=set)
+    _has_announced_plain_ids: bool = False
 
     def ticked(self) -> None:
+        if self.pump.store.id_form.is_pending:
+            self._check_founders()
         if self.pump.leading:
             self.promote_learners()
             self._register_instances()
@@ -57,6 +68,7 @@ class MemberUpkeep(PumpObserver):
         if self.pump.leader != NO_NODE:
             self._record_itself()
             self._record_moves()
+            self._settle_ids()
 
     def promote_learners(self) -> None:
         """Promote the learners that have caught up."""
@@ -112,7 +124,43 @@ class MemberUpkeep(PumpObserver):
         if self.pump.full or self.pump.gate.others_full:
             return  # an earlier release may need less space: keep the way back
         if not is_recorded and membership.capabilities.has(MAX_VERSION):
+            if not membership.store.id_rotation:
+                # This precedes the new format, at which a founder that has only just
+                # started would propose to rotate the ids that clients already know.
+                self._announce_plain_ids()
             self._once("upgrade", self.pump.node_id, partial(self.pump.write, NEWEST))
+
+    def _check_founders(self) -> None:
+        """Show plain ids if a member runs a release that cannot rotate them."""
+        version = STORE_FORMATS[ROTATION_FORMAT]
+        if self.membership.capabilities.has_met_earlier_than(version):
+            self.pump.store.id_form.expect_no_rotation()
+
+    def _settle_ids(self) -> None:
+        """Tell the other members which ids this one shows, if they may show others."""
+        store = self.pump.store
+        if store.format_version >= ROTATION_FORMAT:
+            if store.id_form.is_pending:
+                rotate = partial(self.pump.write, ROTATE_IDS)
+                self._once("rotate the ids on", self.pump.node_id, rotate)
+        elif (
+            store.format_version == FOUNDING_FORMAT
+            and not (store.id_rotation or self._has_announced_plain_ids)
+            and any(one.instance_id == NO_INSTANCE for one in store.members.values())
+        ):
+            # This member may have been restarted before all founders had met.  It
+            # cannot tell that from an upgrade, so the others must follow it.
+            self._announce_plain_ids()
+
+    def _announce_plain_ids(self) -> None:
+        def announced(_: object) -> None:
+            self._has_announced_plain_ids = True
+
+        self._once(
+            "keep the ids on",
+            self.pump.node_id,
+            lambda: self.pump.write(KEEP_IDS).addCallback(announced),
+        )
 
     def _record_itself(self) -> None:
         """Record this member's name, and where it serves clients."""

@@ -17,6 +17,7 @@ from attrs import frozen
 
 from kvdb.raft.messages import NO_NODE, ConfState, Entry, HardState, Snapshot
 from kvdb.raft.storage import SnapshotTemporarilyUnavailable
+from kvdb.store.releases import FOUNDING_FORMAT
 from kvdb.store.store import BOOTSTRAP_INDEX, Store
 from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WriteAheadLog
@@ -80,6 +81,11 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
             f"{places[0]} begins at index {log.first_index()}, and {places[1]} ends at"
             f" {applied}: the store that belongs to the log {what}"
         )
+    has_never_run = log.last_index() <= applied == BOOTSTRAP_INDEX
+    if has_never_run and store.format_version == FOUNDING_FORMAT:
+        # This is a founder of a new or restored cluster.  The store alone cannot tell:
+        # it stays at its first index until its first flush.
+        store.id_form.expect_rotation()
     if continues(log, store):
         if log.identity is not None and log.identity.installing:
             log.end_install()

@@ -6,7 +6,6 @@ The replicated membership.
 ``r``  member id                                a removed member
 ``mc``                                          voters, learners, and members that
                                                 are being added or removed
-``mi``                                          `MemberTable.id_rotation`
 =====  =======================================  ==================================
 
 Rules: a removed id is never reused; `kvdb.store.member_rules` decides which changes are
@@ -33,6 +32,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.member_ids import ID_ROTATION, MemberIdForm
 from kvdb.store.record_codec import (
     decode_conf_state,
     decode_member,
@@ -40,10 +40,8 @@ from kvdb.store.record_codec import (
     encode_member,
 )
 
-ID_ROTATION: Final = 32
-"""That of a new cluster, in bits."""
+__all__ = ["ID_ROTATION", "MemberTable"]
 
-_ROTATION_KEY: Final = b"mi"
 _CONF_STATE_KEY: Final = b"mc"
 _U64: Final = struct.Struct(">Q")
 
@@ -55,24 +53,28 @@ class MemberTable:
     @ivar removed: ids of former members.
     @ivar former_urls: member ids and URLs that were replaced since the node last
         emptied it.
-    @ivar id_rotation: by how many bits ids are rotated for clients of etcd.  It never
-        changes; 0 in a cluster that an earlier release began.
+    @ivar id_form: the form in which clients of etcd see the ids.
     """
 
     by_id: dict[int, Member] = field(factory=dict)
     removed: set[int] = field(factory=set)
     conf_state: ConfState = field(factory=ConfState)
     former_urls: set[tuple[int, str]] = field(factory=set)
-    id_rotation: int = 0
+    id_form: MemberIdForm = field(factory=MemberIdForm)
+
+    @property
+    def id_rotation(self) -> int:
+        """The bits by which ids are rotated for clients of etcd."""
+        return self.id_form.rotation
 
     @classmethod
-    def load(cls, engine: Engine) -> MemberTable:
-        """Load the membership from an engine."""
+    def load(cls, engine: Engine, store_format: int) -> MemberTable:
+        """Load the membership from the engine of a store of that format."""
         data = engine.get(_CONF_STATE_KEY)
         removed = {_U64.unpack(key[1:])[0] for key, _ in engine.scan(b"r", b"s")}
         members = cls({}, removed, decode_conf_state(data) if data else ConfState())
         members._set(decode_member(data) for _, data in engine.scan(b"n", b"o"))
-        members.id_rotation = int.from_bytes(engine.get(_ROTATION_KEY) or b"", "big")
+        members.id_form = MemberIdForm.load(engine, store_format)
         return members
 
     def begin(
@@ -84,8 +86,6 @@ class MemberTable:
         for node in self.removed:
             batch.changes[b"r" + _U64.pack(node)] = None
         self.by_id, self.removed = {}, set()
-        self.id_rotation = ID_ROTATION
-        batch.changes[_ROTATION_KEY] = _U64.pack(ID_ROTATION)
         for member in members:
             self._put(batch, member)
         self.set_conf_state(batch, conf_state)

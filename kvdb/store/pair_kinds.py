@@ -220,7 +220,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     PairKind(
         b"mi",
         "form of member ids",
-        "kvdb.store.members",
+        "kvdb.store.member_ids",
         lambda _, value: _number(value),
         None,
     ),

@@ -160,9 +160,22 @@ STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6}
 """Formats of the store, and so of snapshots and backups, which contain one."""
 
 FOUNDING_FORMAT: Final = 3
-"""With which a cluster of several members begins.  Each makes that state by itself, and
-perhaps with another release, so what is applied differently later must come by the
-log."""
+"""The store format in which a new cluster of several members starts.  Each founder
+creates that state by itself, perhaps with another release, so it must stay exactly what
+release 0.2.0 creates: whatever is newer must come through the log."""
+
+FOUNDING_VERSION: Final = 4
+"""The first version whose founders start at revision 1.  Earlier ones start at 0, and
+would give every write another revision."""
+
+RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
+    1: frozenset({b"k", b"v", b"h", b"b", b"i", b"j", b"n", b"r", b"mc", b"ms"}),
+    2: frozenset({b"l", b"a", b"mt", b"u", b"o", b"ma", b"ml"}),
+    3: frozenset(),
+    4: frozenset({b"mi"}),
+}
+"""The kinds of records that each store format adds, by their prefixes.  Founders of
+release 5ce5d46 wrote ``mi`` in format 3, and such stores still open."""
 
 SNAPSHOT_FORMATS: Final[Mapping[int, int]] = {1: 1}
 BACKUP_FORMATS: Final[Mapping[int, int]] = {1: 1}

@@ -12,6 +12,7 @@ The content of the engine, by the first byte of the key
 ``ml``                 `kvdb.store.alarms`
 ``i``, ``j``           `kvdb.store.idempotency`: outcomes for retries
 ``n``, ``r``, ``mc``   `kvdb.store.members`: current and former members
+``mi``                 `kvdb.store.member_ids`: the form of member ids
 ``ms``                 `kvdb.store.store_state`: everything else
 =====================  ===========================================================
 
@@ -82,6 +83,7 @@ from kvdb.store.history import History
 from kvdb.store.idempotency import IdempotencyTable, fingerprint, fingerprint_of_change
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
+from kvdb.store.member_ids import ROTATE_IDS, MemberIdForm
 from kvdb.store.member_rules import TRANSIENT, refusal, update_refusal
 from kvdb.store.members import MemberTable
 from kvdb.store.pair_kinds import check_kinds, kind_of
@@ -201,7 +203,7 @@ class Store(StoreReads):
             self.cluster_id = cluster
             self._history = History(compacted, swept, written)
             self._outcomes = IdempotencyTable(first, next_)
-        self._members = MemberTable.load(engine)
+        self._members = MemberTable.load(engine, self.format_version)
         self.leases = LeaseTable.load(engine)
         self.alarms = AlarmTable.load(engine)
         self.accounts = AccountTable.load(engine)
@@ -221,6 +223,11 @@ class Store(StoreReads):
     def former_urls(self) -> set[tuple[int, str]]:
         """See `MemberTable`."""
         return self._members.former_urls
+
+    @property
+    def id_form(self) -> MemberIdForm:
+        """The form in which clients of etcd see member ids."""
+        return self._members.id_form
 
     @property
     def removed(self) -> AbstractSet[int]:
@@ -270,7 +277,13 @@ class Store(StoreReads):
         return was_locked
 
     def _begin_with(self, members: Sequence[Member]) -> None:
-        self.format_version = FOUNDING_FORMAT if len(members) > 1 else STORE_FORMAT
+        if len(members) > 1:
+            # Other founders may run another release, and must arrive at the same state.
+            self.format_version = FOUNDING_FORMAT
+            self.id_form.expect_rotation()
+        else:
+            self.format_version = STORE_FORMAT
+            self.id_form.apply(self._batch, ROTATE_IDS, STORE_FORMAT)
         voters = tuple(sorted(member.id for member in members))
         self._members.begin(self._batch, members, ConfState(voters))
         self._finish(BOOTSTRAP_INDEX, 1)
@@ -407,6 +420,9 @@ class Store(StoreReads):
             case AdvanceRevision():
                 return self._advance(command.revision)
             case RegisterInstance():
+                # The commands for member ids name no member, so their outcome is
+                # NOT_FOUND, as in earlier releases, whose hashes must match ours.
+                self.id_form.apply(self._batch, command, self.format_version)
                 return self._members.register_instance(self._batch, command)
             case ChangeAccounts():
                 return self.accounts.change(self._batch, command)

@@ -1,0 +1,95 @@
+"""
+The form in which clients of etcd see member ids.
+
+jq and JavaScript keep only the first 53 bits of a number, so a new cluster shows its
+ids rotated to the left.  A cluster that release 0.2.0 or an earlier one began keeps the
+plain ids that its clients know.
+
+======  ======================================================================
+``mi``  the rotation in bits; without this record, ids are plain
+======  ======================================================================
+
+Each founder creates the initial state by itself, perhaps with release 0.2.0, which
+refuses a store with that record.  So founders do not write it.  They only *expect* the
+rotation, in memory, which spares clients a change of ids in the usual case.  The log
+settles the question (`kvdb.node.member_upkeep`): `ROTATE_IDS` writes the record once
+the store's format has it, and `KEEP_IDS` ends the expectation.
+
+Both commands register a data directory for member 0, which cannot exist.  Every earlier
+release applies that as `NOT_FOUND` and changes nothing, so they need no new format.
+That matters for release 5ce5d46, whose founders write the record outside the log: it
+speaks the same peer protocol as this one, and has the record already.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from attrs import define
+
+from kvdb.raft.messages import NO_NODE
+from kvdb.store.commands import RegisterInstance
+from kvdb.store.engine.base import Engine
+from kvdb.store.engine.batch import WriteBatch
+
+ID_ROTATION: Final = 32
+"""The bits by which the member ids of a new cluster are rotated."""
+
+ROTATION_FORMAT: Final = 4
+"""The first store format that has the record of the rotation."""
+
+ROTATE_IDS: Final = RegisterInstance(NO_NODE, ID_ROTATION)
+"""The command that records the rotation on every member."""
+
+KEEP_IDS: Final = RegisterInstance(NO_NODE, 0)
+"""The command that tells members to expect no rotation.  It changes no record."""
+
+_KEY: Final = b"mi"
+_U64: Final = struct.Struct(">Q")
+
+
+@define(slots=True, eq=False)
+class MemberIdForm:
+    """
+    The rotation of member ids, as far as this member knows it.
+
+    @ivar recorded: the rotation in the store, in bits; 0 if it has none.
+    @ivar is_pending: whether this member shows rotated ids, and has yet to see the log
+        record that on every member.
+    """
+
+    recorded: int = 0
+    is_pending: bool = False
+
+    @classmethod
+    def load(cls, engine: Engine, store_format: int) -> MemberIdForm:
+        """Load the rotation from the engine of a store of that format."""
+        recorded = int.from_bytes(engine.get(_KEY) or b"", "big")
+        # In an earlier format only a founder of release 5ce5d46 can have written the
+        # record, so other members may lack it.
+        return cls(recorded, recorded > 0 and store_format < ROTATION_FORMAT)
+
+    @property
+    def rotation(self) -> int:
+        """The bits by which this member rotates the ids that it shows."""
+        return self.recorded or (ID_ROTATION if self.is_pending else 0)
+
+    def expect_rotation(self) -> None:
+        """Show rotated ids until the log, or an earlier release, says otherwise."""
+        self.is_pending = True
+
+    def expect_no_rotation(self) -> None:
+        """Show plain ids, unless the store has recorded a rotation."""
+        if not self.recorded:
+            self.is_pending = False
+
+    def apply(
+        self, batch: WriteBatch, command: RegisterInstance, store_format: int
+    ) -> None:
+        """Apply `ROTATE_IDS` or `KEEP_IDS` to a store of that format."""
+        if command == KEEP_IDS:
+            self.expect_no_rotation()
+        elif command == ROTATE_IDS and store_format >= ROTATION_FORMAT:
+            self.recorded, self.is_pending = ID_ROTATION, False
+            batch.changes[_KEY] = _U64.pack(ID_ROTATION)
