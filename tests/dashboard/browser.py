@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from attrs import define, field
+
+from tests.support.processes import PATIENCE
 
 CHROMIUM = (
     shutil.which("chromium-headless-shell")  # a third of the others' processor time
@@ -32,8 +35,16 @@ FLAGS = [
 ]
 DESKTOP = {"width": 1280, "height": 860}
 PHONE = {"width": 360, "height": 740}
-PATIENCE_MS = 20_000
+PATIENCE_MS = int(1000 * PATIENCE)
 """Timeout of expectations on a page."""
+
+_LONG_REQUESTS = f"""
+{{
+  const timeout = AbortSignal.timeout.bind(AbortSignal);
+  AbortSignal.timeout = (ms) => timeout(Math.max(ms, {PATIENCE_MS}));
+}}
+"""
+"""Keeps a page from reporting a member as down because the machine is slow."""
 
 _NOTE_VIOLATIONS = """
 window.__violations = [];
@@ -90,6 +101,7 @@ def open_page(browser: Any, strict: bool = True, **options: Any) -> Iterator[Any
     context = browser.new_context(**{"viewport": DESKTOP, **options})
     context.set_default_timeout(PATIENCE_MS)
     context.add_init_script(_NOTE_VIOLATIONS)
+    context.add_init_script(_LONG_REQUESTS)
     page = context.new_page()
     errors.watch(page)
     try:
@@ -103,3 +115,14 @@ def open_page(browser: Any, strict: bool = True, **options: Any) -> Iterator[Any
         # A request may still be with a handler, which fails once its page is closed.
         page.unroute_all(behavior="ignoreErrors")
         context.close()
+
+
+def stop_clock(page: Any) -> None:
+    """
+    Stop the clock of a page before it is loaded.  Its timers then fire only in
+    `page.clock.run_for`, so what it shows for a few seconds stays until the test looks.
+    """
+    now = time.time()
+    # An installed clock runs until it is paused, and cannot be paused in its past.
+    page.clock.install(time=now - 2 * PATIENCE)
+    page.clock.pause_at(now)

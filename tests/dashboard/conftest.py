@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from tests.dashboard.browser import chromium, open_page
-from tests.support.processes import LocalCluster, local_cluster
+from tests.support.processes import LocalCluster
+from tests.support.steady import steady_cluster
 
 
 @pytest.fixture(scope="package")
@@ -30,5 +31,5 @@ def calm(
     browser: Any, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[LocalCluster]:
     """A cluster of three that no test disturbs."""
-    with local_cluster(tmp_path_factory.mktemp("calm"), 3) as cluster:
+    with steady_cluster(tmp_path_factory.mktemp("calm")) as cluster:
         yield cluster

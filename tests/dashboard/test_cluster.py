@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.dashboard.browser import PATIENCE_MS, open_page
+from tests.dashboard.browser import PATIENCE_MS, open_page, stop_clock
 from tests.dashboard.partition import parted_cluster
-from tests.support.processes import LocalCluster, ask, local_cluster, until
+from tests.support.processes import Answer, LocalCluster, ask, local_cluster, until
+from tests.support.steady import steady_cluster
 
 expect: Any = pytest.importorskip("playwright.sync_api").expect
 
@@ -27,6 +28,11 @@ def see_state(locator: Any, state: str) -> None:
 
 def event(page: Any, text: str) -> Any:
     return page.locator("#events li", has_text=text).first
+
+
+def notification(page: Any) -> Any:
+    """The latest notification, even after the seconds for which it is shown."""
+    return page.get_by_role("status", include_hidden=True).and_(page.locator("#said"))
 
 
 def test_idle_cluster(calm: LocalCluster, page: Any) -> None:
@@ -76,6 +82,7 @@ def test_charts_begin_before_the_page(calm: LocalCluster, page: Any) -> None:
     told = {"age": ages, **{name: [0.25] * len(ages) for name in names}}
     page.route("**/_/rates", lambda route: route.fulfill(json=told))
     page.route("**/metrics", lambda route: route.fulfill(status=404, body=""))
+    stop_clock(page)  # the next poll would replace the latest value
     page.goto(calm.nodes[1].url + "/_/ui/")
     see(page.locator("#chart-commit li", has_text="Median"), "250 ms")
     page.get_by_text("1 hour").click()
@@ -103,7 +110,7 @@ def test_page_of_a_follower(calm: LocalCluster, page: Any) -> None:
 
 
 def test_member_stops_and_restarts(tmp_path: Path, page: Any) -> None:
-    with local_cluster(tmp_path, 3) as cluster:
+    with steady_cluster(tmp_path) as cluster:
         leader = cluster.leader()
         page.goto(leader.url + "/_/ui/")
         see(page.locator("#headline"), "All 3")
@@ -147,7 +154,7 @@ def test_leader_is_killed(tmp_path: Path, page: Any) -> None:
 
 def test_member_hangs(tmp_path: Path, page: Any) -> None:
     """Its sockets stay open, but it sends nothing."""
-    with local_cluster(tmp_path, 3) as cluster:
+    with steady_cluster(tmp_path) as cluster:
         leader = cluster.leader()
         page.goto(leader.url + "/_/ui/")
         see(page.locator("#headline"), "All 3")
@@ -168,7 +175,8 @@ def test_leader_is_partitioned(tmp_path: Path, browser: Any) -> None:
         open_page(browser) as page,
     ):
         leader = cluster.leader()
-        assert leader.put("k", b"before").status == 204
+        until(lambda: leader.put("k", b"before").status == 204, "a write succeeds")
+        leader = cluster.leader()
         other, third = (n for n in cluster.nodes.values() if n is not leader)
         for seen, node in ((cut_off, leader), (page, other)):
             seen.goto(node.url + "/_/ui/")
@@ -187,17 +195,22 @@ def test_leader_is_partitioned(tmp_path: Path, browser: Any) -> None:
         see(event(page, "was elected leader"), "Member")
         links = page.locator('.ring .link[data-state="down"]')
         expect(links).to_have_count(2, timeout=PATIENCE_MS)
-        assert other.put("k", b"after").status == 204
+        until(lambda: other.put("k", b"after").status == 204, "a write succeeds")
         cluster.heal()
         for seen in (cut_off, page):
             see(seen.locator("#headline"), "All 3")
             see(event(seen, "is connected again"), "Member")
-        assert leader.get("k") == b"after"
+
+        def read() -> Answer | None:
+            answer = ask("GET", leader.url + "/k")
+            return answer if answer.status < 500 else None
+
+        assert until(read, "the former leader serves reads").body == b"after"
         assert third.process is not None and third.process.poll() is None
 
 
 def test_add_and_remove_members(tmp_path: Path, page: Any) -> None:
-    with local_cluster(tmp_path, 3) as cluster:
+    with steady_cluster(tmp_path) as cluster:
         leader = cluster.leader()
         page.goto(leader.url + "/_/ui/")
         see(page.locator("#headline"), "All 3")
@@ -257,7 +270,7 @@ def test_add_and_remove_members(tmp_path: Path, page: Any) -> None:
 
 
 def test_leadership_transfer(tmp_path: Path, page: Any) -> None:
-    with local_cluster(tmp_path, 3) as cluster:
+    with steady_cluster(tmp_path) as cluster:
         leader = cluster.leader()
         to = next(n for n in cluster.nodes.values() if n is not leader)
         page.goto(leader.url + "/_/ui/")

@@ -8,9 +8,28 @@ from typing import Any
 
 import pytest
 
-from tests.dashboard.browser import open_page
-from tests.dashboard.test_cluster import expect, see
+from tests.dashboard.browser import open_page, stop_clock
+from tests.dashboard.test_cluster import expect, notification, see
 from tests.support.processes import LocalCluster, Process, ask, until
+
+RENDER_MS, FOLLOW_MS, GONE_MS = 150, 500, 4000
+"""
+The page's delays: before it draws changes, between reads of an open key, and before it
+removes a deleted key.
+"""
+
+NOTE_CHANGES = """
+{
+  const parse = JSON.parse;
+  window.__changes = 0;
+  JSON.parse = (...given) => {
+    const parsed = parse(...given);
+    if (parsed?.key && parsed.revision) window.__changes += 1;
+    return parsed;
+  };
+}
+"""
+"""Counts the watch events that a page has received, and may not have drawn yet."""
 
 
 @pytest.fixture
@@ -45,6 +64,20 @@ def named(row: Any, name: str) -> None:
 
 def revision(node: Process, key: str) -> str:
     return ask("GET", f"{node.url}/{key}").headers["ETag"].strip('"')
+
+
+def visit_with_stopped_clock(page: Any, node: Process, prefix: str) -> None:
+    """Open a prefix on a page that draws changes only in `draw_changes`."""
+    stop_clock(page)
+    page.add_init_script(NOTE_CHANGES)
+    visit(page, node, prefix)
+
+
+def draw_changes(page: Any, count: int) -> None:
+    """Wait until a page has received `count` more changes, and let it draw them."""
+    until(lambda: page.evaluate("window.__changes") >= count, "the changes arrive")
+    page.evaluate("window.__changes = 0")
+    page.clock.run_for(RENDER_MS)
 
 
 def test_pages_of_a_prefix(node: Process, page: Any) -> None:
@@ -85,32 +118,36 @@ def test_pages_of_a_prefix(node: Process, page: Any) -> None:
 
 def test_live_updates(node: Process, page: Any) -> None:
     node.put("live/a", b"one")
-    page.clock.install()
-    visit(page, node, "/live/")
+    visit_with_stopped_clock(page, node, "/live/")
     node.put("live/a", b"two")
+    draw_changes(page, 1)
     see(page.locator("#keys tr").first, "two")
     node.put("live/b", b"three")
+    draw_changes(page, 1)
     expect(page.locator("#keys tr")).to_have_count(2)
     see(page.locator("#last-change"), "Written: /live/b")
     ask("DELETE", node.url + "/live/b")
+    draw_changes(page, 1)
     see(page.locator("#last-change"), "Deleted: /live/b")
     see(row(page, "/live/b"), "deleted")
-    page.clock.fast_forward(5000)
+    page.clock.run_for(GONE_MS + RENDER_MS)
     expect(page.locator("#keys tr")).to_have_count(1)
     # An open key without unsaved edits is updated.
     open_key(page, "/live/a")
     node.put("live/a", b"four")
+    draw_changes(page, 1)
+    page.clock.run_for(FOLLOW_MS)
     expect(page.get_by_label("Value", exact=True)).to_have_value("four")
     # A key that changes constantly is not reloaded constantly.
     asked: list[str] = []
     page.on("request", lambda request: asked.append(request.url))
-    began = time.monotonic()
     for number in range(40):
         node.put("live/a", b"%d" % number)
+    draw_changes(page, 40)
+    page.clock.run_for(FOLLOW_MS)
     expect(page.get_by_label("Value", exact=True)).to_have_value("39")
     expect(page.locator("#last-change")).to_have_attribute("aria-live", "off")
-    read = len([url for url in asked if "/_/kv/" in url])
-    assert read <= 2 + (time.monotonic() - began) / 0.5
+    assert len([url for url in asked if "/_/kv/" in url]) <= 2
 
 
 def test_earlier_values(node: Process, page: Any) -> None:
@@ -238,7 +275,7 @@ def test_json_is_indented(node: Process, page: Any) -> None:
     assert node.get("json/k") == value
     box.fill(shown.replace("1,", "2,"))
     page.locator("#detail-save").click()
-    see(page.get_by_role("status").last, "Saved /json/k")
+    see(notification(page), "Saved /json/k")
     assert node.get("json/k") == shown.replace("1,", "2,").encode()
 
 
@@ -258,13 +295,13 @@ def test_leases(node: Process, page: Any) -> None:
 def test_an_emptied_page_is_refilled(node: Process, page: Any) -> None:
     for name in (*(f"a{number}" for number in range(50)), "b"):
         node.put(f"moving/{name}", b"x")
-    page.clock.install()
-    visit(page, node, "/moving/")
+    visit_with_stopped_clock(page, node, "/moving/")
     rows = page.locator("#keys tr")
     expect(rows).to_have_count(50)
     ask("DELETE", f"{node.url}/_/kv?prefix=/moving/a")
+    draw_changes(page, 50)
     see(rows.last, "deleted")
-    page.clock.fast_forward(5000)
+    page.clock.run_for(GONE_MS + RENDER_MS)
     named(rows.first, "/moving/b")
 
 
@@ -301,6 +338,7 @@ def test_the_page_comes_back_by_itself(node: Process, page: Any) -> None:
 
 def test_undo_overwrites_nothing(node: Process, page: Any) -> None:
     node.put("undo/k", b"\xff")
+    stop_clock(page)  # Undo is offered for a limited time
     visit(page, node, "/undo/")
     for meanwhile, said in ((None, "Restored /undo/k"), (b"new", "not restored")):
         open_key(page, "/undo/k")
@@ -360,7 +398,7 @@ def test_create_edit_and_delete(node: Process, page: Any) -> None:
     value = page.get_by_label("Value", exact=True)
     value.fill("first\nline")
     page.get_by_role("button", name="Create").click()
-    see(page.get_by_role("status").last, "Saved /made/ü ?%")
+    see(notification(page), "Saved /made/ü ?%")
     assert node.get("made/%C3%BC%20%3F%25") == b"first\nline"
     expect(page.locator("#keys tr")).to_have_count(1)
     expect(page.get_by_role("button", name="Save")).to_be_disabled()
@@ -440,7 +478,7 @@ def test_binary_values(node: Process, page: Any) -> None:
     see(page.locator("#detail-problem"), "This is not valid Base64")
     value.fill("/wA=")
     page.get_by_role("button", name="Save").click()
-    see(page.get_by_role("status").last, "Saved /bytes/raw")
+    see(notification(page), "Saved /bytes/raw")
     assert node.get("bytes/raw") == b"\xff\x00"
     # A text box would convert CRLF to LF.
     open_key(page, "/bytes/crlf")
@@ -542,7 +580,7 @@ def test_a_write_of_unknown_outcome_is_retried_once(node: Process, page: Any) ->
     problem = page.locator("#detail-problem")
     see(problem, "Not in time. It may have been applied")
     problem.get_by_role("button", name="Try again").click()
-    see(page.get_by_role("status").last, "Saved /again/k")
+    see(notification(page), "Saved /again/k")
     expect(problem).not_to_be_visible()
     assert tokens[0] == tokens[1] != ""
     assert node.get("again/k") == b"two"
@@ -567,6 +605,8 @@ def test_a_late_response_does_not_affect_another_key(node: Process, page: Any) -
     with page.expect_request(lambda request: request.method == "DELETE"):
         page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     open_key(page, "/late/b")
+    # Playwright calls the handlers of routes only during its own calls.
+    until(lambda: page.title() and held, "the deletion is held")
     held[0].continue_()
     see(page.locator("#said"), "Deleted /late/a")
     see(page.locator("#detail-title"), "/late/b")
@@ -586,14 +626,14 @@ def test_keys_without_a_leading_slash(node: Process, page: Any) -> None:
     expect(value).to_have_value("one")
     value.fill("two")
     page.get_by_role("button", name="Save").click()
-    see(page.get_by_role("status").last, "Saved bare/a b")
+    see(notification(page), "Saved bare/a b")
     assert node.get("_/key/bare/a%20b") == b"two"
     assert node.get("bare/a%20b") == b"one"
     page.get_by_role("button", name="New key").click()
     page.get_by_label("Key", exact=True).fill("bare/new")
     value.fill("three")
     page.get_by_role("button", name="Create").click()
-    see(page.get_by_role("status").last, "Saved bare/new")
+    see(notification(page), "Saved bare/new")
     assert node.get("_/key/bare/new") == b"three"
     page.get_by_role("textbox", name="Prefix").fill("")
     page.keyboard.press("Enter")

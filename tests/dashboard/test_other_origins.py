@@ -13,6 +13,7 @@ import pytest
 
 from tests.dashboard.browser import open_page
 from tests.support.processes import LocalCluster, local_cluster
+from tests.support.steady import LONG_REQUESTS
 
 HOST = "127.0.0.1"
 
@@ -73,7 +74,9 @@ def member(
 ) -> Iterator[LocalCluster]:
     """A member that allows pages of the first origin."""
     directory: Path = tmp_path_factory.mktemp("origins")
-    with local_cluster(directory, 1, "--allowed-origins", sites[0]) as cluster:
+    with local_cluster(
+        directory, 1, "--allowed-origins", sites[0], *LONG_REQUESTS
+    ) as cluster:
         yield cluster
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import base64
 import json
 import re
+from functools import partial
 from typing import Any
 
 import pytest
 
 from tests.dashboard.browser import PATIENCE_MS, PHONE, open_page
 from tests.dashboard.test_cluster import event, expect, see
-from tests.support.processes import LocalCluster
+from tests.support.processes import LocalCluster, Process, until
 
 VIEWS = ["#/", "#/keys"]
 
@@ -25,6 +26,14 @@ def settle(page: Any, view: str) -> None:
         see(page.locator("#live"), "Live")
 
 
+NEXT_FRAME = """
+() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))
+"""
+END_ANIMATIONS = """
+() => document.getAnimations()
+    .filter((one) => one.effect.getComputedTiming().endTime !== Infinity)
+    .forEach((one) => one.finish())
+"""
 WIDER = """
 () => [...document.querySelectorAll("body *")]
     .filter((one) => one.getBoundingClientRect().right > innerWidth + 0.5
@@ -78,6 +87,7 @@ def test_layout_fits_the_screen(
         for width in widths:
             page.set_viewport_size({**PHONE, "width": width})
             expect(page.locator("body")).to_have_css("width", f"{width}px")
+            page.evaluate(NEXT_FRAME)  # charts follow the new size in a ResizeObserver
             wide = page.evaluate(WIDER)
             size = page.evaluate("document.documentElement.scrollWidth")
             assert size <= width, wide
@@ -127,6 +137,8 @@ def test_accessibility(
                     page.keyboard.press("Enter")
                 page.get_by_role("button", name=f"/axe/{state}").click()
                 see(page.locator("#detail-title"), state)
+                see(page.locator("#history"), "current")
+            page.evaluate(END_ANIMATIONS)  # a colour that fades in has a low contrast
             options = {"rules": {"region": {"enabled": state != "dialog"}}}
             found = axe.run(page, options=options).response["violations"]
             told = [
@@ -149,11 +161,12 @@ def test_colours(calm: LocalCluster, browser: Any) -> None:
         button.click()
         button.click()
         expect(button).to_have_accessible_name("Colours: Dark")
-        assert page.evaluate(background) == dark
+        body = page.locator("body")
+        expect(body).to_have_css("background-color", dark)
         page.reload()
-        assert page.evaluate(background) == dark
+        expect(body).to_have_css("background-color", dark)
         button.click()
-        assert page.evaluate(background) == light
+        expect(body).to_have_css("background-color", light)
 
 
 def test_keyboard_navigation(calm: LocalCluster, page: Any) -> None:
@@ -184,16 +197,16 @@ def test_keyboard_navigation(calm: LocalCluster, page: Any) -> None:
     page.keyboard.press("Tab")
     assert focused() == "Skip to the content"
     page.keyboard.press("Enter")
-    assert page.evaluate("document.activeElement.id") == "main"
+    expect(page.locator("#main")).to_be_focused()
     tab_to("Manage")
     page.keyboard.press("Enter")
     tab_to("Add a member")
     page.keyboard.press("Enter")
     expect(page.locator("#confirm")).to_be_visible()
-    assert page.evaluate("document.activeElement.id") == "add-id"
+    expect(page.locator("#add-id")).to_be_focused()
     page.keyboard.press("Escape")
     expect(page.locator("#confirm")).not_to_be_visible()
-    assert focused() == "Manage", "the focus is back where it was"
+    until(lambda: focused() == "Manage", "the focus is back where it was")
 
     page.reload()
     settle(page, "#/")
@@ -203,7 +216,7 @@ def test_keyboard_navigation(calm: LocalCluster, page: Any) -> None:
     settle(page, "#/keys")
     tab_to("New key")
     page.keyboard.press("Enter")
-    assert page.evaluate("document.activeElement.id") == "detail-key"
+    expect(page.locator("#detail-key")).to_be_focused()
     page.keyboard.type("keyboard")
     page.keyboard.press("Tab")
     page.keyboard.press("Tab")
@@ -225,6 +238,17 @@ def test_keyboard_navigation(calm: LocalCluster, page: Any) -> None:
     expect(first).to_be_focused()
 
 
+def commit_shows_dots(page: Any, node: Process) -> bool:
+    """Write a key, wait until the page shows its revision, and look for dots."""
+    written = int(node.put("motion", b"v").headers["ETag"].strip('"'))
+    fact = page.locator("#facts div", has_text="Revision").locator("dd")
+    until(
+        lambda: int(re.sub(r"\D", "", fact.text_content())) >= written,
+        "the page shows the revision",
+    )
+    return bool(page.evaluate("window.__dots") > 0)
+
+
 def test_reduced_motion(calm: LocalCluster, browser: Any) -> None:
     node = calm.nodes[1]
     for motion, expected in (("reduce", 0), ("no-preference", 1)):
@@ -237,12 +261,11 @@ def test_reduced_motion(calm: LocalCluster, browser: Any) -> None:
                 }).observe(document.querySelector(".ring g:nth-child(2)"),
                            { childList: true }); }"""
             )
-            was = page.locator("#facts div", has_text="Revision").inner_text()
-            node.put("motion", b"v")
-            expect(page.locator("#facts div", has_text="Revision")).not_to_have_text(
-                was.replace("\n", ""), timeout=PATIENCE_MS
-            )
-            assert (page.evaluate("window.__dots") > 0) == bool(expected)
+            if expected:
+                # No dots move to a member that a slow machine has made look silent.
+                until(partial(commit_shows_dots, page, node), "dots move")
+            else:
+                assert not commit_shows_dots(page, node)
 
 
 # Sign-in: responses of the node are replaced.
@@ -381,7 +404,13 @@ def test_responses_of_a_proxy(calm: LocalCluster, page: Any) -> None:
     page.evaluate(soon)
     see(headline, "Member 1 refuses requests for now")
     page.unroute_all()
-    page.evaluate(soon)
+
+    def has_recovered() -> bool:
+        # A poll in flight ignores the request for another, and may still get the 429.
+        page.evaluate(soon)
+        return "All 3" in headline.inner_text()
+
+    until(has_recovered, "the page recovers")
     settle(page, "#/")
 
 
@@ -525,15 +554,17 @@ def test_metrics_of_a_real_member(calm: LocalCluster, page: Any) -> None:
     page.goto(node.url + "/_/ui/")
     reads = page.locator("#chart-keys li", has_text="Reads").locator("output")
     expect(reads).to_have_text("0", timeout=PATIENCE_MS)
+
+    def shows_under_load(output: Any, pattern: str) -> bool:
+        # A chart shows the last few seconds, so the load continues until it is seen.
+        node.put("counted", b"v")
+        node.get("counted")
+        return output.is_visible() and bool(re.search(pattern, output.inner_text()))
+
     for chart in ("commit", "sync"):
         value = page.locator(f"#chart-{chart} li", has_text="99th").locator("output")
-        for _ in range(200):
-            node.put("counted", b"v")
-            node.get("counted")
-            if value.is_visible() and value.inner_text() != "–":
-                break
-        expect(value).to_have_text(re.compile(r"\d (µs|ms|s)$"))
-    expect(reads).not_to_have_text("0", timeout=PATIENCE_MS)
+        until(partial(shows_under_load, value, r"\d (µs|ms|s)$"), f"{chart} is shown")
+    until(partial(shows_under_load, reads, "[1-9]"), "reads are counted")
     answers = page.locator("#chart-http li", has_text="2xx").locator("output")
     expect(answers).to_have_text(re.compile(r"\d"))
     see(page.locator("#facts"), "Connections")

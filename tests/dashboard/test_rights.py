@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.dashboard.test_cluster import expect, see
+from tests.dashboard.test_cluster import expect, notification, see
 from tests.support.access_files import cheap
 from tests.support.processes import Process, ask, local_cluster
+from tests.support.steady import LONG_REQUESTS
 
 ROLES = f"""
 [roles.root]
@@ -40,7 +41,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("rights")
     roles = directory / "access.toml"
     roles.write_text(ROLES)
-    with local_cluster(directory, 1, "--access-file", str(roles)) as cluster:
+    with local_cluster(
+        directory, 1, "--access-file", str(roles), *LONG_REQUESTS
+    ) as cluster:
         one = cluster.nodes[1]
         for key in ("app/a", "app/b", "shared/c", "secret/d"):
             assert ask("PUT", f"{one.url}/{key}", b"v", ROOT).status == 204
@@ -91,7 +94,7 @@ def test_a_writer_of_one_prefix(node: Process, page: Any) -> None:
     value = page.get_by_label("Value", exact=True)
     value.fill("changed")
     page.get_by_role("button", name="Save").click()
-    see(page.get_by_role("status").last, "Saved /app/b")
+    see(notification(page), "Saved /app/b")
 
 
 def test_a_backup_is_downloaded(node: Process, page: Any) -> None:
