@@ -1,8 +1,9 @@
 """
 Ends leases that were not renewed.
 
-Every member measures how long ago it applied the last renewal of each lease, by its own
-monotonic clock.  The leader proposes the end of those whose time is over.
+Every member measures how long ago it applied the last renewal of each lease, in working
+time (`kvdb.node.working_time`), which stands still during an outage.  The leader
+proposes the end of those whose time is over.
 
 Rules:
 
@@ -10,14 +11,20 @@ Rules:
   asked for it; `GRACE_SECONDS` are added, as the client counts from the response; and
   the proposal counts only if the lease was not renewed since
   (`kvdb.store.transactor.end_lease`).
-* With a leader, a lease ends at most `GRACE_SECONDS` and two ticks late, or as much
-  later as it takes to end `MAX_ENDED_PER_TICK` at a time.  Renewed leases do not count
-  for that; followers look at them too, so that a new leader is not behind.
+* The end of a lease is proposed only after an entry was applied when the lease was
+  already over.  Otherwise a leader that has lost its majority without knowing it would
+  put the end into its log, and commit it after the outage.
+* After a long outage every lease lasts until its client has had time to reconnect, but
+  all outages together extend it by at most its TTL and `CLOCK_SECONDS`.
+* With a leader, and no long outage shortly before, a lease ends at most
+  `GRACE_SECONDS`, two ticks and two commits late, or as much later as it takes to end
+  `MAX_ENDED_PER_TICK` at a time.  Renewed leases do not count for that; followers look
+  at them too, so that a new leader is not behind.
 * A member that restarts does not know when it applied a renewal before.  So the leader
-  records every `CLOCK_SECONDS` how much time has passed, if there are leases; by this
-  clock of leases the member knows how old a renewal is at least.  A lease may then end
-  later by `MAX_CLOCK_STEP_MS`, and by what was not recorded: `CLOCK_SECONDS` at each
-  change of the leader, and the time without one.
+  records at least every `CLOCK_SECONDS` how much working time has passed, if there are
+  leases; by this clock of leases the member knows how old a renewal is at least.  A
+  lease may then end later by `MAX_CLOCK_STEP_MS`, and by what was not recorded: up to
+  `CLOCK_SECONDS` at each change of the leader.
 * A lease that was over before its leader was elected ends `END_RETRY_SECONDS` later.
 * What a member replays after a start, it applies in little time.  So it looks at each
   lease every `LEASE_POLL_SECONDS`, and finds by the clock of leases that it is older.
@@ -34,11 +41,13 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import Factory, define, field, frozen
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from kvdb.node.working_time import CLOCK_SECONDS as CLOCK_SECONDS  # noqa: PLC0414
+from kvdb.node.working_time import RealTime
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     Command,
@@ -67,8 +76,10 @@ MAX_UNDER_WAY: Final = 1000
 MAX_NOTED_AT_ONCE: Final = 5000
 """Changed leases noted in one turn: a snapshot may bring many."""
 
-CLOCK_SECONDS: Final = 2.0
-"""How often the leader records that time has passed."""
+FIRST_STEP_SECONDS: Final = 0.25
+"""When a leader first records that time has passed, after its election or an outage.
+The intervals then double up to `CLOCK_SECONDS`, so that time counts even if the cluster
+works only for moments."""
 
 LEASE_POLL_SECONDS: Final = 60.0
 """How often a member looks at each lease, at least.  It also bounds for how long one
@@ -80,7 +91,11 @@ PROMPT_SECONDS: Final = 0.1
 
 @frozen(slots=True)
 class _Due:
-    """@ivar at: when the lease is over, by the node's clock."""
+    """
+    What this member knows of the last renewal of a lease.
+
+    @ivar at: when the lease is over in working time, if no outage extends it.
+    """
 
     renewed_index: int
     at: float
@@ -89,39 +104,55 @@ class _Due:
 @define(slots=True, eq=False)
 class LeaseExpiry:
     """
-    See the head of this module.
+    Tracks when each lease is over, and ends leases while this member leads.
 
     @ivar write: proposes a command.
+    @ivar time: the time in which leases are measured.
     """
 
     store: Store
     clock: IReactorTime
     write: Callable[[Command], Deferred[Outcome]]
+    time: RealTime = field(
+        default=Factory(lambda self: RealTime(self.clock), takes_self=True),
+        kw_only=True,
+    )
     _due: dict[int, _Due] = field(factory=dict)
     _heap: list[tuple[float, int]] = field(factory=list)
     _looked_at: dict[int, float] = field(factory=dict)  # the valid item of `_heap`
     _under_way: int = 0
+    _awaits_proof: bool = False  # a lease is over, unless there is an outage
     _term: int | None = None
-    _recorded: float = 0.0
+    _interruptions: int = 0
+    _recorded: float = 0.0  # in working time
+    _stepped_at: float = 0.0  # in real time
+    _step_seconds: float = FIRST_STEP_SECONDS
     _is_recording: bool = False
 
     def seconds_left(self, lease_id: int) -> float | None:
         """Until a lease is over, without the grace period; None if there is none."""
+        lease = self.store.leases.by_id.get(lease_id)
+        if lease is None:
+            return None
         due = self._due.get(lease_id)
         if due is None:
-            lease = self.store.leases.by_id.get(lease_id)
-            return None if lease is None else float(lease.ttl)
-        return max(0.0, due.at - GRACE_SECONDS - self.clock.seconds())
+            return float(lease.ttl)
+        left = self._extended(lease, due.at) - GRACE_SECONDS - self.time.seconds()
+        return min(max(0.0, left), lease.ttl)
 
     def applied(self) -> None:
-        """The store may have changed."""
-        changed = self.store.leases.changed
-        if changed:
-            self._note(changed)
+        """Entries were applied: note the leases that they changed."""
+        leases = self.store.leases
+        if leases.by_id or leases.changed:
+            self.time.progressed(was_expected=bool(self._due))
+            if leases.changed:
+                self._note(leases.changed)
+            if self._awaits_proof:
+                self._examine_due()
 
     def _note(self, changed: dict[int, None]) -> None:
         leases = self.store.leases.by_id
-        now = self.clock.seconds()
+        now = self.time.seconds()
         for _ in range(min(MAX_NOTED_AT_ONCE, len(changed))):
             lease_id, _ = changed.popitem()
             lease = leases.get(lease_id)
@@ -129,49 +160,34 @@ class LeaseExpiry:
                 self._due.pop(lease_id, None)
                 self._looked_at.pop(lease_id, None)
                 continue
-            self._look_at(lease_id, self._end_of(lease, now))
+            self._look_at(lease_id, self._end_of(lease, now), now)
 
     def _end_of(self, lease: Lease, now: float) -> float:
-        """When a lease is over, as far as is known by now."""
+        """When a lease is over if no outage extends it, as far as is known by now."""
         left = lease.ttl - self.store.leases.ms_since_renewal(lease) / 1000
-        at = now if lease.is_ending else now + max(0, left) + GRACE_SECONDS
+        at = self.time.proven() if lease.is_ending else now + left + GRACE_SECONDS
         known = self._due.get(lease.id)
         if known is not None and known.renewed_index == lease.renewed_index:
             at = min(at, known.at)
         self._due[lease.id] = _Due(lease.renewed_index, at)
         return at
 
-    def _look_at(self, lease_id: int, at: float) -> None:
+    def _extended(self, lease: Lease, at: float) -> float:
+        """When a lease that is due `at` is over, given the recent outages."""
+        reconnected = self.time.reconnect_until(lease.ttl)
+        if reconnected is None or lease.is_ending:
+            return at
+        # Without this bound, frequent outages would keep an abandoned lease for ever.
+        latest = at + lease.ttl + CLOCK_SECONDS
+        return max(at, min(reconnected + GRACE_SECONDS, latest))
+
+    def _look_at(self, lease_id: int, at: float, now: float) -> None:
         """Look at a lease again at that time, or earlier."""
-        at = min(at, self.clock.seconds() + LEASE_POLL_SECONDS)
+        at = min(at, now + LEASE_POLL_SECONDS)
         planned = self._looked_at.get(lease_id)
         if planned is None or planned > at:
             self._looked_at[lease_id] = at
             heappush(self._heap, (at, lease_id))
-
-    def _record_time(self, term: int | None, now: float) -> None:
-        """
-        Advance the clock of leases.
-
-        @param term: see `ticked`.
-        """
-        store = self.store
-        if term is None or term != self._term or not store.leases.by_id:
-            self._term, self._recorded = term, now
-        elif store.applied_term < term:
-            self._recorded = now
-        elif not self._is_recording and now - self._recorded >= CLOCK_SECONDS:
-            passed = int(1000 * (now - self._recorded))
-            self._recorded = now
-            self._is_recording = True
-            self.write(AdvanceLeaseClock(term, passed)).addBoth(self._time_recorded)
-
-    def _time_recorded(self, _: Outcome | Failure) -> None:
-        # Whatever became of the command, its time is not recorded again.
-        self._is_recording = False
-        now = self.clock.seconds()
-        if now - self._recorded > PROMPT_SECONDS:
-            self._recorded = now
 
     def ticked(self, term: int | None) -> None:
         """
@@ -180,37 +196,77 @@ class LeaseExpiry:
         @param term: the term in which this member leads, and so ends leases; None if it
             does not lead.
         """
-        self.applied()  # a snapshot may have brought some
-        now = self.clock.seconds()
-        self._record_time(term, now)
-        proposed = 0
+        if self.store.leases.changed:  # by a snapshot, or more than one turn notes
+            self._note(self.store.leases.changed)
+        if term != self._term or self.time.interruptions != self._interruptions:
+            self._term, self._interruptions = term, self.time.interruptions
+            self._step_seconds = FIRST_STEP_SECONDS
+            self._begin_step()
+        self._examine_due()
+        if term is not None:
+            self._record_time(term)
+
+    def _begin_step(self) -> None:
+        """Let the next step of the clock of leases count from now."""
+        self._recorded, self._stepped_at = self.time.seconds(), self.clock.seconds()
+
+    def _record_time(self, term: int) -> None:
+        """Advance the clock of leases, if that is due or a proof is needed."""
+        store = self.store
+        if not store.leases.by_id or store.applied_term < term:
+            self._begin_step()
+            return
+        # In real time: working time stands still until an entry is applied again.
+        is_due = self.clock.seconds() - self._stepped_at >= self._step_seconds
+        if self._is_recording or not (is_due or self._awaits_proof):
+            return
+        passed = int(1000 * max(0.0, self.time.seconds() - self._recorded))
+        self._begin_step()
+        self._step_seconds = min(2 * self._step_seconds, CLOCK_SECONDS)
+        self._is_recording = True
+        self.write(AdvanceLeaseClock(term, passed)).addBoth(self._time_recorded)
+
+    def _time_recorded(self, _: Outcome | Failure) -> None:
+        # Whatever became of the command, its time is not recorded again.
+        self._is_recording = False
+        if self.clock.seconds() - self._stepped_at > PROMPT_SECONDS:
+            self._begin_step()
+
+    def _examine_due(self) -> None:
+        """Look at the leases that may be over, and end those that are."""
+        self._awaits_proof = False
+        now = self.time.seconds()
+        over: list[tuple[Lease, float]] = []
+        most = min(MAX_ENDED_PER_TICK, MAX_UNDER_WAY - self._under_way)
         for _ in range(MAX_EXAMINED_PER_TICK):
-            if not self._heap or self._heap[0][0] > now:
-                return
-            if proposed >= MAX_ENDED_PER_TICK or self._under_way >= MAX_UNDER_WAY:
-                return
+            if not self._heap or self._heap[0][0] > now or len(over) >= most:
+                break
             at, lease_id = heappop(self._heap)
             if self._looked_at.get(lease_id) == at:
                 del self._looked_at[lease_id]
-                proposed += self._examine(lease_id, now, term is not None)
+                if found := self._examine(lease_id, now):
+                    over.append(found)
+        proven = self.time.proven()
+        for lease, at in over:
+            if at <= proven:
+                self._propose(EndLease(lease.id, lease.renewed_index))
+            else:
+                self._look_at(lease.id, at, now)
+        self._awaits_proof = any(at > proven for _, at in over)
 
-    def _examine(self, lease_id: int, now: float, leading: bool) -> bool:
-        """Look at a lease; return whether a command was proposed for it."""
+    def _examine(self, lease_id: int, now: float) -> tuple[Lease, float] | None:
+        """Return a lease and when it was over, if it is this member's job to end it."""
         lease = self.store.leases.by_id.get(lease_id)
         if lease is None:
             # It has ended, or a snapshot without it was installed.
             self._due.pop(lease_id, None)
-            return False
-        at = self._end_of(lease, now)
-        if at > now:
-            self._look_at(lease_id, at)
-            return False
-        if not leading:
-            # The leader is about to end it, or this member will lead.
-            self._look_at(lease_id, now + END_RETRY_SECONDS)
-            return False
-        self._propose(EndLease(lease_id, lease.renewed_index))
-        return True
+            return None
+        at = self._extended(lease, self._end_of(lease, now))
+        if at <= now and self._term is not None:
+            return lease, at
+        # If it is over, the leader is about to end it, or this member will lead.
+        self._look_at(lease_id, at if at > now else now + END_RETRY_SECONDS, now)
+        return None
 
     def _propose(self, command: EndLease) -> None:
         self._under_way += 1
@@ -219,4 +275,5 @@ class LeaseExpiry:
     def _proposed(self, result: Outcome | Failure, command: EndLease) -> None:
         self._under_way -= 1
         if isinstance(result, Failure) or result.status is OutcomeStatus.UNFINISHED:
-            self._look_at(command.lease_id, self.clock.seconds())
+            now = self.time.proven()
+            self._look_at(command.lease_id, now, now)

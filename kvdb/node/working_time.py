@@ -1,0 +1,179 @@
+"""
+Working time: a clock that stands still while the cluster cannot commit.
+
+Leases are measured in it, because a client cannot renew a lease during an outage.
+
+An applied entry proves that a majority was working.  While there are leases, the leader
+commits an entry at least every `CLOCK_SECONDS`.  The time between two such proofs is
+counted, unless this member lost contact with the leader, was itself paused, or waited
+much longer than that.  Then only the time until the contact was lost is counted, and
+the rest was an outage::
+
+    real time      --proof---proof---x........outage........proof---proof-->
+    working time   ==================                       ==============>
+
+Rules:
+
+* Working time never advances faster than real time, so a lease never ends early.
+* Each proof advances it, so a lease ends however often the leader changes.
+* Time since the last proof is provisional: it is taken back if it was an outage.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, NamedTuple
+
+from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
+
+CLOCK_SECONDS: Final = 2.0
+"""The longest time between two entries that the leader commits while there are leases.
+It is also the most that the beginning of an outage can count as working time."""
+
+LEAST_STEP_SECONDS: Final = 0.1
+"""Working time that counts between two proofs even if there was an outage."""
+
+LONG_OUTAGE_SECONDS: Final = 3.0
+"""Length of an outage after which clients get time to reconnect.  An ordinary election
+is shorter.  It is also the least time that they get, however short their TTL is."""
+
+START_OUTAGE_SECONDS: Final = 30.0
+"""Assumed length of an outage during which this member did not run."""
+
+MAX_OUTAGES: Final = 16
+"""Long outages that are remembered."""
+
+
+class Outage(NamedTuple):
+    """
+    A long outage.
+
+    @ivar ended: when it ended, in working time.
+    @ivar seconds: its length in real time.
+    """
+
+    ended: float
+    seconds: float
+
+
+@define(slots=True, eq=False)
+class RealTime:
+    """
+    The time of a database without replication, which has no outages.
+
+    @ivar interruptions: the number of outages so far, however short.
+    """
+
+    clock: IReactorTime
+    interruptions: int = field(default=0, init=False)
+
+    def seconds(self) -> float:
+        """The working time now, including the provisional part."""
+        return self.clock.seconds()
+
+    def proven(self) -> float:
+        """The working time up to which the cluster is known to have worked."""
+        return self.clock.seconds()
+
+    def reconnect_until(self, ttl: float) -> float | None:
+        """
+        The working time until which the client of a lease with this TTL may still be
+        reconnecting after an outage; None if there was no long outage.
+        """
+        return None
+
+    def progressed(self, *, was_expected: bool) -> None:
+        """
+        Record that entries were applied.
+
+        @param was_expected: whether there were leases since the previous entry.  If
+            not, a long wait for this one was no outage.
+        """
+
+
+@define(slots=True, eq=False)
+class WorkingTime(RealTime):
+    """
+    The working time of a cluster, as one member observes it.
+
+    @ivar election_timeout: the shortest time without a leader before an election.
+    """
+
+    election_timeout: float
+    _is_running: bool = False
+    _proven: float = 0.0
+    # These three are in real time.
+    _proved_at: float = 0.0
+    _ticked_at: float = 0.0
+    _heard_at: float = 0.0
+    _is_interrupted: bool = False
+    _outages: deque[Outage] = field(factory=lambda: deque(maxlen=MAX_OUTAGES))
+
+    @property
+    def _longest_wait(self) -> float:
+        """Seconds between two proofs beyond which the cluster was not committing."""
+        return CLOCK_SECONDS + self.election_timeout
+
+    def start(self, *, after_outage: bool) -> None:
+        """
+        Begin to count, once this member has caught up after its start.
+
+        @param after_outage: whether the cluster had no leader when this member started.
+        """
+        self._is_running, self._is_interrupted = True, False
+        self._proved_at = self._ticked_at = self.clock.seconds()
+        if after_outage:
+            self._outages.append(Outage(self._proven, START_OUTAGE_SECONDS))
+
+    def seconds(self) -> float:
+        if not self._is_running:
+            return self._proven
+        waited = self.clock.seconds() - self._proved_at
+        return self._proven + min(waited, self._longest_wait)
+
+    def proven(self) -> float:
+        return self._proven
+
+    def reconnect_until(self, ttl: float) -> float | None:
+        # Clients wait longer between their attempts the longer an outage lasts.
+        longest = max(ttl, LONG_OUTAGE_SECONDS)
+        ends = (one.ended + min(longest, one.seconds) for one in self._outages)
+        return max(ends, default=None)
+
+    def ticked(self, *, is_leading: bool, hears_leader: bool) -> None:
+        """Record whether this member leads, or has just heard from the leader."""
+        now = self.clock.seconds()
+        if self._was_paused(now) or not (is_leading or hears_leader):
+            self._is_interrupted = True
+        elif not (is_leading or self._is_interrupted):
+            # A leader does not count here: it notices late that its majority is gone.
+            self._heard_at = now
+        self._ticked_at = now
+
+    def _was_paused(self, now: float) -> bool:
+        """Whether this process has not run for so long that ticks were missed."""
+        return now - self._ticked_at > self.election_timeout
+
+    def progressed(self, *, was_expected: bool) -> None:
+        if not self._is_running:
+            return
+        now = self.clock.seconds()
+        waited = now - self._proved_at
+        if self._is_interrupted or waited > self._longest_wait or self._was_paused(now):
+            worked = max(self._heard_at - self._proved_at, LEAST_STEP_SECONDS)
+            worked = min(worked, waited, CLOCK_SECONDS)
+            self._proven += worked
+            self.interruptions += 1
+            if was_expected and waited >= LONG_OUTAGE_SECONDS:
+                self._remember(Outage(self._proven, waited))
+        else:
+            self._proven += waited
+        self._proved_at = self._ticked_at = now
+        self._is_interrupted = False
+
+    def _remember(self, outage: Outage) -> None:
+        # An earlier outage that was no longer gives no client more time than this one.
+        while self._outages and self._outages[-1].seconds <= outage.seconds:
+            self._outages.pop()
+        self._outages.append(outage)
