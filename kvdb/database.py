@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
+from kvdb.health import Health
 from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.store.commands import Command, Member, Outcome, Record
 from kvdb.store.errors import CompactedRevision as CompactedRevision
@@ -97,6 +98,7 @@ class MemberStatus:
     @ivar last_index: of its log.
     @ivar links: ids of the members that it is connected to.
     @ivar started: whether it is known to have run at any time.
+    @ivar conditions: the names of its conditions (`kvdb.health`).
     """
 
     id: int
@@ -115,6 +117,7 @@ class MemberStatus:
     links: Sequence[int] | None = None
     age_seconds: float | None = None
     started: bool = True
+    conditions: Sequence[str] | None = None
 
 
 @frozen(slots=True)
@@ -129,6 +132,7 @@ class NodeStatus:
     @ivar sync_interval: seconds for which writes may be acknowledged before they are on
         this member's disk; 0: they are synced first.
     @ivar free_member_id: the lowest id that no member has or had.
+    @ivar conditions: the names of its conditions (`kvdb.health`); none if healthy.
     """
 
     id: int
@@ -148,6 +152,7 @@ class NodeStatus:
     warnings: Sequence[str]
     sync_interval: float = 0.0
     free_member_id: int | None = None
+    conditions: Sequence[str] = ()
 
 
 class Completion(Protocol[Told_contra]):
@@ -292,6 +297,17 @@ class Database(Protocol):
     def store(self) -> StoreReads:
         """What is applied here: reads are linearizable after a `read_barrier`."""
 
+    @property
+    def health(self) -> Health:
+        """This member's conditions, and what they rule out."""
+
+    def begin_stale_read(self) -> None:
+        """
+        Call this before reading `store` without a `read_barrier`.
+
+        @raise Unavailable: this member's data must not be shown now.
+        """
+
     def quota_bytes(self) -> int:
         """The size to which the store can grow on its disk; 0 if unknown."""
 
@@ -407,7 +423,4 @@ class Database(Protocol):
         """This node's view; does not contact other members."""
 
     def is_ready(self) -> bool:
-        """
-        Whether this node knows a leader and has applied what was committed when it
-        started.
-        """
+        """Whether clients should be sent to this member: see `Ability.READY`."""

@@ -188,6 +188,11 @@ class Guard:
         return self.access is None and self.confirm is None
 
     @property
+    def uses_accounts(self) -> bool:
+        """Whether the rules in force are the accounts in the store, not a file."""
+        return self.access is not None and not self.has_file
+
+    @property
     def anonymous(self) -> Principal:
         """The principal of requests without credentials."""
         return UNRESTRICTED if self.access is None else self.access.anonymous

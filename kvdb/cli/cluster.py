@@ -310,6 +310,13 @@ async def status(session: Session) -> int:
     right = ("ID", "TERM", "INDEX", "LAG", "REVISION", "SIZE")
     spare = ("VERSION", "TERM", "INDEX", "SIZE", "REVISION", "LAG")
     session.table(heads, rows, right, spare)
+    # A member's own status is newer than its last report to the leader.
+    conditions = {one.id: one.conditions for one in members}
+    conditions |= {view.id: view.conditions for view in views}
+    for node, names in conditions.items():
+        if names:
+            listed = printable(", ".join(names))
+            session.line(f"conditions, member {node}: {listed}", "yellow")
     for view in views:
         for kind, texts, colour in (
             ("alarm", view.alarms, "red"),

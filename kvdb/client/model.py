@@ -188,6 +188,7 @@ class Member:
     @ivar last_index: the last entry of its log.
     @ivar store_bytes: the size of its store on disk.
     @ivar links: the ids of the members that it is connected to.
+    @ivar conditions: the ways in which it is not healthy, such as `disk-full`.
     """
 
     id: int
@@ -205,6 +206,7 @@ class Member:
     store_bytes: int | None = None
     links: Sequence[int] | None = None
     age_seconds: float | None = None
+    conditions: Sequence[str] = ()
 
 
 @frozen(slots=True)
@@ -215,6 +217,7 @@ class Status:
     @ivar leader: the id of the leader; None if no leader is known.
     @ivar alarms: problems that require action, one sentence each.
     @ivar warnings: less severe problems, likewise.
+    @ivar conditions: the ways in which it is not healthy, such as `disk-full`.
     """
 
     id: int
@@ -232,6 +235,7 @@ class Status:
     members: Sequence[Member]
     alarms: Sequence[str]
     warnings: Sequence[str]
+    conditions: Sequence[str] = ()
 
 
 @frozen(slots=True)
@@ -465,6 +469,7 @@ def _member_of(value: Any, endpoint: str) -> Member:
         store_bytes=fields.maybe_number("store_bytes"),
         links=links if isinstance(links, list) else None,
         age_seconds=None if age is None else fields.seconds("age_seconds"),
+        conditions=_conditions_in(fields),
     )
 
 
@@ -487,7 +492,15 @@ def status_of(value: Any, endpoint: str) -> Status:
         members=members_of(value, endpoint),
         alarms=[str(alarm) for alarm in fields.many("alarms")],
         warnings=[str(warning) for warning in fields.many("warnings")],
+        conditions=_conditions_in(fields),
     )
+
+
+def _conditions_in(fields: _Fields) -> tuple[str, ...]:
+    """The names of a member's conditions; earlier releases do not send them."""
+    if fields.anything("conditions") is None:
+        return ()
+    return tuple(str(name) for name in fields.many("conditions"))
 
 
 def leader_of(value: Any, endpoint: str) -> int:

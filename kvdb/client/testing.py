@@ -206,6 +206,7 @@ class _Database(Unreplicated):
             members=members,
             alarms=[],
             warnings=[],
+            conditions=self.health.names(),
         )
 
     def _status_of(self, node: int) -> MemberStatus:

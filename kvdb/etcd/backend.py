@@ -124,6 +124,18 @@ class Backend:
                 barrier.addCallback(lambda _: self._check_leases(caller, used))
         return barrier
 
+    def allow_stale(
+        self, caller: Caller, needs: Sequence[Need]
+    ) -> Deferred[None] | None:
+        """
+        Check that this member may answer from its store without a barrier, and that the
+        caller has these rights.
+
+        @raise Unavailable: this member's data must not be shown now.
+        """
+        self.database.begin_stale_read()
+        return self.permissions.check_here(caller, needs)
+
     def read(
         self,
         caller: Caller,
@@ -147,6 +159,7 @@ class Backend:
             return respond(None) if checked is None else checked.addCallback(respond)
 
         if serializable:
+            self.database.begin_stale_read()
             return allowed(None)
         if permissions.is_open:
             return Pending(self.database.read_for, allowed)

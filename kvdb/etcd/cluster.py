@@ -89,7 +89,7 @@ class Cluster:
         if request.linearizable:
             yield self.backend.linearize(caller, [ANY_ROLE])
         else:
-            yield self.backend.permissions.check_here(caller, [ANY_ROLE])
+            yield self.backend.allow_stale(caller, [ANY_ROLE])
         return MemberListResponse(header=self._header(), members=self._members())
 
     @inlineCallbacks

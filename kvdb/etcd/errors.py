@@ -35,7 +35,9 @@ from kvdb.database import (
     UnknownCredentials,
     UnknownMember,
 )
+from kvdb.health import Unhealthy
 from kvdb.http.responses import drop_tracebacks
+from kvdb.store.engine.base import EngineDamaged
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -229,7 +231,7 @@ def error_of(failure: Failure) -> EtcdError:
             return stopped()
         case NoLeader():
             return no_leader()
-        case UnknownCredentials():
+        case UnknownCredentials() | Unhealthy() | EngineDamaged():
             return EtcdError(Code.UNAVAILABLE, f"etcdserver: {error}")
         case Unavailable():
             return timed_out()

@@ -43,12 +43,16 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.paced import Messages, PacedCall
 from kvdb.etcd.version import CLUSTER_VERSION, VERSION
+from kvdb.health import EFFECTS, Condition
 from kvdb.http.turns import Steps
 from kvdb.queries.checksum import checksum
 from kvdb.store.commands import OutcomeStatus, SetAlarm
 
 NEVER_COMPACTED: Final = -1
 """Stands for the compacted revision before the first compaction."""
+
+_ETCD_ALARMS: Final = (Condition.NO_SPACE, Condition.DISK_FULL, Condition.STORE_DAMAGED)
+"""The conditions that clients of etcd see as the alarms NOSPACE and CORRUPT."""
 
 
 @define(slots=True, eq=False)
@@ -76,6 +80,13 @@ class Maintenance:
         yield self.backend.permissions.check_here(caller, [ANY_ROLE])
         status = self.backend.database.status()
         faults = [] if status.leader else ["etcdserver: no leader"]
+        health = self.backend.database.health
+        # Conditions that have no counterpart in etcd.
+        faults += [
+            f"kvdb: {text}"
+            for condition, text in health.conditions.items()
+            if condition not in _ETCD_ALARMS and EFFECTS[condition].is_alarm
+        ]
         for alarm in self._alarms():
             name = AlarmType(alarm.alarm).name
             faults.append(f"memberID:{alarm.memberID} alarm:{name} ")
@@ -99,20 +110,23 @@ class Maintenance:
     @inlineCallbacks
     def alarm(self, request: AlarmRequest, caller: Caller) -> Steps[AlarmResponse]:
         """
-        The alarms of this member's disk, which follow its state, and those that clients
+        The alarms that follow this member's conditions, and those that clients
         have activated, which stop all members from setting keys.
         """
         backend = self.backend
         if request.action == AlarmRequest.GET:
             yield backend.permissions.check_here(caller, [ANY_ROLE])
-            wanted = (AlarmType.NONE, AlarmType.NOSPACE)
-            alarms = self._alarms() if request.alarm in wanted else []
+            alarms = [
+                one
+                for one in self._alarms()
+                if request.alarm in (AlarmType.NONE, one.alarm)
+            ]
             return AlarmResponse(header=backend.header(), alarms=alarms)
         yield backend.permissions.check(caller, [ADMIN])
         is_active = request.action == AlarmRequest.ACTIVATE
         if is_active and request.alarm == AlarmType.CORRUPT:
-            raise EtcdError(Code.UNIMPLEMENTED, "there is no alarm CORRUPT")
-        if request.alarm != AlarmType.NOSPACE:  # never active
+            raise EtcdError(Code.UNIMPLEMENTED, "the alarm CORRUPT cannot be activated")
+        if request.alarm != AlarmType.NOSPACE:  # no client can have activated it
             return AlarmResponse(header=backend.header())
         outcome = yield backend.database.write(SetAlarm(request.memberID, is_active))
         check_outcome(outcome)
@@ -124,11 +138,16 @@ class Maintenance:
 
     def _alarms(self) -> list[AlarmMember]:
         database = self.backend.database
-        members = list(database.store.alarms.active)
         own = self.backend.shown_id(database.position().member_id)
-        if database.is_full() and own not in members:
-            members.append(own)
-        return [AlarmMember(memberID=one, alarm=AlarmType.NOSPACE) for one in members]
+        found = [(one, AlarmType.NOSPACE) for one in database.store.alarms.active]
+        if database.is_full():
+            found.append((own, AlarmType.NOSPACE))
+        if Condition.STORE_DAMAGED in database.health.conditions:
+            found.append((own, AlarmType.CORRUPT))
+        return [
+            AlarmMember(memberID=member, alarm=kind)
+            for member, kind in dict.fromkeys(found)
+        ]
 
     @inlineCallbacks
     def defragment(
@@ -143,7 +162,7 @@ class Maintenance:
     @inlineCallbacks
     def hash(self, request: HashRequest, caller: Caller) -> Steps[HashResponse]:
         """A checksum of all keys now."""
-        yield self.backend.permissions.check_here(caller, [ADMIN])
+        yield self.backend.allow_stale(caller, [ADMIN])
         header = self.backend.header()
         view = self.backend.database.store.open_range()
         value = yield checksum(view, self.backend.turns)
@@ -152,7 +171,7 @@ class Maintenance:
     @inlineCallbacks
     def hash_kv(self, request: HashKVRequest, caller: Caller) -> Steps[HashKVResponse]:
         """A checksum of all keys as they are now or were at a revision."""
-        yield self.backend.permissions.check_here(caller, [ADMIN])
+        yield self.backend.allow_stale(caller, [ADMIN])
         database, header = self.backend.database, self.backend.header()
         compacted = database.store.compacted_revision
         if request.revision > header.revision:
@@ -187,7 +206,7 @@ class Maintenance:
 
     def snapshot(self, responses: Responses, caller: Caller) -> PacedCall:
         """This member's keys and leases, as a file of etcd."""
-        allow = partial(self.backend.permissions.check_here, caller, [ADMIN])
+        allow = partial(self.backend.allow_stale, caller, [ADMIN])
         return PacedCall(self.backend, responses, lambda _: allow(), self._snapshot)
 
     def _snapshot(self, request: SnapshotRequest) -> Messages:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from attrs import define
+from attrs import define, field
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
@@ -26,15 +26,20 @@ from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.database import Selection
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller
+from kvdb.health import Ability, Health
 from kvdb.key_range import KeyRange
 from kvdb.queries.watch_rights import selection_for
 
 
 @define(slots=True, eq=False)
 class Permissions:
-    """@ivar guard: checks credentials; None without access control."""
+    """
+    @ivar guard: checks credentials; None without access control.
+    @ivar health: of this member, whose accounts are out of date during a replay.
+    """
 
     guard: Guard | None
+    health: Health = field(factory=Health)
 
     @property
     def is_open(self) -> bool:
@@ -59,6 +64,8 @@ class Permissions:
         """The same by the rules that this member has: after a barrier, or without."""
         if self.guard is None or self.guard.access is None:
             return None
+        if self.health.ruled_out and self.guard.uses_accounts:
+            self.health.require(Ability.CHECK_RIGHTS)
         return self.identify(self.guard, caller).addCallback(check_all, needs)
 
     def identify(self, guard: Guard, caller: Caller) -> Deferred[Principal]:

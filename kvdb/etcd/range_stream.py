@@ -53,7 +53,7 @@ class RangeStream:
             what = "custom sort orders" if is_sorted else "revision filters"
             raise EtcdError(Code.UNIMPLEMENTED, f"RangeStream does not support {what}")
         if request.serializable:
-            return backend.permissions.check_here(caller, [reads(query.keys)])
+            return backend.allow_stale(caller, [reads(query.keys)])
         return backend.linearize(caller, [reads(query.keys)])
 
     def _chunks(self, request: RangeRequest) -> Messages:

@@ -38,7 +38,7 @@ def make_services(
     @param guard: checks credentials; None without access control.
     @param max_key_bytes: the longest new key.
     """
-    permissions = Permissions(guard)
+    permissions = Permissions(guard, database.health)
     backend = Backend(database, clock, turns, permissions, max_key_bytes=max_key_bytes)
     keys = KV(backend)
     return {

@@ -10,8 +10,8 @@ Each of the two may have a disk of its own.  As free space shrinks::
     unflushed data                                 no `has_reserve`: nor deletions
 
 Rules: this module decides nothing; `kvdb.node.write_gate` refuses proposals, the log
-writer entries, and the leader steps down (`check`).  Findings are logged when they
-begin and when they end.
+writer refuses entries, and `kvdb.node.health_monitor` turns the findings into
+conditions.  Findings are logged when they begin and when they end.
 """
 
 from __future__ import annotations
@@ -142,11 +142,8 @@ class DiskHealth:
             for data in split_commands(entry.data)
         )
 
-    def check(self) -> bool:
-        """
-        Check the space, and whether the disk responds; return whether it has just
-        stopped responding.
-        """
+    def check(self) -> None:
+        """Check the free space, and whether the disk responds."""
         with suppress(DiskFull):
             self.room()
         self._was_free.append(self._free)
@@ -164,7 +161,6 @@ class DiskHealth:
         elif self.stalled_for and not stalled:
             log.info("the disk under {path} responds again", path=directory)
         self.stalled_for = waited if stalled else 0.0
-        return has_begun
 
     def low_space(self) -> str | None:
         """An alarm if free space is below the limit, otherwise None."""

@@ -70,7 +70,7 @@ class Failover(PumpObserver):
     def _campaign(self) -> None:
         self._next = None
         pump = self.pump
-        if not pump.running or pump.leader != NO_NODE or not pump.may_lead:
+        if not pump.running or pump.leader != NO_NODE or not pump.may_campaign:
             return
         term = pump.term
         if term == self._term:

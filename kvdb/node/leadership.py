@@ -1,12 +1,13 @@
 """
-Leadership transfer: on request, when the leader stops, and while its disk is full: it
-could then still send heartbeats and serve reads, but accept no write, not even one
-forwarded by a member with space.  The same holds while its engine is stalled.
+Leadership transfer: on request, when the leader stops, and while one of its conditions
+speaks against leading (`kvdb.health`).  A leader with a full disk, for example, could
+still send heartbeats, but accept no write, not even one forwarded by a member with
+space.
 
-Rules: leadership is never transferred to a member whose disk takes no writes.  A leader
-with a full disk keeps leading, for the sake of reads, if no other member reaches a
-majority of members that could vote for it (it cannot vote itself, since it could not
-write its vote).
+Rules: an unhealthy leader transfers leadership only to a member that is fit to lead.
+It keeps leading, for the sake of reads, if no such member reaches a majority of members
+that could vote for it (with a full disk it cannot vote itself, since it could not write
+its vote).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
+from kvdb.health import Ability
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE
@@ -29,7 +31,7 @@ from kvdb.store.member_rules import voters_of
 log = Logger(namespace="kvdb.node")
 
 AGAIN_SECONDS: Final = 5.0
-"""Seconds until a leader with a full disk retries the transfer."""
+"""Seconds until an unhealthy leader retries the transfer."""
 
 
 def _not_handed_over(failure: Failure) -> None:
@@ -92,6 +94,9 @@ class Leadership(PumpObserver):
         if not others:
             raise Unavailable("there is no other voter to transfer leadership to")
         connected = self.connected()
+        reached = {*connected, self.pump.node_id}
+        fit = [n for n in others if n in reached and self.reports.is_fit_to_lead(n)]
+        others = fit or others
         if not self.pump.leading:
             own = self.pump.node_id
             return max(others, key=lambda node: (node == own, node in connected, -node))
@@ -130,24 +135,30 @@ class Leadership(PumpObserver):
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
-        if not self.pump.leading or not (self.pump.full or self.pump.is_stuck):
+        if not self.pump.leading or self.pump.health.allows(Ability.LEAD):
             self._again_at = 0.0
         elif now >= self._again_at:
             self._again_at = now + AGAIN_SECONDS
             self._relieve()
 
     def _relieve(self) -> None:
-        """Transfer leadership to a member with disk space."""
+        """Transfer leadership to a member that is fit to lead, if one can win."""
         voters = self._voters()
-        able = voters & {n for n in self.reports.connected() if self._could_vote(n)}
-        ready = {n for n in able if len(able & self._reached(n)) > len(voters) // 2}
+        reached = {self.pump.node_id, *self.reports.connected()}
+        able = voters & {n for n in reached if self._could_vote(n)}
+        ready = {
+            node
+            for node in able - {self.pump.node_id}
+            if self.reports.is_fit_to_lead(node)
+            and len(able & self._reached(node)) > len(voters) // 2
+        }
         if not ready:
             return
         to = self.successor(ready)
         log.warn(
-            "the disk is {state}: transferring leadership to member {to}, which has"
-            " space",
-            state="full" if self.pump.full else "too slow",
+            "transferring leadership to member {to}, because this member is unfit to"
+            " lead: {state}",
+            state=", ".join(self.pump.health.names()),
             to=to,
         )
         self.transfer(to).addErrback(_not_handed_over)

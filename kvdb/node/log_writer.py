@@ -9,8 +9,8 @@ Rules:
 
 * responses are delivered in the order of their jobs, none before all earlier jobs are
   durable;
-* a commit index alone is not written: it goes with the next job (a member that forgot
-  it gets it again from its leader), except by `remember`;
+* a commit index alone is no job: it goes with the next one (a member that forgot it
+  gets it again from its leader), unless `remember` or `write_commit_index` is called;
 * with a `sync_interval`, jobs with entries alone are answered once they are written, as
   long as the oldest entry so acknowledged and not yet synced is younger than the
   interval: if the disk hangs, later jobs wait for it.  Votes, terms, snapshots and
@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 from attrs import define, field
@@ -68,6 +69,9 @@ class WritableLog(Protocol):
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
         """Write; change nothing if the disk is full."""
+
+    def note_commit(self, index: int) -> None:
+        """Write a higher commit index, without syncing it."""
 
     def sync(self) -> Deferred[None]:
         """Fires once everything written before is durable."""
@@ -184,6 +188,12 @@ class LogWriter:
         votes of members that are gone.
         """
         self._queue(_Job(None, (), None, [], must_sync=True, is_urgent=True))
+
+    def write_commit_index(self) -> None:
+        """Write a commit index that no job has written yet, without syncing it."""
+        if not self._jobs and self._hard_state.commit > self.log.hard_state.commit:
+            with suppress(DiskFull):
+                self.log.note_commit(self._hard_state.commit)
 
     @property
     def responses(self) -> int:

@@ -2,8 +2,8 @@
 One cluster member: its pump, membership, snapshots and other parts, assembled.
 
 `Node` implements `Database` for the layers above, and the callbacks of the peer
-connections.  It has no rules of its own: each call goes to the part that is responsible
-for it.
+connections.  It refuses what the member's health rules out, and passes every other call
+to the part that is responsible for it.
 """
 
 from __future__ import annotations
@@ -29,11 +29,13 @@ from kvdb.database import (
     Watch,
     WatchListener,
 )
+from kvdb.health import Ability, Condition, Health, Unhealthy
 from kvdb.node.admission import Admission
 from kvdb.node.backups import Backups, OpenBackup
 from kvdb.node.capabilities import Capabilities
 from kvdb.node.compaction import Compaction
 from kvdb.node.failover import Failover
+from kvdb.node.health_monitor import HealthMonitor
 from kvdb.node.leadership import Leadership
 from kvdb.node.lease_expiry import LeaseExpiry
 from kvdb.node.member_upkeep import MemberUpkeep
@@ -48,12 +50,14 @@ from kvdb.node.settings import NodeSettings
 from kvdb.node.snapshots import Incoming, Snapshots
 from kvdb.node.status import node_status
 from kvdb.node.watches import Watches
+from kvdb.node.working_time import WorkingTime
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode
 from kvdb.peer.report import MemberReport
-from kvdb.raft.messages import NO_NODE, Message
+from kvdb.peer.snapshots import SnapshotRefused
+from kvdb.raft.messages import NO_NODE, Entry, Message
 from kvdb.store.commands import Command, Member, Outcome
 from kvdb.store.releases import LOG_FORMATS
-from kvdb.store.store import Store
+from kvdb.store.store import Settled, Store
 from kvdb.wal.moves import Move
 
 log = Logger(namespace="kvdb.node")
@@ -118,10 +122,14 @@ class Node(PumpObserver):
     upkeep: MemberUpkeep = field(init=False)
     backups: Backups = field(init=False)
     lease_expiry: LeaseExpiry = field(init=False)
+    working_time: WorkingTime = field(init=False)
+    health: Health = field(init=False, factory=Health)
+    monitor: HealthMonitor = field(init=False)
     more_warnings: Callable[[], Iterable[str]] = lambda: ()
     moves: dict[int, Move] = field(factory=dict)
     forget_moves: Callable[[], None] = lambda: None
-    _caught_up: bool = False
+    _term_at_start: int = 0
+    _has_flushed_accounts: bool = False
 
     def attach(self, network: NodeNetwork) -> None:
         """Set the node's connections, which in turn call the node."""
@@ -150,10 +158,11 @@ class Node(PumpObserver):
             outbox=Outbox(self.clock, network),
             stop=self.stop,
             time_of_day=self.time_of_day,
-            apply_change=self.membership.apply,
+            apply_change=self._apply_change,
             install=self.snapshots.install,
             send_snapshot=self.snapshots.send,
             check=self.capabilities.check,
+            health=self.health,
         )
         self.failover = Failover(self.pump, self.clock, self.random)
         self.watches = Watches(store, self.clock, self.settings.progress_seconds)
@@ -162,7 +171,17 @@ class Node(PumpObserver):
             self.pump, lambda: list(network.connected()), self._diverged
         )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
-        self.lease_expiry = LeaseExpiry(store, self.clock, self.pump.write)
+        self.monitor = HealthMonitor(
+            self.health,
+            self.pump,
+            self.reports,
+            lambda: self.membership.is_leaving,
+            self._caught_up,
+        )
+        self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
+        self.lease_expiry = LeaseExpiry(
+            store, self.clock, self.pump.write, time=self.working_time
+        )
         self.upkeep = MemberUpkeep(
             self.pump,
             self.membership,
@@ -175,6 +194,8 @@ class Node(PumpObserver):
         self.snapshots.store_bytes_of = self.reports.store_bytes
         self.membership.leadership = self.leadership
         self.pump.observers = (
+            # First, since the others act on the conditions that it finds.
+            self.monitor,
             self.admission,
             self.capabilities,
             self.membership,
@@ -197,8 +218,24 @@ class Node(PumpObserver):
 
     def start(self) -> None:
         """Start to take part in the cluster."""
+        self._term_at_start = self.pump.term
+        self._has_flushed_accounts = self.store.accounts.state.is_enabled
         self.membership.start()
         self.pump.start()
+        self.monitor.refresh()
+
+    def _caught_up(self) -> None:
+        # If it has voted since its start, the cluster was waiting for a leader.  A new
+        # cluster was too, but it had no leases to renew.
+        has_voted = self.pump.term > self._term_at_start and self.pump.vote != NO_NODE
+        is_new = self._term_at_start <= 1
+        had_leases = bool(self.store.leases.by_id) and not is_new
+        self.working_time.start(after_outage=has_voted and had_leases)
+
+    def _apply_change(self, entry: Entry) -> Settled:
+        settled = self.membership.apply(entry)
+        self.monitor.refresh()  # this member may have been removed
+        return settled
 
     def hand_over(self) -> Deferred[None]:
         return self.leadership.before_stop()
@@ -247,16 +284,42 @@ class Node(PumpObserver):
         self.pump.applier.listeners.append(listener)
 
     def write(self, command: Command) -> Deferred[Outcome]:
-        return self.pump.write(command)
+        done: Deferred[Outcome] = Deferred()
+        self.write_for(command, done)
+        return done
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
-        self.pump.write_for(command, caller)
+        if self.health.ruled_out and (error := self.health.refusal(Ability.WRITE)):
+            caller.errback(error)
+        else:
+            self.pump.write_for(command, caller)
 
     def read_for(self, caller: Completion[None]) -> None:
-        self.pump.read_for(caller)
+        if self.health.ruled_out and (error := self._before_degraded_read()):
+            caller.errback(error)
+        else:
+            self.pump.read_for(caller)
+
+    def _before_degraded_read(self) -> Unhealthy | None:
+        """Return the refusal of a linearizable read, if a condition rules it out."""
+        error = self.health.refusal(Ability.READ)
+        if error is None and not self.monitor.has_caught_up:
+            # Barriers pass in order.  So the conditions of a start have ended when the
+            # caller goes on, perhaps to open a backup or to check permissions.
+            self.monitor.ask_whether_caught_up()
+        return error
 
     def read_barrier(self) -> Deferred[None]:
-        return self.pump.read_barrier()
+        done: Deferred[None] = Deferred()
+        self.read_for(done)
+        return done
+
+    def begin_stale_read(self) -> None:
+        if self.health.ruled_out:
+            self.health.require(Ability.STALE_READ)
+        if self.store.applied_index > self.replica.log.hard_state.commit:
+            # Otherwise a restart without a leader could show an older state than this.
+            self.pump.write_commit_index()
 
     def term(self) -> int:
         return self.pump.term
@@ -276,17 +339,21 @@ class Node(PumpObserver):
     ) -> Watch:
         if not self.pump.running:
             raise Stopping(hint="Watch another member.")
+        self.health.require(Ability.WATCH)
         return self.watches.watch(selection, since, listener)
 
     def open_backup(self) -> OpenBackup:
-        if not self.pump.running:
-            raise Stopping
+        self._check_backup()
         return self.backups.open_backup()
 
     def open_etcd_snapshot(self) -> OpenBackup:
+        self._check_backup()
+        return self.backups.open_for_etcd()
+
+    def _check_backup(self) -> None:
         if not self.pump.running:
             raise Stopping
-        return self.backups.open_for_etcd()
+        self.health.require(Ability.BACKUP)
 
     def add_member(
         self, node_id: int, url: str, idempotency_key: bytes = b""
@@ -315,7 +382,8 @@ class Node(PumpObserver):
         return 0 if usable is None else self.store.size_bytes + usable
 
     def is_full(self) -> bool:
-        return self.pump.full is not None
+        conditions = self.health.conditions
+        return Condition.NO_SPACE in conditions or Condition.DISK_FULL in conditions
 
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
         return self.leadership.transfer(to)
@@ -329,8 +397,7 @@ class Node(PumpObserver):
         return node_status(self.pump, self.reports, warnings)
 
     def is_ready(self) -> bool:
-        follows = self.pump.leader != NO_NODE and not self.membership.is_leaving
-        return self._caught_up and follows and not self.pump.is_stuck
+        return self.health.allows(Ability.READY)
 
     # Callbacks of the peer connections.
 
@@ -360,6 +427,8 @@ class Node(PumpObserver):
 
     def begin_snapshot(self, message: Message) -> Incoming:
         """A member offers a snapshot."""
+        if refusal := self.health.refusal(Ability.REPLICATE):
+            raise SnapshotRefused(str(refusal))
         return self.snapshots.begin(message)
 
     def process_gone(self, node_id: int) -> None:
@@ -374,6 +443,7 @@ class Node(PumpObserver):
         """A member refused this node."""
         if refusal.code is RefusalCode.REMOVED_MEMBER:
             self.membership.told_removed(node_id)
+            self.monitor.refresh()
         elif refusal.code in (RefusalCode.WRONG_INSTANCE, RefusalCode.ROLLED_BACK):
             self.pump.halt("this member's data directory is not the one it had")
             if refusal.code is RefusalCode.ROLLED_BACK:
@@ -388,21 +458,38 @@ class Node(PumpObserver):
         self.membership.identity = self.admission.identity = self.identity
         self._record(cluster_id=cluster_id)
 
-    # Events of the pump, for readiness and for watches.
+    # Events of the pump.
 
     def ticked(self) -> None:
-        """
-        Advance watches and reports; until it is so, check whether this node has caught
-        up.
-        """
+        """Advance watches, leases and reports."""
+        if refusal := self.health.refusal(Ability.WATCH):
+            self.watches.end_all(refusal)
         patience = WATCH_PATIENCE * self.settings.election_timeout
-        self.watches.ticked(self.pump.leader != NO_NODE, patience)
-        term = self.pump.term if self.pump.leading else None
-        self.lease_expiry.ticked(term)
+        self.watches.ticked(Condition.NO_LEADER not in self.health.conditions, patience)
+        self._tick_leases()
         self.reports.ticked()
         self._raise_log_format()
-        if not self._caught_up and self.pump.leader != NO_NODE:
-            self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+        self._flush_accounts()
+
+    def _tick_leases(self) -> None:
+        pump = self.pump
+        # Nobody can renew a lease while the only member refuses all writes.
+        is_serving = self.health.allows(Ability.WRITE) or len(self.store.members) > 1
+        is_leading = pump.leading and is_serving
+        self.working_time.ticked(is_leading=is_leading, hears_leader=pump.hears_leader)
+        self.lease_expiry.ticked(pump.term if is_leading else None)
+
+    def _flush_accounts(self) -> None:
+        """
+        Make it durable in the store that accounts were enabled.  A member shows its
+        status during a replay if its store has no accounts enabled.
+        """
+        is_enabled = self.store.accounts.state.is_enabled
+        if is_enabled and not self._has_flushed_accounts:
+            if not self.pump.disk.has_reserve():
+                return  # a flush that runs out of space ends the process
+            self.store.engine.begin_flush()
+        self._has_flushed_accounts = is_enabled
 
     def _raise_log_format(self) -> None:
         identity = self.replica.log.identity
@@ -411,10 +498,9 @@ class Node(PumpObserver):
         if self.pump.running and self.store.known_version >= LOG_FORMATS[2]:
             self._record(is_format_1=False)
 
-    def _note_caught_up(self, _: None) -> None:
-        self._caught_up = True
-
     def applied(self, entries: int, commands: int) -> None:
-        """Notify the watches, and note changed leases."""
+        """Notify the watches, note changed leases, and follow a replay."""
+        if self.health.ruled_out and Condition.REPLAYING in self.health.conditions:
+            self.monitor.refresh()
         self.watches.applied()
         self.lease_expiry.applied()

@@ -45,6 +45,7 @@ from kvdb.database import (
     TooLong,
     Unavailable,
 )
+from kvdb.health import Ability, Health
 from kvdb.node.applier import Applier
 from kvdb.node.batching import Batching
 from kvdb.node.disk_health import DiskHealth
@@ -78,6 +79,7 @@ from kvdb.raft.status import Status
 from kvdb.raft.step import Config
 from kvdb.store.command_codec import encode_command
 from kvdb.store.commands import Command, Outcome, Put, may_be_long
+from kvdb.store.engine.base import EngineError
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
 from kvdb.store.store_state import STORE_FORMAT
@@ -104,8 +106,8 @@ log = Logger(namespace="kvdb.node")
 MAX_READYS_PER_TURN: Final = 16
 """Passes through the core before control returns to the reactor."""
 
-STALL_PATIENCE: Final = 3
-"""Election timeouts with a stalled engine after which another member should lead."""
+MISSED_HEARTBEATS: Final = 3
+"""Missed heartbeats after which a follower doubts that its leader works."""
 
 REMEDIES: Final[dict[type, str]] = {
     CommittedConflict: (
@@ -127,7 +129,7 @@ NOT_ADDED: Final = (
     "this member waits to join: it was not added to the cluster yet, or no member"
     " reaches its peer URL"
 )
-NO_LEADER: Final = "no leader is known: fewer than half of the members can be reached"
+NO_LEADER: Final = "no leader is known: no majority of the members can be reached"
 RETRY: Final = "Try again."
 
 
@@ -160,7 +162,8 @@ class Pump:
         members may know.
     @ivar leader_changes: number of times that another leader was seen.
     @ivar applier: the apply thread, as `writer` is the append thread.
-    @ivar disk: the health of the disk.
+    @ivar disk: the free space on the disk, and whether it responds.
+    @ivar health: the conditions of this member, which limit its part in the cluster.
     """
 
     clock: IReactorTime
@@ -176,6 +179,7 @@ class Pump:
     install: Callable[[Snapshot], None]
     send_snapshot: Callable[[Message], None]
     check: Callable[[Command], None]
+    health: Health
     observers: Sequence[PumpObserver] = ()
     core_log: NodeRaftLogger = field(factory=NodeRaftLogger)
     store: Store = field(init=False)
@@ -292,7 +296,9 @@ class Pump:
             return
         why = str(failure.value)
         remedy = REMEDIES.get(type(failure.value))
-        if remedy is None:
+        if failure.check(EngineError):  # its message has the remedy
+            log.critical("the node stops: {why}", why=why)
+        elif remedy is None:
             log.failure("the node stops: {error}", failure, error=failure.value)
         else:
             why = f"{why}.  {remedy.format(log=self.log.directory)}"
@@ -329,11 +335,11 @@ class Pump:
         now = self.clock.seconds()
         if self.writer.full is not None:
             self.writer.write()
-        if self.disk.check():
-            self.raw_node.step_down()
+        self.disk.check()
+        self.write_commit_index()
         self.disk.log_low_space(now)
         self.gate.ticked(self.settings.tick)
-        if self.may_lead or self.leading:
+        if self.may_campaign or self.leading:
             # A member that could not write its vote must not campaign, so its election
             # timer does not advance.
             self.raw_node.tick()
@@ -367,16 +373,29 @@ class Pump:
         return self.raw_node.raft.leader
 
     @property
-    def may_lead(self) -> bool:
-        """Whether the disk allows this member to lead."""
-        return self.writer.full is None and not (self.disk.stalled_for or self.is_stuck)
+    def commit_index(self) -> int:
+        """The index of the last entry that this member knows to be committed."""
+        return self.raw_node.raft.log.committed
 
     @property
-    def is_stuck(self) -> bool:
-        """Whether the engine has taken no writes for long."""
+    def hears_leader(self) -> bool:
+        """Whether this member follows a leader whose last heartbeats have arrived."""
+        core = self.raw_node.raft
+        if core.leader in (NO_NODE, self.node_id):
+            return False
         return (
-            self.gate.stalled_seconds > STALL_PATIENCE * self.settings.election_timeout
+            core.election_elapsed <= MISSED_HEARTBEATS * self.settings.heartbeat_ticks
         )
+
+    @property
+    def vote(self) -> int:
+        """The member that this one has voted for in the current term, if any."""
+        return self.raw_node.raft.vote
+
+    @property
+    def may_campaign(self) -> bool:
+        """Whether this member's conditions allow it to start an election."""
+        return self.health.allows(Ability.CAMPAIGN)
 
     @property
     def full(self) -> Exception | None:
@@ -485,6 +504,8 @@ class Pump:
         """Process messages from another member, in order."""
         if not self.running:
             return
+        if self.health.ruled_out and not self.health.allows(Ability.REPLICATE):
+            return  # what it acknowledged would not survive a restart
         try:
             for message in messages:
                 self._step(message)
@@ -501,10 +522,11 @@ class Pump:
                 self.forwarded.hold(
                     self.clock.seconds(), message.from_, message.entries
                 )
-        elif kind is MessageType.TIMEOUT_NOW and not self.may_lead:
-            log.warn(
-                "refused a leadership transfer: the disk is full or does not respond"
-            )
+        elif kind is MessageType.TIMEOUT_NOW and (
+            refusal := self.health.refusal(Ability.CAMPAIGN)
+            or self.health.refusal(Ability.WRITE)
+        ):
+            log.warn("refused a leadership transfer: {why}", why=str(refusal))
         elif not (kind is MessageType.APP and self.gate.is_stalled):  # sent again
             self._step_core(message)
 
@@ -543,6 +565,20 @@ class Pump:
         """Ask the leader, which may be this node, to transfer leadership to `to`."""
         self.raw_node.transfer_leadership(to)
         self.wake()
+
+    def step_down(self) -> None:
+        """Stop leading, without waiting for a successor."""
+        self.raw_node.step_down()
+        self.wake()
+
+    def write_commit_index(self) -> None:
+        """Write the commit index to the log, so that a restart replays up to it."""
+        # A write to a hung disk could block the reactor.
+        if self.running and not self.disk.stalled_for:
+            try:
+                self.writer.write_commit_index()
+            except Exception:
+                self.fail(Failure())
 
     def forget_leader(self) -> None:
         """Follow no leader until one is heard."""

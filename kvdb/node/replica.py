@@ -54,6 +54,10 @@ class Replica:
         """The log's."""
         return self.log.entries(low, high, max_size)
 
+    def missing_file(self) -> str | None:
+        """The path of a file of the log or the store that is gone from the disk."""
+        return self.log.missing_file() or self.store.engines.missing_file()
+
     def snapshot(self) -> Snapshot:
         """The store, as it is now."""
         store = self.store

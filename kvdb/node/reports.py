@@ -23,6 +23,7 @@ from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb import __version__
+from kvdb.health import EFFECTS, Ability, from_bits, to_bits
 from kvdb.node.pump import Pump
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import Role
@@ -92,19 +93,47 @@ class Reports:
             client_url=self.client_url,
             links=tuple(self.connected()),
             windows=tuple(newest),
-            takes_writes=pump.may_lead,
+            takes_writes=pump.may_campaign,
             syncs_first=not pump.settings.sync_interval,
             is_full=pump.full is not None,
+            conditions=to_bits(pump.health.conditions),
         )
 
     def full_voters(self) -> list[int]:
-        """The other voters with full disks, if the rest is no majority."""
+        """The other voters with full disks, if a majority needs one of them."""
         full = [n for n, (_, report, _) in self._latest.items() if report.is_full]
         if not full:
             return full
         voters = voters_of(self.pump.store.conf_state)
         full = sorted(n for n in full if n in voters and self.latest(n) is not None)
-        return [] if can_commit(voters, voters.difference(full)) else full
+        with_space = {node for node in voters if self._can_append(node)}
+        return [] if can_commit(voters, with_space) else full
+
+    def _can_append(self, node: int) -> bool:
+        """Whether a member has space for new entries, and the leader reaches it."""
+        pump = self.pump
+        of_leader = self.latest(pump.leader)
+        reached = self.connected() if of_leader is None else of_leader[1].links
+        if node not in (pump.node_id, pump.leader, *reached):
+            return False
+        found = self.latest(node)
+        if found is None:
+            # A member whose reports have stopped is frozen, unless it is only this one
+            # that it does not reach.  The first release sends no reports at all.
+            return node not in self._latest or node not in self.connected()
+        return found[1].takes_writes and not found[1].is_full
+
+    def is_fit_to_lead(self, node: int) -> bool:
+        """Whether a member's last report, if any, shows no reason against leading."""
+        found = self.latest(node)
+        if found is None:
+            return True
+        report = found[1]
+        # Earlier releases report only these two flags.
+        if report.is_full or not report.takes_writes:
+            return False
+        effects = [EFFECTS[one] for one in from_bits(report.conditions)]
+        return not any(Ability.LEAD in one.rules_out for one in effects)
 
     def store_bytes(self, node: int) -> int:
         """The size of a member's store; 0 if it is unknown."""

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from kvdb import __version__
 from kvdb.database import MemberStatus, NodeStatus
+from kvdb.health import from_bits
 from kvdb.node.pump import NOT_ADDED, Pump
 from kvdb.node.reports import Reports, own_role
 from kvdb.raft.messages import NO_NODE
@@ -48,6 +49,7 @@ def node_status(
         warnings=[*_warnings(pump, reports), *more_warnings],
         sync_interval=pump.settings.sync_interval,
         free_member_id=min(set(range(1, len(used) + 2)) - used),
+        conditions=pump.health.names(),
     )
 
 
@@ -101,26 +103,20 @@ def _member_status(
         store_bytes=report.store_bytes,
         links=list(report.links),
         age_seconds=round(age, 3),
+        conditions=[one.value for one in from_bits(report.conditions)],
     )
 
 
 def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
     """Faults, each a sentence that says what to do."""
     yield from reports.alarms
-    low = pump.disk.low_space()
-    if pump.full is not None:
-        yield f"{pump.full}; writes are refused until there is space again"
-    elif low is not None:
+    yield from pump.health.alarms()
+    if pump.full is None and (low := pump.disk.low_space()) is not None:
         yield low
     if pump.store.alarms.active:
         yield (
             "a client has activated an alarm, so no key can be set: free some space,"
             " then deactivate it with etcdctl alarm disarm"
-        )
-    if pump.disk.stalled_for:
-        yield (
-            f"the disk under {pump.log.directory} has not responded for"
-            f" {pump.disk.stalled_for:.1f} s; this member does not lead until it does"
         )
 
 

@@ -17,6 +17,7 @@ from kvdb.database import (
     Watch,
     WatchListener,
 )
+from kvdb.health import Ability, Health
 from kvdb.node.backups import Backups
 from kvdb.node.lease_expiry import LeaseExpiry
 from kvdb.node.watches import Watches
@@ -41,10 +42,12 @@ class Unreplicated(Database):
     """Its subclasses write, and know the members."""
 
     store: Store = NotImplemented  # in place of the property
+    health: Health = NotImplemented  # in place of the property
 
     def __init__(self, watches: Watches, backups: Backups, expiry: LeaseExpiry) -> None:
         self.store = watches.store
         self.watches, self.backups, self.lease_expiry = watches, backups, expiry
+        self.health = Health()
         self.random = Random(1)
         self.listeners: list[BatchListener] = []
 
@@ -60,6 +63,9 @@ class Unreplicated(Database):
         self.read_barrier().addCallbacks(
             caller.callback, lambda f: caller.errback(f.value)
         )
+
+    def begin_stale_read(self) -> None:
+        self.health.require(Ability.STALE_READ)
 
     def new_lease_id(self) -> int:
         return self.random.getrandbits(63) or 1

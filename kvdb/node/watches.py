@@ -44,6 +44,7 @@ from kvdb.database import (
 )
 from kvdb.key_range import KeyRange, with_prefix
 from kvdb.store.command_codec import CommandType
+from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.record_codec import Event
 from kvdb.store.store import Store
 
@@ -476,6 +477,8 @@ class Watches:
                 self._cursor = self._read_on()
             except CompactedRevision:
                 self._break_off()
+            except EngineDamaged as error:
+                self.end_all(error)
             if self._cursor >= self._goal:
                 for watch in list(self._reading.watches):
                     self._remove(watch)

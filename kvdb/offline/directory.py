@@ -90,6 +90,9 @@ class OneEngine:
     def open(self) -> Engine:
         return self._engine
 
+    def missing_file(self) -> str | None:
+        return None
+
     def stage(self) -> Engine:
         """Not supported."""
         raise AssertionError("a read-only store cannot install a snapshot")

@@ -2,9 +2,10 @@
 The report that a member sends to the others, about once a second, from protocol
 version 2 on.  Its layout is in docs/internals/protocol.md.
 
-Rules: the windows detect diverged members; the links and the first flag guide
-leadership transfers; the last flag has writes refused.  Everything else is only
-displayed.  A report may be a second old.
+Rules: the windows detect diverged members.  The links, the flags and the conditions
+guide leadership transfers, and the refusal of writes for lack of space.  The leader's
+commit index tells a follower whether it keeps up.  Everything else is only displayed.
+A report may be a second old.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ MAX_LISTED: Final = 255
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
 _IS_FULL: Final = 4
+_HAS_CONDITIONS: Final = 8
 
 _NUMBERS: Final = (
     "term",
@@ -44,6 +46,7 @@ _NUMBERS: Final = (
 
 _FIXED: Final = struct.Struct(f">B{len(_NUMBERS)}Q")
 _ID: Final = struct.Struct(">Q")
+_CONDITIONS: Final = struct.Struct(">I")
 _WINDOW: Final = struct.Struct(">QQ")
 
 
@@ -57,6 +60,7 @@ class MemberReport:
     @ivar takes_writes: whether its disk does: it is not full, and it responds.
     @ivar syncs_first: whether it syncs writes before it acknowledges them.
     @ivar is_full: whether it refuses writes that add data.
+    @ivar conditions: one bit for each of its conditions (`kvdb.health`).
     """
 
     role: str
@@ -75,6 +79,7 @@ class MemberReport:
     takes_writes: bool = True
     syncs_first: bool = True
     is_full: bool = False
+    conditions: int = 0
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -88,10 +93,15 @@ def encode_report(report: MemberReport) -> bytes:
     parts += [len(url).to_bytes(2, "big"), url]
     parts += [bytes([len(links)]), *(_ID.pack(node) for node in links)]
     parts += [bytes([len(windows)]), *(_WINDOW.pack(*window) for window in windows)]
-    flags = _TAKES_NO_WRITES * (not report.takes_writes) | _SYNCS_LATER * (
-        not report.syncs_first
-    )
-    parts += [bytes([flags | _IS_FULL * report.is_full])]
+    flags = {
+        _TAKES_NO_WRITES: not report.takes_writes,
+        _SYNCS_LATER: not report.syncs_first,
+        _IS_FULL: report.is_full,
+        _HAS_CONDITIONS: bool(report.conditions),
+    }
+    parts += [bytes([sum(flag for flag, is_set in flags.items() if is_set)])]
+    if report.conditions:
+        parts += [_CONDITIONS.pack(report.conditions)]
     return b"".join(parts)
 
 
@@ -115,7 +125,10 @@ def decode_report(body: bytes) -> MemberReport:
     url = read(int.from_bytes(read(2), "big")).decode("ascii", "replace")
     links = [_ID.unpack(read(8))[0] for _ in range(read(1)[0])]
     windows = [_WINDOW.unpack(read(16)) for _ in range(read(1)[0])]
-    flags = body[offset] if offset < len(body) else 0
+    flags = read(1)[0] if offset < len(body) else 0
+    conditions = 0
+    if flags & _HAS_CONDITIONS:
+        (conditions,) = _CONDITIONS.unpack(read(_CONDITIONS.size))
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -128,4 +141,5 @@ def decode_report(body: bytes) -> MemberReport:
         takes_writes=not flags & _TAKES_NO_WRITES,
         syncs_first=not flags & _SYNCS_LATER,
         is_full=bool(flags & _IS_FULL),
+        conditions=conditions,
     )

@@ -9,6 +9,8 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need, Right
 from kvdb.access.rules import Principal
+from kvdb.health import Ability, Health
+from kvdb.http.checks import READS
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
 from kvdb.http.turns import Steps
@@ -24,14 +26,15 @@ def credentials_in(request: ApiRequest) -> bytes | None:
 
 @inlineCallbacks
 def check_access(
-    guard: Guard, request: ApiRequest, endpoint: Endpoint | None
+    guard: Guard, request: ApiRequest, endpoint: Endpoint | None, health: Health
 ) -> Steps[Principal]:
     """
     The principal of a request, if it has the required right.
 
     @param endpoint: its row; without one it requires `admin`.
     @raise Problem: authentication failed, or the right is missing.
-    @raise DatabaseError: the rules cannot be confirmed, as there is no leader.
+    @raise DatabaseError: the rules cannot be confirmed, as there is no leader, or as
+        this member is replaying its log.
     """
     need = (
         Need(endpoint.right, endpoint.scope(request)) if endpoint else Need(Right.ADMIN)
@@ -40,6 +43,8 @@ def check_access(
         return guard.anonymous
     if guard.confirm is not None and not _may_be_stale(request, endpoint):
         yield guard.confirm()
+    elif guard.uses_accounts:
+        health.require(Ability.CHECK_RIGHTS)
     try:
         principal = yield guard.identify(credentials_in(request), request.address)
     except TooManyFailures as error:
@@ -70,7 +75,10 @@ def _may_be_stale(request: ApiRequest, endpoint: Endpoint | None) -> bool:
     Whether the rules that this member has are good enough for a request: for reads that
     need no leader either.
     """
-    if request.method not in (b"GET", b"HEAD"):
-        return False
     is_local = endpoint is not None and endpoint.label in LOCAL
-    return is_local or request.args.get(b"consistency") == [b"stale"]
+    return (is_local and request.method in READS) or asks_for_stale_data(request)
+
+
+def asks_for_stale_data(request: ApiRequest) -> bool:
+    """Whether a request is a read that this member answers without the leader."""
+    return request.method in READS and request.args.get(b"consistency") == [b"stale"]

@@ -343,6 +343,8 @@ class KeyFastPath:
     def read(self, request: PlainRequest) -> bytes:
         """The response to a read, from the local store."""
         try:
+            if request[2]:
+                self.database.begin_stale_read()
             self._check_rules(request[5])
             record = self.database.store.get(request[1])
             if record is None:

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, TimeoutError, inlineCallbacks
 from kvdb import __version__
 from kvdb.database import DatabaseError, UnknownMember
 from kvdb.etcd.version import CLUSTER_VERSION, VERSION
+from kvdb.health import Ability, Unhealthy
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response, json_response
@@ -194,20 +195,31 @@ def live(context: Context, request: ApiRequest) -> Response:
 
 def ready(context: Context, request: ApiRequest) -> Response:
     """`GET /_/ready`."""
-    ready = context.database.is_ready()
-    return json_response(200 if ready else 503, {"ready": ready})
+    if context.database.is_ready():
+        return json_response(200, {"ready": True})
+    # Only their names: the sentences have paths, and anyone may ask.
+    conditions = context.database.health.names()
+    return json_response(503, {"ready": False, "conditions": conditions})
 
 
 @inlineCallbacks
 def health(context: Context, request: ApiRequest) -> Steps[Response]:
     """`GET /health`."""
-    barrier = context.database.read_barrier()
-    barrier.addTimeout(HEALTH_SECONDS, context.clock)
-    try:
-        yield barrier
-    except (DatabaseError, TimeoutError) as error:
-        slow = "timed out waiting for a quorum"
-        reason = str(error) if isinstance(error, DatabaseError) else slow
+    database = context.database
+    reason = ""
+    # A member with an alarm stays unready whatever a read shows, so it says so at once.
+    if database.health.allows(Ability.READY) or not database.health.alarms():
+        try:
+            yield database.read_barrier().addTimeout(HEALTH_SECONDS, context.clock)
+        except Unhealthy:
+            pass  # its conditions are named below
+        except DatabaseError as error:
+            reason = str(error)
+        except TimeoutError:
+            reason = "timed out waiting for a quorum"
+    if not reason and not database.health.allows(Ability.READY):
+        reason = ", ".join(database.health.names())
+    if reason:
         return _as_etcd(503, {"health": "false", "reason": reason})
     return _as_etcd(200, {"health": "true", "reason": ""})
 

@@ -34,7 +34,12 @@ from kvdb.http.compression import Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.streaming import Sink, StreamingResponse
-from kvdb.rest.authorization import check_access, check_right, credentials_in
+from kvdb.rest.authorization import (
+    asks_for_stale_data,
+    check_access,
+    check_right,
+    credentials_in,
+)
 from kvdb.rest.context import Context
 from kvdb.rest.endpoints import (
     PROBES,
@@ -110,6 +115,7 @@ class API:
         if guard is None:
             return handle(request)
         is_read = request.method in (b"GET", b"HEAD")
+        health = self.context.database.health
         generation = guard.generation
         principals: list[Principal] = []  # the last one is that of the current rules
 
@@ -120,7 +126,7 @@ class API:
             """Check access again if the rules have changed while the request waited."""
             if guard.generation == generation:
                 return made
-            allowed: Deferred[Any] = check_access(guard, request, endpoint)
+            allowed: Deferred[Any] = check_access(guard, request, endpoint, health)
             return allowed.addCallback(principals.append).addCallback(lambda _: made)
 
         def check_made(made: Response | StreamingResponse) -> Any:
@@ -143,11 +149,13 @@ class API:
 
         if guard.is_open:
             return handle_it(UNRESTRICTED)
-        return check_access(guard, request, endpoint).addCallback(handle_it)
+        return check_access(guard, request, endpoint, health).addCallback(handle_it)
 
     def _call(self, endpoint: Endpoint, request: ApiRequest) -> Handled:
         """Call the handler of a row, if the request means what it does."""
         check_modifiers(request, endpoint.heeds)
+        if asks_for_stale_data(request):
+            self.context.database.begin_stale_read()
         return endpoint.handler(self.context, request)
 
     def _options(self, request: ApiRequest) -> Response:

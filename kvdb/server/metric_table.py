@@ -20,6 +20,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from kvdb import __version__
+from kvdb.health import Condition
 from kvdb.http.site import Calls, Site
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
@@ -121,6 +122,19 @@ METRICS: Final = (
         GAUGE,
         lambda s: len(list(alarms(s.pump, s.node.reports))),
         "Number of active alarms of this member; /_/status has their texts.",
+    ),
+    Row(
+        "kvdb_server_ready",
+        GAUGE,
+        lambda s: s.node.is_ready(),
+        "Whether this member is ready for clients, as /_/ready says: 1 or 0.",
+    ),
+    Row(
+        "kvdb_server_condition",
+        GAUGE,
+        lambda s: {one.value: one in s.node.health.conditions for one in Condition},
+        "Whether this member is in a condition, such as disk-full: 1 or 0.",
+        ["condition"],
     ),
     Row(
         "kvdb_raft_term",

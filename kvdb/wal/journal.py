@@ -107,6 +107,8 @@ class Journal:
     _waiting: list[Deferred[None]] = field(factory=list)
     _syncing: list[Deferred[None]] = field(factory=list)
     _sync_started: float = 0.0
+    _checks: int = 0
+    _hints: tuple[int, int] = (0, 0)  # where the last hints in a row begin and end
 
     # Opening and closing.
 
@@ -273,6 +275,23 @@ class Journal:
         if 2 * segment.length > segment.size:
             self._prepare_spare()
         return place
+
+    def write_hint(self, record: bytes) -> None:
+        """
+        Write a record that a crash may lose, and that no sync has to follow.
+
+        @raise DiskFull, LogClosed: as `write` does.
+        """
+        start, segment = self._end_without_hints, self.segments[-1]
+        self.write([record], urgent=True)
+        if segment is self.segments[-1]:  # the head of a new segment is no hint
+            self._hints = start, self.end
+
+    @property
+    def _end_without_hints(self) -> int:
+        """The place up to which a sync is needed before segments may be removed."""
+        start, end = self._hints
+        return start if end == self.end else self.end
 
     def begin(
         self,
@@ -486,12 +505,27 @@ class Journal:
             return 0.0
         return self.clock.seconds() - self._sync_started
 
+    def missing_segment(self) -> str | None:
+        """
+        The path of a segment that is no longer in the directory.
+
+        Writes to an open file succeed after it was deleted, so they do not reveal this.
+        To be cheap, a call looks at the newest segment and at one other, in turn.
+        """
+        self._checks += 1
+        segments = self.segments
+        for segment in (segments[-1], segments[self._checks % len(segments)]):
+            path = self._path(segment.number)
+            if not self.filesystem.exists(path):
+                return path
+        return None
+
     # Space.
 
     def let_go(self, number: int) -> None:
         """Segments before `number` are not needed once all written data is durable."""
         self._needed_from = max(self._needed_from, number)
-        self._needless_once = self.end
+        self._needless_once = self._end_without_hints
         self._remove_needless()
 
     def _remove_needless(self) -> None:

@@ -337,6 +337,10 @@ class WriteAheadLog:
         """The bytes used in all segments."""
         return self._journal.size_bytes
 
+    def missing_file(self) -> str | None:
+        """The path of a segment that was deleted or moved by another program."""
+        return self._journal.missing_segment()
+
     # Writing.
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
@@ -372,6 +376,19 @@ class WriteAheadLog:
                 assert entry.encoded is not None
                 place += len(entry.encoded)
             self._trim_recent()
+
+    def note_commit(self, index: int) -> None:
+        """
+        Write a higher commit index, without syncing it.
+
+        @raise DiskFull: there is no space; nothing was changed.
+        @raise LogClosed: the log accepts no more writes.
+        """
+        assert index <= self.last_index(), f"entry {index} is committed, but missing"
+        if index > self.hard_state.commit:
+            state = HardState(self.hard_state.term, self.hard_state.vote, index)
+            self._journal.write_hint(_encode_hard_state(state))
+            self.hard_state = state
 
     def _note(self, place: int, entry: Entry) -> None:
         self._terms.append(entry.term)

@@ -40,6 +40,12 @@ class ReportTests(SynchronousTestCase):
         self.assertEqual(decode_report(encode_report(report)), report)
         self.assertEqual(decode_report(encode_report(report) + later), report)
 
+    @given(REPORTS, st.integers(1, 2**32 - 1), st.binary(max_size=20))
+    def test_conditions_follow_the_flags(self, report, conditions, later) -> None:
+        degraded = evolve(report, conditions=conditions)
+        self.assertEqual(decode_report(encode_report(degraded) + later), degraded)
+        self.assertEqual(encode_report(degraded)[:-5], encode_report(report)[:-1])
+
     @given(REPORTS, st.data())
     def test_truncated_reports_are_refused(
         self, report: MemberReport, data: st.DataObject

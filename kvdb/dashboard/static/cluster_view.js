@@ -72,6 +72,7 @@ export function picture(status, before = null) {
       voter: member.role !== "learner",
       state: states.get(member.id),
       age: number(member.age_seconds),
+      conditions: ((own ? status.conditions : member.conditions) ?? []).map(String),
       term: own ? status.term : number(member.term),
       match,
       applied,
@@ -147,6 +148,12 @@ export function verdict(status, seen) {
       `The other ${seen.reached} of ${seen.voters} voters are a majority: reads and writes continue. ${leads} ${bears}`];
   }
   if (status.alarms?.length) return ["bad", "There are active alarms", `${leads} ${bears}`];
+  // A learner is still catching up by definition, which is shown below.
+  const degraded = seen.members.filter((member) => member.voter && member.conditions.length);
+  if (degraded.length) {
+    const details = degraded.map((member) => `Member ${member.id}: ${member.conditions.join(", ")}.`);
+    return ["warn", `${who(degraded)} ${degraded.length === 1 ? "is" : "are"} not healthy`, `${details.join(" ")} ${leads}`];
+  }
   if (waiting.length) {
     return ["warn", `${who(waiting)} ${waiting.length === 1 ? "is" : "are"} waiting to start`,
       `Reads and writes continue. ${leads} ${bears}`];

@@ -68,7 +68,7 @@ class Row {
     if (member.page) mark(this.page, "href", new URL("/_/ui/", member.page).href);
     mark(this.page, "aria-label", `Open the dashboard of member ${member.id} in a new tab`);
     say(this.role, member.role);
-    say(this.state, member.own ? "" : stateWords(member));
+    say(this.state, [...(member.own ? [] : [stateWords(member)]), ...member.conditions].join(", "));
     say(this.size, member.storeBytes === null ? "" : bytes(member.storeBytes));
     say(this.term, count(member.term));
     const part = (value) => (value === null || !seen.last ? 0 : Math.min(100, (100 * value) / seen.last));

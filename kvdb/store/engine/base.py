@@ -18,6 +18,8 @@ from typing import Final, Protocol
 
 from attrs import define
 
+from kvdb.store.errors import Unavailable
+
 Pair = tuple[bytes, bytes]
 
 MAX_RESERVE_BYTES: Final = 2 << 30
@@ -32,8 +34,12 @@ class EngineError(Exception):
     """The engine has failed; the message names its directory."""
 
 
-class EngineDamaged(EngineError):
-    """A read has found stored data that is corrupt, or that the disk cannot return."""
+class EngineDamaged(EngineError, Unavailable):
+    """
+    A read has found stored data that is corrupt, or that the disk cannot return.
+
+    To a client this means that the member is unavailable: another one has the data.
+    """
 
 
 @define(slots=True, eq=False)
@@ -52,7 +58,7 @@ class Damage:
     def found(self, reason: str) -> EngineDamaged:
         """Record a failed read, and return the error to raise for it."""
         self.reason = self.reason or reason
-        return EngineDamaged(reason)
+        return EngineDamaged(reason, "Ask another member.")
 
 
 class View(Protocol):
@@ -128,6 +134,9 @@ class Engines(Protocol):
 
     def open(self) -> Engine:
         """Open the current engine; create it if there is none."""
+
+    def missing_file(self) -> str | None:
+        """The path of a file of the current engine that is gone from the disk."""
 
     def stage(self) -> Engine:
         """Create a new, empty engine beside the current one."""

@@ -142,6 +142,9 @@ class MemoryEngines:
     def open(self) -> Engine:
         return self.current
 
+    def missing_file(self) -> str | None:
+        return None
+
     def stage(self) -> Engine:
         return MemoryEngine(self.flush_polls)
 

@@ -498,6 +498,14 @@ class RocksEngines:
         path = f"{self.directory}/{_CURRENT}"
         replace_file(self.filesystem, path, name.encode() + b"\n")
 
+    def missing_file(self) -> str | None:
+        assert self._current is not None, "checked before it was opened"
+        for directory in (self.directory, self._current.path):
+            # RocksDB has a file of the same name in its own directory.
+            if not self.filesystem.exists(f"{directory}/{_CURRENT}"):
+                return f"{directory}/{_CURRENT}"
+        return None
+
     def stage(self) -> Engine:
         names = self.filesystem.list(self.directory)
         numbers = [int(name[7:]) for name in names if name.startswith("engine-")]

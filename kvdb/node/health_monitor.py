@@ -1,0 +1,215 @@
+"""
+Finds the conditions of a member (`kvdb.health`), and logs when they begin and end.
+
+Rules:
+
+* The conditions are found again at every tick and at every change of the leader.  Those
+  of a start end as soon as the entry that ends them is applied, because a request that
+  has passed a read barrier must not be refused for them.
+* `STORE_DAMAGED` lasts until a snapshot replaces the store, and `DATA_GONE` until the
+  process ends: files that come back may be an older copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from attrs import define, field
+from twisted.logger import Logger, LogLevel
+
+from kvdb.health import Ability, Condition, Health
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.reports import Reports
+from kvdb.raft.messages import NO_NODE
+
+log = Logger(namespace="kvdb.node")
+
+STALL_PATIENCE: Final = 3
+"""Election timeouts without writes to the engine after which it counts as stalled."""
+
+REPLAY_PATIENCE: Final = 3
+"""Election timeouts for which a member that has just started waits for a leader to tell
+it whether the last entries of its log are committed."""
+
+BEHIND_PATIENCE: Final = 5
+"""Election timeouts within which a member must apply what is committed."""
+
+CANNOT_APPLY: Final = frozenset(
+    {Condition.DISK_FULL, Condition.DISK_HUNG, Condition.ENGINE_STALLED}
+)
+
+_LEVELS: Final = {
+    Condition.ENGINE_STALLED: LogLevel.warn,
+    Condition.BEHIND: LogLevel.warn,
+    Condition.STORE_DAMAGED: LogLevel.critical,
+    Condition.DATA_GONE: LogLevel.critical,
+}
+"""The conditions that are logged here.  The others are part of every start, or are
+logged in more detail by the part that observes them."""
+
+
+@define(slots=True, eq=False)
+class HealthMonitor(PumpObserver):
+    """
+    Keeps the `Health` of a member up to date.
+
+    @ivar is_leaving: returns whether this member was removed from the cluster.
+    @ivar caught_up: called once, when the member has caught up after its start.
+    """
+
+    health: Health
+    pump: Pump
+    reports: Reports
+    is_leaving: Callable[[], bool]
+    caught_up: Callable[[], None]
+    has_caught_up: bool = field(default=False, init=False)
+    _committed_at_start: int = field(init=False)
+    _replay_until: int = field(init=False)
+    _blocked_seconds: float = 0.0  # since the start, without a way to commit
+    _missing_file: str | None = None
+    _awaited: tuple[int, float] = (0, 0.0)  # a committed index, and since when
+    _unable_since: float | None = None
+
+    def __attrs_post_init__(self) -> None:
+        core = self.pump.status()
+        self._committed_at_start = core.commit_index
+        # The commit index is not synced when it advances.  So after a power loss this
+        # member may have applied, and shown to clients, any entry of its log.
+        self._replay_until = core.last_index
+
+    def ticked(self) -> None:
+        self._missing_file = self._missing_file or self.pump.replica.missing_file()
+        self._follow_commits()
+        if not self.has_caught_up:
+            self._limit_replay()
+            if self.pump.leader != NO_NODE:
+                self.ask_whether_caught_up()
+        self.refresh()
+
+    def leader_changed(self) -> None:
+        self.refresh()
+
+    def ask_whether_caught_up(self) -> None:
+        """Begin a read barrier; once it has passed, this member has caught up."""
+        self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+
+    def _note_caught_up(self, _: None) -> None:
+        if not self.has_caught_up:
+            self.has_caught_up = True
+            self.refresh()
+            self.caught_up()
+
+    def _limit_replay(self) -> None:
+        """Stop waiting for entries that cannot be committed for the time being."""
+        settings = self.pump.settings
+        if self.pump.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
+            self._blocked_seconds += settings.tick
+        if self._blocked_seconds >= REPLAY_PATIENCE * settings.election_timeout:
+            # The only member that is left must still serve stale reads and backups.
+            self._replay_until = self._committed_at_start
+
+    def _follow_commits(self) -> None:
+        """Note since when this member has been missing entries that are committed."""
+        pump, now = self.pump, self.pump.clock.seconds()
+        follows = pump.leader != NO_NODE and not pump.leading
+        index, _ = self._awaited
+        if pump.store.applied_index >= index or pump.leader == NO_NODE:
+            # Heartbeats give a follower no commit index beyond its own log; reports do.
+            of_leader = self.reports.latest(pump.leader) if follows else None
+            reported = 0 if of_leader is None else of_leader[1].commit_index
+            self._awaited = max(pump.commit_index, reported), now
+        if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
+            self._unable_since = None
+        elif self._unable_since is None:
+            self._unable_since = now
+
+    def _is_behind(self) -> bool:
+        patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
+        too_early = self.pump.clock.seconds() - patience
+        index, since = self._awaited
+        if self.pump.store.applied_index < index and since <= too_early:
+            return True
+        return self._unable_since is not None and self._unable_since <= too_early
+
+    def refresh(self) -> None:
+        """Find the conditions again, and act on those that have begun."""
+        before, found = self.health.conditions, dict(self._conditions())
+        if not (before or found):
+            return
+        self.health.update(found)
+        for condition, level in _LEVELS.items():
+            if condition in found and condition not in before:
+                log.emit(level, "{what}", what=found[condition])
+            elif condition in before and condition not in found:
+                log.info("the condition {name} has ended", name=condition.value)
+        begun = found.keys() - before.keys()
+        if begun & {Condition.DISK_HUNG, Condition.DATA_GONE}:
+            # A transfer of leadership would need this member's log.
+            self.pump.step_down()
+        if begun and not self.health.allows(Ability.REPLICATE):
+            self.pump.forget_leader()
+
+    def _conditions(self) -> Iterator[tuple[Condition, str]]:
+        if not self.has_caught_up:
+            yield from self._conditions_of_start()
+        if self.pump.leader == NO_NODE:
+            yield Condition.NO_LEADER, "this member knows no leader"
+        if self.is_leaving():
+            yield Condition.LEAVING, "this member was removed from the cluster"
+        yield from self._conditions_of_disk()
+        if self._is_behind():
+            yield (
+                Condition.BEHIND,
+                "this member does not keep up with the cluster: it ends watches, and"
+                " refuses linearizable reads and backups, until it does",
+            )
+        yield from self._conditions_of_data()
+
+    def _conditions_of_start(self) -> Iterator[tuple[Condition, str]]:
+        left = self._replay_until - self.pump.store.applied_index
+        if left > 0:
+            yield (
+                Condition.REPLAYING,
+                f"this member is replaying its log: {left} entries are left",
+            )
+        yield Condition.CATCHING_UP, "this member has not caught up since its start"
+
+    def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:
+        pump = self.pump
+        if pump.full is not None:
+            yield (
+                Condition.NO_SPACE if pump.writer.full is None else Condition.DISK_FULL,
+                f"{pump.full}; writes are refused until there is space again",
+            )
+        if pump.disk.stalled_for:
+            yield (
+                Condition.DISK_HUNG,
+                f"the disk under {pump.log.directory} has not responded for"
+                f" {pump.disk.stalled_for:.1f} s; this member does not lead until it"
+                " does",
+            )
+        if pump.gate.stalled_seconds > STALL_PATIENCE * pump.settings.election_timeout:
+            yield (
+                Condition.ENGINE_STALLED,
+                f"the store in {pump.store.engines.directory} has accepted no writes"
+                f" for {pump.gate.stalled_seconds:.0f} s, because its disk is too slow:"
+                " check the disk, or write less",
+            )
+
+    def _conditions_of_data(self) -> Iterator[tuple[Condition, str]]:
+        damage = self.pump.store.engine.damage.reason
+        if damage:
+            yield (
+                Condition.STORE_DAMAGED,
+                f"this member's store is damaged, so it serves no clients: {damage}",
+            )
+        if self._missing_file is not None:
+            yield (
+                Condition.DATA_GONE,
+                f"{self._missing_file} was deleted or moved, so this member no longer"
+                " takes part in the cluster.  If it is the only member, save its data"
+                " before you stop it (GET /_/snapshot?consistency=stale), and restore"
+                " that backup.  Otherwise remove it, and add it under a new id with an"
+                " empty data directory",
+            )
