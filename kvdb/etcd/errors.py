@@ -102,6 +102,7 @@ deadline_exceeded: Final = partial(
 # Keys.
 empty_key: Final = _named(Code.INVALID_ARGUMENT, "key is not provided")
 key_not_found: Final = _named(Code.INVALID_ARGUMENT, "key not found")
+invalid_sort_option: Final = _named(Code.INVALID_ARGUMENT, "invalid sort option")
 value_provided: Final = _named(Code.INVALID_ARGUMENT, "value is provided")
 lease_provided: Final = _named(Code.INVALID_ARGUMENT, "lease is provided")
 too_many_operations: Final = _named(

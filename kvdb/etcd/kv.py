@@ -67,6 +67,10 @@ _TARGETS: Final = {
     RangeRequest.MOD: Target.MOD,
     RangeRequest.VALUE: Target.VALUE,
 }
+_SORT_TARGETS: Final = frozenset({RangeRequest.KEY, *_TARGETS})
+_SORT_ORDERS: Final = frozenset(
+    {RangeRequest.NONE, RangeRequest.ASCEND, RangeRequest.DESCEND}
+)
 
 REFUSALS: Final = {
     Reason.NO_LEASE: errors.lease_not_found,
@@ -150,6 +154,11 @@ def check_range(request: RangeRequest) -> None:
     """@raise EtcdError: the request is invalid."""
     if not request.key:
         raise errors.empty_key()
+    if (
+        request.sort_order not in _SORT_ORDERS
+        or request.sort_target not in _SORT_TARGETS
+    ):
+        raise errors.invalid_sort_option()
 
 
 def check_put(request: PutRequest) -> None:

@@ -1,8 +1,11 @@
 """Malformed requests that crashed etcd."""
 
+import pytest
+
 from kvdb.etcd.messages import PutRequest
 from tests.etcd.streams import TYPE, Call, MemoryStream
 from tests.etcd.test_rpc import PUT, Server
+from tests.upstream.members import single
 
 
 def test_metadata_need_not_be_utf_8():
@@ -16,3 +19,12 @@ def test_metadata_need_not_be_utf_8():
     )
     Call(stream, Server().grpc.begin(stream)).say(PutRequest(key=b"k"))
     assert stream.status == 0
+
+
+@pytest.mark.parametrize("field", ["sort_target", "sort_order"])
+def test_an_unknown_sort_option_is_refused(field):
+    client = single()
+    request = {"key": b"a", "range_end": b"z", field: 99}
+    assert client.call("Range", **request) == "invalid sort option"
+    nested = [{"request_range": request}]
+    assert client.call("Txn", success=nested) == "invalid sort option"
