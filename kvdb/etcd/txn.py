@@ -253,9 +253,11 @@ def reads_ranges(request: TxnRequest) -> bool:
 
 def is_serializable(request: TxnRequest) -> bool:
     """Whether a transaction may read old data."""
-    return all(
-        operation.request_range.serializable
-        for operation in (*request.success, *request.failure)
+    operations = (*request.success, *request.failure)
+    # Without an operation the client has not asked for old data, and its compares must
+    # see every earlier write.  etcd treats such a transaction as serializable.
+    return bool(operations) and all(
+        operation.request_range.serializable for operation in operations
     )
 
 

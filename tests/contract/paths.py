@@ -182,6 +182,8 @@ ETCD: Final = (
          txn(EXISTS, [get(OTHERS, serializable=True)],
              [get({"key": b"/c/1"}, serializable=True)]),
          "read:/a/ read:/b/ read:/c/", "evaluate"),
+    Path("txn that only compares", READ, "KV/Txn",
+         txn({**ONE, "target": "VALUE", "value": b"new"}), "read:/a/", "evaluate"),
 
     Path("grant", WRITE, "Lease/LeaseGrant", {"TTL": 60}, "", "GrantLease"),
     Path("revoke", WRITE, "Lease/LeaseRevoke", {"ID": LEASE}, USES_LEASE, "EndLease"),
