@@ -1487,6 +1487,63 @@ MUTANTS: Final = (
         "kind is MessageType.SNAP and self.gate.is_stalled",
         tests="tests/node/test_write_gate.py",
     ),
+    # Shortcuts.
+    Mutant(
+        "shortcut: the else of an update is read without permission",
+        "etcd/txn.py",
+        "backend.linearize(caller, list(needs_of(request)), put.lease)",
+        "backend.linearize(caller, list(needs_of(request))[:2], put.lease)",
+        tests="tests/contract -k update",
+    ),
+    Mutant(
+        "shortcut: an update uses a lease without permission",
+        "etcd/txn.py",
+        "backend.linearize(caller, list(needs_of(request)), put.lease)",
+        "backend.linearize(caller, list(needs_of(request)))",
+        tests="tests/contract -k update",
+    ),
+    Mutant(
+        "shortcut: a serializable RangeStream reads without permission",
+        "etcd/range_stream.py",
+        "            return backend.permissions.check_here(caller, [reads(query.keys)])\n",
+        "            return None\n",
+        tests="tests/contract -k stream",
+    ),
+    Mutant(
+        "shortcut: RangeStream has no read barrier",
+        "etcd/range_stream.py",
+        "        return backend.linearize(caller, [reads(query.keys)])\n",
+        "        return backend.permissions.check(caller, [reads(query.keys)])\n",
+        tests="tests/contract -k stream",
+    ),
+    Mutant(
+        "shortcut: a merged log job loses its need for a sync",
+        "node/log_writer.py",
+        "            last.must_sync |= job.must_sync\n",
+        "",
+        tests="tests/node/test_log_writer.py",
+    ),
+    Mutant(
+        "shortcut: failed renewals stay counted",
+        "queries/renewals.py",
+        "        self._waiting -= len(some)\n",
+        "        self._waiting -= 0 if isinstance(outcome, Failure) else len(some)\n",
+        tests="tests/queries/test_renewals.py",
+    ),
+    Mutant(
+        "shortcut: an ending lease counts as renewed",
+        "queries/renewals.py",
+        "lasts = is_renewed and lease_id in leases",
+        "lasts = lease_id in leases",
+        tests="tests/queries/test_renewals.py",
+    ),
+    Mutant(
+        "shortcut: the cached header keeps an old term",
+        "etcd/backend.py",
+        "if term != self._encoded[0] or not self._header.cluster_id:",
+        "if not self._header.cluster_id:",
+        tests="tests/contract -k current_term",
+    ),
     # Locks.
     Mutant(
         "a lock waits for itself",
