@@ -6,27 +6,20 @@ It gives the client its clock, timers and sockets in programs that have no react
 Rules:
 
 * it is never installed as `twisted.internet.reactor`, and never started: it installs no
-  signal handlers, threads or wakers, and needs no clean-up;
+  signal handlers, thread pools or wakers, and needs no clean-up;
 * nothing in the client may import the global reactor, since that would install one.
 """
 
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 
-from attrs import frozen
-from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
-from twisted.internet.interfaces import (
-    IAddress,
-    IHostnameResolver,
-    IHostResolution,
-    IResolutionReceiver,
-)
-from zope.interface import implementer
+
+from kvdb.client.resolver import Resolver
 
 
 class LoopReactor(AsyncioSelectorReactor):
@@ -36,52 +29,16 @@ class LoopReactor(AsyncioSelectorReactor):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
-        self.installNameResolver(_Resolver(loop))
+        # The loop's own `getaddrinfo` would use the program's default executor, which
+        # the program needs for other work, and waits for at exit.
+        self.installNameResolver(Resolver(partial(_call_in_loop, loop)))
 
     def installWaker(self) -> None:
         """None is needed: the event loop has its own."""
 
 
-@implementer(IHostResolution)
-@frozen(slots=True)
-class _Resolution:
-    name: str
-    _looking: asyncio.Future[Any]
-
-    def cancel(self) -> None:
-        self._looking.cancel()
-
-
-@implementer(IHostnameResolver)
-@frozen(slots=True)
-class _Resolver:
-    """Resolves names with the event loop, which uses its own threads."""
-
-    _loop: asyncio.AbstractEventLoop
-
-    def resolveHostName(
-        self,
-        resolutionReceiver: IResolutionReceiver,
-        hostName: str,
-        portNumber: int = 0,
-        addressTypes: Sequence[type[IAddress]] | None = None,
-        transportSemantics: str = "TCP",
-    ) -> IHostResolution:
-        looking = asyncio.ensure_future(
-            self._loop.getaddrinfo(hostName, portNumber, type=socket.SOCK_STREAM),
-            loop=self._loop,
-        )
-
-        def done(found: asyncio.Future[Any]) -> None:
-            if found.cancelled():
-                return
-            if found.exception() is None:
-                for family, _, _, _, address in found.result():
-                    kind = IPv6Address if family == socket.AF_INET6 else IPv4Address
-                    resolutionReceiver.addressResolved(kind("TCP", *address))
-            resolutionReceiver.resolutionComplete()
-
-        resolution = _Resolution(hostName, looking)
-        resolutionReceiver.resolutionBegan(resolution)
-        looking.add_done_callback(done)
-        return resolution
+def _call_in_loop(
+    loop: asyncio.AbstractEventLoop, work: Callable[..., object], *arguments: object
+) -> None:
+    with suppress(RuntimeError):  # the loop was closed during the lookup
+        loop.call_soon_threadsafe(work, *arguments)

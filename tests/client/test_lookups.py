@@ -137,6 +137,35 @@ def test_a_member_stops_while_a_lookup_hangs(tmp_path, member):
     assert status == -signal.SIGTERM
 
 
+CLIENTS = {
+    "sync": """
+from kvdb.client import Unavailable, sync
+with sync.Client("http://silent.invalid:1", timeout=0.5) as client:
+    try:
+        client.get("/k")
+    except Unavailable:
+        sys.exit(42)
+""",
+    "aio": """
+import asyncio
+from kvdb.client import Unavailable, aio
+async def main():
+    async with aio.Client("http://silent.invalid:1", timeout=0.5) as client:
+        await client.get("/k")
+try:
+    asyncio.run(main())
+except Unavailable:
+    sys.exit(42)
+""",
+}
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.slow
+def test_a_program_exits_while_a_lookup_of_its_client_hangs(tmp_path, client):
+    assert status_after_a_lookup(tmp_path, CLIENTS[client], []) == 42
+
+
 @pytest.mark.parametrize("scheme", ["http", "https"], ids=["blocking", "reactor"])
 @pytest.mark.parametrize(
     ("timeout", "number", "status"), [(600, signal.SIGINT, 130), (0.5, None, 6)]
