@@ -46,6 +46,7 @@ class Scrape:
     calls: Calls
     space: Space | None
     expiries: Iterable[tuple[str, float]]
+    dropped_log_lines: int
 
     def matches(self) -> dict[int, int]:
         """How far the logs go of those that have responded to this leader."""
@@ -356,6 +357,12 @@ METRICS: Final = (
         GAUGE,
         lambda s: len(s.site.open),
         "Number of open client connections.",
+    ),
+    Row(
+        "kvdb_log_lines_dropped",
+        COUNTER,
+        lambda s: s.dropped_log_lines,
+        "Number of log lines that could not be written in time or at all.",
     ),
     Row(
         "kvdb_grpc_calls",

@@ -27,6 +27,7 @@ from kvdb.http.site import Site
 from kvdb.node.node import Node
 from kvdb.peer.peers import Peers
 from kvdb.server.etcd_metrics import ETCD_METRICS
+from kvdb.server.log_queue import LogQueue
 from kvdb.server.metric_table import COUNTER, HISTOGRAM, METRICS, Row, Scrape
 from kvdb.telemetry.histogram import BOUNDS
 
@@ -37,6 +38,7 @@ class Metrics(Collector):
     The metrics of one node.
 
     @ivar expiries: returns when certificates expire, by port.
+    @ivar log_queue: None if the log is not written through a queue.
     @ivar site: its HTTP server; None until it is started.
     """
 
@@ -44,6 +46,7 @@ class Metrics(Collector):
     peers: Peers
     expiries: Callable[[], Iterable[tuple[str, float]]] = tuple
     has_etcd_names: bool = False
+    log_queue: LogQueue | None = None
     site: Site | None = None
     _registry: CollectorRegistry = field(init=False)
 
@@ -78,6 +81,7 @@ class Metrics(Collector):
             calls=self.site.calls,
             space=fullest[1] if fullest else None,
             expiries=self.expiries(),
+            dropped_log_lines=self.log_queue.dropped if self.log_queue else 0,
         )
         for row in METRICS + ETCD_METRICS * self.has_etcd_names:
             yield _metric(row, row.read(scrape))

@@ -53,6 +53,7 @@ from kvdb.rest.server import make_site
 from kvdb.server import logs
 from kvdb.server.entry import terminate
 from kvdb.server.host import Host, RealHost
+from kvdb.server.log_queue import LogQueue
 from kvdb.server.metrics import Metrics
 from kvdb.server.options import Options
 from kvdb.server.preflight import StartupError, allow_open_files, cannot_listen, check
@@ -265,7 +266,9 @@ class HTTPService(Service):
         settings: Settings,
         security: Security,
         node_service: NodeService,
+        log_queue: LogQueue | None,
     ) -> None:
+        self._log_queue = log_queue
         self._host = host
         self._security = security
         self._reactor = host.reactor
@@ -296,7 +299,9 @@ class HTTPService(Service):
         )
         peers = self._node_service.peers
         assert peers is not None, "the node has its connections"
-        metrics = Metrics(node, peers, security.expiries, settings.etcd_metrics)
+        metrics = Metrics(
+            node, peers, security.expiries, settings.etcd_metrics, self._log_queue
+        )
         self._rates = rates = RecentRates(self._reactor, node)
         self.site = make_site(
             node,
@@ -370,7 +375,8 @@ class Kvdb(MultiService):
         log_service = LogService(host, settings)
         store_service = StoreService(host, settings, log_service)
         self.node_service = NodeService(host, settings, security, store_service)
-        self.http = HTTPService(host, settings, security, self.node_service)
+        log_queue = None if process_log is None else process_log.queue
+        self.http = HTTPService(host, settings, security, self.node_service, log_queue)
         for name, service in (
             ("security", security),
             ("log", log_service),

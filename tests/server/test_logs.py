@@ -448,6 +448,23 @@ def test_a_node_that_fails_exits_although_nobody_reads_its_log(tmp_path: Path) -
     assert ended.returncode == 1
 
 
+@pytest.mark.slow
+def test_dropped_lines_are_counted_in_a_metric(tmp_path: Path) -> None:
+    node = single(tmp_path)
+    command = [TWISTD, "-n", "--pidfile=", "--logfile=/dev/full", "kvdb", *node.options]
+
+    def has_dropped_lines() -> bool:
+        metrics = ask("GET", node.url + "/metrics").body
+        return bool(re.search(rb"\nkvdb_log_lines_dropped_total [1-9]", metrics))
+
+    with subprocess.Popen(command, cwd=tmp_path) as process:
+        try:
+            until(lambda: serves(node), "it serves")
+            until(has_dropped_lines, "dropped lines are counted")
+        finally:
+            process.kill()
+
+
 # Secrets.
 
 MARK = "Zq7mark"
