@@ -56,6 +56,7 @@ class Backend:
     sorting: SortMemory = field(factory=SortMemory)
     _header: ResponseHeader = field(factory=ResponseHeader)
     _encoded: tuple[int, int, bytes] = (-1, -1, b"")
+    _encoded_rotation: int = 0
 
     def header(self, revision: int | None = None) -> ResponseHeader:
         """The header of a response, by default with the newest revision."""
@@ -70,6 +71,10 @@ class Backend:
     def encoded_header(self, revision: int) -> bytes:
         """A serialized response with nothing but its header."""
         term = self.database.term()
+        rotation = self.database.store.id_rotation
+        if rotation != self._encoded_rotation:
+            # The founders of a cluster settle the form of its ids within a term.
+            self._encoded_rotation, self._encoded = rotation, (-1, -1, b"")
         if self._encoded[:2] != (term, revision):
             # A member that joins learns its cluster within a term.
             if term != self._encoded[0] or not self._header.cluster_id:

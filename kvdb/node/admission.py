@@ -3,6 +3,7 @@ Admission of peers.
 
 Rule: a member whose data directory is not the recorded one, or is an older copy of it,
 is refused: it may have forgotten a vote (docs/internals/architecture.md, instances).
+So is a founder whose release starts a cluster at another revision than this member did.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from attrs import define, field
 
 from kvdb.node.peer_starts import PeerStarts
 from kvdb.node.pump import PumpObserver
-from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, admit
+from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode, admit
+from kvdb.store.member_ids import ROTATION_FORMAT
+from kvdb.store.releases import FOUNDING_VERSION, STORE_FORMATS
 from kvdb.store.store import Store
 from kvdb.wal.starts import NO_INSTANCE
 
@@ -36,9 +39,22 @@ class Admission(PumpObserver):
         )
         peer = hello.identity
         if refusal is None and peer.node_id in self.store.members:
+            if hello.max_version < FOUNDING_VERSION <= self.store.known_version:
+                return self._refuse_earlier_founder(peer.node_id)
+            if hello.max_version < STORE_FORMATS[ROTATION_FORMAT]:
+                # This cannot wait for a tick: the peer may serve clients before it.
+                self.store.id_form.expect_no_rotation()
             self._seen_instances.setdefault(peer.node_id, peer.instance_id)
             self.peer_starts.met(peer, self.store.members)
         return refusal
+
+    def _refuse_earlier_founder(self, node_id: int) -> Refusal:
+        return Refusal(
+            RefusalCode.UNSUPPORTED_VERSION,
+            f"member {node_id} runs release 0.1.0 or an earlier one, and member"
+            f" {self.identity.node_id} has data that a later release began: see"
+            " docs/operating/upgrades.md, 'New clusters'",
+        )
 
     def instance_of(self, node_id: int) -> int:
         """

@@ -32,15 +32,13 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.member_ids import ID_ROTATION, MemberIdForm
+from kvdb.store.member_ids import MemberIdForm
 from kvdb.store.record_codec import (
     decode_conf_state,
     decode_member,
     encode_conf_state,
     encode_member,
 )
-
-__all__ = ["ID_ROTATION", "MemberTable"]
 
 _CONF_STATE_KEY: Final = b"mc"
 _U64: Final = struct.Struct(">Q")

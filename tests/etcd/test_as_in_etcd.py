@@ -12,7 +12,7 @@ from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import Code, error_of
 from kvdb.etcd.messages import METHODS, RangeResponse
 from kvdb.store.commands import Compact, GrantLease, Put, SetAlarm
-from kvdb.store.members import ID_ROTATION
+from kvdb.store.member_ids import ID_ROTATION
 from tests.etcd.calling import Stream, backend_of
 from tests.etcd.test_auth import Member
 from tests.etcd.test_rights import BY_NAME
@@ -116,6 +116,15 @@ def test_member_ids_stay_in_an_existing_cluster():
         backend = backend_of(server.database, server.clock)
         assert backend.header().member_id == shown
         assert {backend.node_of(one) for one in (shown, 2**63 + 1, 1)} == {1}
+
+
+def test_the_cached_header_follows_the_form_of_member_ids():
+    server = Server(store=as_left_by_earlier_release(Server().database.store.engines))
+    backend = backend_of(server.database, server.clock)
+    plain = backend.encoded_header(5)
+    server.database.store.id_form.expect_rotation()
+    fresh = backend_of(server.database, server.clock)
+    assert backend.encoded_header(5) == fresh.encoded_header(5) != plain
 
 
 @pytest.mark.parametrize("name", ["Snapshot", "Hash", "HashKV", "Defragment"])
