@@ -9,7 +9,8 @@ read afterwards, at the revision before it, with the changes that precede each r
          +--- the same walk again ---------+--> TxnResponse
 
 Rules: a transaction that changes nothing is a read, and does not go through the log;
-the responses are those of etcd, also in what their headers contain.
+the responses are those of etcd, also in what their headers contain.  One whose response
+is too large is refused before it is proposed (`kvdb.etcd.txn_preview`).
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ from kvdb.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
+from kvdb.etcd.txn_preview import most_records, predict
 from kvdb.etcd.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.http.turns import Steps
@@ -65,7 +67,7 @@ from kvdb.queries.range_query import (
 )
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.commands import Outcome
-from kvdb.store.record_codec import encode_record
+from kvdb.store.record_codec import RECORD, encode_record
 from kvdb.store.transaction import (
     MAX_DEPTH,
     Compare,
@@ -272,10 +274,12 @@ class _Responder:
     @ivar branches: which branches were taken.
     @ivar waiting: reads to carry out in slices, with the responses that they fill.
     @ivar size: of the records in the response, in bytes.
+    @ivar has_committed: whether changes have been applied, and not just predicted.
     """
 
     reads: TransactionReads
     branches: Iterator[int]
+    has_committed: bool
     waiting: list[tuple[Any, RangeQuery, Any, bool]] = field(factory=list)
     size: int = 0
 
@@ -308,6 +312,8 @@ class _Responder:
         count = len(found)
         if query.count_only or not all(query.selects(one) for _, one in found):
             found = []
+        if request.keys_only:
+            found = [(key, record[: RECORD.size]) for key, record in found]
         result = RangeResult(reads.revision, count, False, found)
         self.fill(part, result, request.keys_only)
 
@@ -343,8 +349,9 @@ class _Responder:
 
     def too_large(self) -> EtcdError:
         """The error for a response that is too large."""
-        if not self.reads.has_changed:
+        if not self.has_committed:
             return errors.request_too_large()
+        # The keys have grown since the preview.
         return errors.response_too_large()
 
 
@@ -412,11 +419,15 @@ class Txn:
         def read(_: object) -> TxnResponse | Deferred[Any]:
             return self._respond(request, command, database.store.evaluate(command))
 
-        def write() -> Pending:
-            return Pending(
+        def write(_: object = None) -> Pending | Deferred[Any]:
+            pending = Pending(
                 partial(database.write_for, command),
                 partial(self._respond, request, command),
             )
+            if most_records(request) * backend.max_request_bytes <= MAX_RESPONSE_BYTES:
+                return pending
+            checked = self._check_response_size(request, command)
+            return checked.addCallback(lambda _: pending.as_deferred())
 
         def needs() -> list[Need]:
             return list(needs_of(request))
@@ -426,18 +437,39 @@ class Txn:
         if backend.permissions.is_open:
             return write()
         allowed = backend.linearize(caller, needs(), *leases_of(command))
-        return allowed.addCallback(lambda _: write().as_deferred())
+        return allowed.addCallback(write).addCallback(
+            lambda made: made.as_deferred() if isinstance(made, Pending) else made
+        )
+
+    @inlineCallbacks
+    def _check_response_size(
+        self, request: TxnRequest, command: Transaction
+    ) -> Steps[None]:
+        """@raise EtcdError: the response would be too large."""
+        backend = self.kv.backend
+        if backend.permissions.is_open:  # otherwise a barrier has just been passed
+            yield backend.barrier()
+        yield backend.turns.turn()
+        backend.database.store.admit_range()
+        outcome = predict(backend.database.store, command)
+        if outcome is not None:
+            yield self._respond(request, command, outcome, is_preview=True)
 
     def _respond(
-        self, request: TxnRequest, command: Transaction, outcome: Outcome
+        self,
+        request: TxnRequest,
+        command: Transaction,
+        outcome: Outcome,
+        is_preview: bool = False,
     ) -> TxnResponse | Deferred[Any]:
         """The response, made in the turn of the outcome except for what is read."""
         check_outcome(outcome)
         response = TxnResponse(header=self.kv.backend.header(outcome.revision))
         reads = TransactionReads(self.kv.backend.database.store, command, outcome)
-        responder = _Responder(reads, iter(outcome.results))
+        has_committed = reads.has_changed and not is_preview
+        responder = _Responder(reads, iter(outcome.results), has_committed)
         try:
-            with after_commit(reads.has_changed):
+            with after_commit(has_committed):
                 responder.respond(request, response)
         except BaseException:
             responder.reads.close()
@@ -454,7 +486,7 @@ class Txn:
                 yield turns.turn()
                 if responder.size > SMALL_BYTES:
                     yield slot.take(turns)
-                with after_commit(responder.reads.has_changed):
+                with after_commit(responder.has_committed):
                     result = yield run_query_patiently(query, view, turns, memory, slot)
                 responder.fill(part, result, keys_only)
         except TooLarge as error:

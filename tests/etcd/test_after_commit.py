@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.database import OutcomeUnknown, Stopping, Unavailable
-from kvdb.etcd import range_stream
+from kvdb.etcd import range_stream, txn
 from kvdb.etcd.calls import call_unary
 from kvdb.etcd.elections import Elections
 from kvdb.etcd.kv import KV
@@ -231,6 +231,35 @@ def test_large_reads_wait_for_memory(monkeypatch):
         found = response.responses[1].response_range
         assert len(found.kvs) == found.count == 400
     assert (memory.slots.tokens, memory.left) == (2, 0)
+
+
+def test_a_response_that_would_be_too_large_is_refused_before_the_commit(monkeypatch):
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 1000)
+    monkeypatch.setattr(range_query, "MAX_SORTED_BYTES", 5000)
+    member = Member()
+    member.fill(10, bytes(1000))
+    put, read = {"request_put": {"key": b"a"}}, {"request_range": QUEUE}
+    error = member.call(member.txn, TxnRequest(success=[put, read]))
+    assert error.text == "etcdserver: request is too large"
+    assert member.store.get(b"a") is None
+    # Only the branch that is taken counts, with the changes that precede each read.
+    delete = {"request_delete_range": QUEUE}
+    request = TxnRequest(success=[put, delete, read], failure=[read])
+    assert member.call(member.txn, request).responses[1].response_delete_range.deleted
+
+
+def test_a_response_that_grows_too_large_says_that_the_changes_were_made(monkeypatch):
+    monkeypatch.setattr(txn, "MAX_RESPONSE_BYTES", 5000)
+    member = Member()
+    member.fill(100)
+    put, read = {"request_put": {"key": b"a"}}, {"request_range": QUEUE}
+    result = member.begin(member.txn, TxnRequest(success=[put, read, read]))
+    while not member.store.open_ranges:
+        member.turn()
+    member.fill(100, bytes(1000))
+    member.finish()
+    assert result[0].value.text.endswith("the changes were made")
+    assert member.store.get(b"a") is not None
 
 
 def test_a_damaged_store_after_the_commit_is_an_unknown_outcome():

@@ -139,9 +139,10 @@ def test_all_reads_together_are_bounded(
     world.txn(put(b"a", bytes(1_000)))
     assert len(world.txn(*[get(b"a", end)] * 5)["responses"]) == 5
     assert world.txn(*[get(b"a", end)] * 6) == "etcdserver: request is too large"
-    made = world.txn(put(b"b"), *[get(b"a", end)] * 6)
-    assert made == "etcdserver: the response is too large, the changes were made"
-    assert world.database.store.get(b"b") is not None
+    refused = world.txn(put(b"b"), *[get(b"a", end)] * 6)
+    assert refused == "etcdserver: request is too large"
+    assert world.database.store.get(b"b") is None
+    assert world.txn(put(b"b"), *[get(b"a", end, keys_only=True)] * 6)["succeeded"]
     assert not world.database.store.open_ranges
 
 
