@@ -32,7 +32,7 @@ SKIPPED_ONE_BY_ONE: Final = 8
 skipped by a search."""
 
 
-@define(slots=True, eq=False)
+@define(slots=True, eq=False, repr=False)
 class RangeView:
     """
     @ivar revision: the one as of which keys are read.

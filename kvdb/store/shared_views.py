@@ -31,7 +31,7 @@ a new view, which spares the earlier readers a scan of the history."""
 Scan = Generator[Pair, None, None]
 
 
-@define(slots=True, eq=False)
+@define(slots=True, eq=False, repr=False)
 class SharedView:
     """
     The content of an engine at one revision, for any number of readers.
@@ -71,7 +71,7 @@ class SharedView:
         self.replaced.close()
 
 
-@define(slots=True, eq=False)
+@define(slots=True, eq=False, repr=False)
 class SharedViews:
     """The open views of a store."""
 
