@@ -53,6 +53,14 @@ groups:
           summary: "{{ $labels.instance }} raises alarms"
           description: "GET /_/status of it tells them, and what to do."
 
+      - alert: KvdbNotReady
+        expr: kvdb_server_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready for clients"
+          description: "The metric kvdb_server_condition and GET /_/ready name its conditions."
+
       - alert: KvdbProposalsFail
         expr: sum by (job, instance) (rate(kvdb_server_proposals_failed_total[5m])) > 0.1
         for: 5m

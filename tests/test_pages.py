@@ -64,3 +64,15 @@ def test_the_list_of_pages_has_each_page_once() -> None:
     listed = re.findall(r"\]\((\w+/[\w-]+\.md)\)", index.read_text())
     pages = (ROOT / "docs").glob("*/*.md")
     assert sorted(listed) == sorted(str(p.relative_to(ROOT / "docs")) for p in pages)
+
+
+def test_every_guarantee_names_tests_that_exist() -> None:
+    page = (ROOT / "docs/using/guarantees.md").read_text()
+    tables = re.findall(r"^\| \w+ \| test \|\n.*\n((?:\|.*\n)+)", page, re.MULTILINE)
+    rows = [row for table in tables for row in table.splitlines()]
+    assert rows
+    for row in rows:
+        named = re.findall(r"`([\w/]+\.py)::(\w+)`", row)
+        assert named, row
+        for path, test in named:
+            assert f"def {test}(" in (ROOT / "tests" / path).read_text(), test

@@ -36,6 +36,7 @@ from kvdb.client.errors import (
 from kvdb.client.model import Health, Status
 from kvdb.client.testing import FakeCluster
 from kvdb.database import OutcomeUnknown as UnknownInside
+from kvdb.health import Condition
 from kvdb.key_range import KeyRange
 from kvdb.store.backup import BackupHeader, encode_header
 from tests.client.scripted import answer, backup, put_script, stream, then_cut
@@ -379,6 +380,14 @@ def test_status(shell: Shell) -> None:
     found = shell.json("status")
     assert [one["id"] for one in found["members"]] == [1, 2, 3]
     assert [one["id"] for one in found["status"]] == [1, 2]
+
+
+@pytest.mark.parametrize("condition", Condition)
+def test_status_shows_conditions(shell: Shell, condition: Condition) -> None:
+    shell.cluster.members[2]._database.health.update({condition: "the reason"})
+    _, out = shell.run("status")
+    assert f"conditions, member 2: {condition.value}\n".encode() in out
+    assert out.count(b"conditions") == 1
 
 
 def test_status_shows_alarms(shell: Shell) -> None:

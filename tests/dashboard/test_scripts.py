@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kvdb.health import Condition
 from tests.dashboard.browser import open_page
 from tests.support.processes import LocalCluster
 
@@ -227,6 +228,14 @@ UNKNOWN: dict[str, Any] = dict.fromkeys(
             status(*map(member, (1, 2, 3)), alarms=["full"]),
             "bad",
             "There are active alarms",
+        ),
+        *(
+            (
+                status(member(1), member(2), member(3, conditions=[condition.value])),
+                "warn",
+                "Member 3 is not healthy",
+            )
+            for condition in Condition
         ),
     ],
 )
