@@ -1399,8 +1399,8 @@ MUTANTS: Final = (
     Mutant(
         "a part of a deletion ends before its long record",
         "queries/deletion.py",
-        'high = key + b"\\0"',
-        "high = key",
+        'return key + b"\\0"',
+        "return key",
         tests="tests/queries/test_part_ends.py",
     ),
     Mutant(
@@ -1548,15 +1548,29 @@ MUTANTS: Final = (
     Mutant(
         "a lock waits for itself",
         "etcd/queue.py",
-        "                before = yield self.newest(place.created - 1)\n",
-        "                before = yield self.newest(place.created)\n",
+        "            before = yield self.newest(place.created - 1)\n",
+        "            before = yield self.newest(place.created)\n",
         tests="tests/etcd/test_coordination.py",
     ),
     Mutant(
         "a lock is given to a client whose lease has ended",
         "etcd/queue.py",
-        "            if record is None or record.create_revision != place.created:\n",
-        "            if record is not None and record.create_revision != place.created:\n",
+        "        if record is None or record.create_revision != place.created:\n",
+        "        if record is not None and record.create_revision != place.created:\n",
         tests="tests/etcd/test_coordination.py",
+    ),
+    Mutant(
+        "a view is reopened although its readers' history was swept",
+        "store/shared_views.py",
+        " and view.oldest_read >= swept",
+        "",
+        tests="tests/etcd/test_after_commit.py",
+    ),
+    Mutant(
+        "a view for a committed transaction counts as a slow reader's",
+        "store/store_reads.py",
+        "        self.open_ranges.add(view)\n",
+        "        self.open_ranges.add(view)\n        view.hold()\n",
+        tests="tests/etcd/test_after_commit.py",
     ),
 )
