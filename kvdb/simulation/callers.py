@@ -33,7 +33,10 @@ class Caller:
         `GrpcConversation`, from the callback for responses.
     @ivar members: returns the ids of the members to which it may send requests.
     @ivar patience: the timeout of a request, in seconds.
+    @ivar is_premature: given a member and when a request was sent to it, returns
+        whether that member cannot have given up waiting for the outcome yet.
     @ivar to: the member that was asked last.
+    @ivar asked_at: the virtual time at which the last request began.
     @ivar was_sent: whether the last request was sent; if not, nothing was done.
     """
 
@@ -42,7 +45,9 @@ class Caller:
     protocol: Callable[[Callable[[Any], None]], Protocol]
     members: Callable[[], Sequence[int]]
     patience: float
+    is_premature: Callable[[int, float], bool] = lambda node, sent: False
     to: int = 0
+    asked_at: float = 0.0
     was_sent: bool = False
     _conversation: Any = None
     _then: Callable[[Any], None] | None = None
@@ -76,6 +81,7 @@ class Caller:
         assert self._then is None, "one request at a time"
         self._then = then
         self.was_sent = False
+        self.asked_at = self.reactor.timeline.now
         self._asked += 1
         asked = self._asked
         self._timer = self.reactor.callLater(self.patience, self._abandon, asked)
@@ -176,6 +182,12 @@ class Client:
 
     def result_of(self, reply: Any) -> Result:
         """What a response says, or that there is none."""
-        if reply is None and not self.caller.was_sent:
+        caller = self.caller
+        if reply is None:
+            return Result.UNKNOWN if caller.was_sent else Result.REFUSED
+        result = result_of(reply)
+        if result is Result.UNKNOWN and caller.is_premature(caller.to, caller.asked_at):
+            # Over gRPC, a refusal and an unknown outcome can have the same text.  This
+            # error is too early for a timeout, so the request must not be applied.
             return Result.REFUSED
-        return result_of(reply)
+        return result

@@ -61,7 +61,9 @@ class Workload:
     @ivar tokens: the share of writes with an idempotency key.
     @ivar transaction_clients, lease_clients: further clients, see
         `kvdb.simulation.transaction_clients` and `kvdb.simulation.lease_clients`.
-    @ivar compactions: the share of compactions among the requests of the former.
+    @ivar lease_holders: clients that keep trying to renew one lease each.
+    @ivar compactions: the share of compactions among the requests of the
+        transaction clients.
     @ivar grpc_watchers: how many of the watchers use gRPC.
     @ivar watches_ranges: whether watchers select a part of the keys.
     """
@@ -80,6 +82,7 @@ class Workload:
     big_values: float = 0.02
     transaction_clients: int = 0
     lease_clients: int = 0
+    lease_holders: int = 0
     compactions: float = 0.02
     grpc_watchers: int = 0
     watches_ranges: bool = False

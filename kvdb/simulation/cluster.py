@@ -36,26 +36,35 @@ from kvdb.simulation.grpc_calls import GrpcConversation
 from kvdb.simulation.grpc_watchers import GrpcWatcher
 from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
 from kvdb.simulation.http_calls import Conversation, Reply
-from kvdb.simulation.lease_clients import PAUSE_SECONDS, LeaseBook, LeaseClient
+from kvdb.simulation.lease_clients import (
+    PAUSE_SECONDS,
+    LeaseBook,
+    LeaseClient,
+    LeaseHolder,
+)
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import (
     BIT_FLIPPED,
+    CORRUPT_STORE,
     ROLLED_BACK,
     SYNC_FAILS,
     Machine,
     address,
     peer_url,
 )
+from kvdb.simulation.model import Request
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
 from kvdb.simulation.observer import Observer, Tap
-from kvdb.simulation.request_forms import GRPC, JSON
+from kvdb.simulation.request_forms import GRPC, JSON, Form
 from kvdb.simulation.timeline import Timeline
 from kvdb.simulation.transaction_clients import (
     ACCOUNTS,
     RequestHistory,
     TransactionClient,
+    Visitor,
 )
 from kvdb.simulation.watchers import EventWatcher, SimulatedWatcher, WatchedRange
+from kvdb.store.engine.base import EngineDamaged
 from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.journal import LogClosed
 from kvdb.wal.segment import CorruptLog
@@ -72,11 +81,16 @@ OPERATOR_SECONDS: Final = 6.0
 PROBE_SECONDS: Final = 0.15
 """Seconds between reads from an isolated member."""
 
+PREMATURE_SHARE: Final = 0.25
+"""The share of the request timeout within which no member times a request out, even
+with the fastest clock and the slowest CPU."""
+
 LOOK_SECONDS: Final = 0.02
 """Seconds between two checks of a condition."""
 
 FIRST_TRANSACTION_CLIENT: Final = 100
 FIRST_LEASE_CLIENT: Final = 200
+FIRST_VISITOR: Final = 1000
 """The numbers of further clients begin here."""
 
 EVENT_RANGES: Final = ((ALL_KEYS,), (ACCOUNTS,))
@@ -90,10 +104,18 @@ GRPC_RANGES: Final = (
 REPLACED: Final = {
     BIT_FLIPPED: "flipped bits detected",
     ROLLED_BACK: "older copies detected",
+    CORRUPT_STORE: "members stopped by a corrupt block",
 }
 """Excuses after which a member is replaced, and the counter of each."""
 
-EXPECTED_FAILURES: Final = (Crashed, CorruptLog, DiskFull, LogClosed, SyncFailed)
+EXPECTED_FAILURES: Final = (
+    Crashed,
+    CorruptLog,
+    DiskFull,
+    EngineDamaged,
+    LogClosed,
+    SyncFailed,
+)
 """Errors that a node may log with a traceback: those of its disk."""
 
 
@@ -119,6 +141,7 @@ class Plan:
 class Cluster:
     """
     @ivar counts: events of the run, by name.
+    @ivar visitors: clients that a fault has brought, each for a single request.
     @ivar destroyed: members whose data are lost, to be replaced.
     @ivar mended: whether the phase with faults is over.
     @ivar at_rest: what is done after the checks of a run.
@@ -137,6 +160,7 @@ class Cluster:
     clients: list[SimulatedClient] = field(factory=list)
     transaction_clients: list[TransactionClient] = field(factory=list)
     lease_clients: list[LeaseClient] = field(factory=list)
+    visitors: list[TransactionClient] = field(factory=list)
     requests: RequestHistory = field(factory=RequestHistory)
     leases: LeaseBook = field(factory=LeaseBook)
     watchers: list[SimulatedWatcher] = field(factory=list)
@@ -158,7 +182,11 @@ class Cluster:
         self.network.split = plan.split
         self.chronicle = Chronicle(self.moment)
         self.observer = Observer(
-            self.counts, self.trace, self._change_is_pending, self.chronicle
+            self.counts,
+            self.trace,
+            self._change_is_pending,
+            self.chronicle,
+            self.leases.outages,
         )
         self.keyspace = Keyspace(workload=plan.workload)
         self.operator = Operator(self)
@@ -172,7 +200,10 @@ class Cluster:
         for number in range(plan.workload.transaction_clients):
             self.transaction_clients.append(self._transaction_client(number))
         for number in range(plan.workload.lease_clients):
-            self.lease_clients.append(self._lease_client(number))
+            self.lease_clients.append(self._lease_client(number, LeaseClient))
+        for _ in range(plan.workload.lease_holders):
+            holder = self._lease_client(len(self.lease_clients), LeaseHolder)
+            self.lease_clients.append(holder)
 
     def random(self, purpose: str) -> Random:
         """The random source for one purpose."""
@@ -185,7 +216,14 @@ class Cluster:
             protocol=protocol,
             members=self.who_responds,
             patience=self.plan.workload.patience,
+            is_premature=self._is_premature,
         )
+
+    def _is_premature(self, node: int, sent: float) -> bool:
+        """See `Caller.is_premature`."""
+        shortest = PREMATURE_SHARE * self.plan.node.request_timeout
+        is_early = self.timeline.now - sent < shortest
+        return is_early and self.machines[node].has_served_since(sent)
 
     def _lives_of(self, node: int) -> int:
         return self.machines[node].lives
@@ -240,9 +278,28 @@ class Cluster:
             form=form,
         )
 
-    def _lease_client(self, number: int) -> LeaseClient:
+    def visit(self, node_id: int, form: Form, request: Request) -> None:
+        """Send one request to a member from a new client, which then hangs up."""
+        request.client = FIRST_VISITOR + len(self.visitors)
+        random = self.random(f"visitor {request.client}")
+        visitor = Visitor(
+            number=request.client,
+            random=random,
+            caller=self._caller("10.5.0.1", random, form.protocol),
+            pause=0.0,
+            counts=self.counts,
+            keyspace=self.keyspace,
+            history=self.requests,
+            life_of=self._lives_of,
+            form=form,
+        )
+        self.visitors.append(visitor)
+        self.network.up.add(visitor.caller.reactor.host)
+        visitor.do(request, node_id)
+
+    def _lease_client(self, number: int, make: type[LeaseClient]) -> LeaseClient:
         random = self.random(f"lease client {number}")
-        return LeaseClient(
+        return make(
             number=FIRST_LEASE_CLIENT + number,
             random=random,
             caller=self._caller(f"10.4.0.{number + 1}", random, GrpcConversation),
@@ -261,7 +318,7 @@ class Cluster:
 
     def moment(self) -> Moment:
         """The current moment."""
-        clocks = {node: one.reactor.seconds() for node, one in self.machines.items()}
+        clocks = {node: one.reactor.peek() for node, one in self.machines.items()}
         return Moment(self.timeline.now, clocks)
 
     # Machines.
@@ -307,11 +364,17 @@ class Cluster:
         self.timeline.after(delay, self.start, machine)
 
     def _observe(self, machine: Machine) -> None:
-        if self.broken is None:
-            try:
-                self.observer.look(machine)
-            except Violation as error:
-                self.fail(error)
+        if self.broken is not None:
+            return
+        # The observer's reads must not be the ones that find a corrupt block.
+        engine = machine.memory.current
+        corrupt_keys, engine.corrupt_keys = engine.corrupt_keys, frozenset()
+        try:
+            self.observer.look(machine)
+        except Violation as error:
+            self.fail(error)
+        finally:
+            engine.corrupt_keys = corrupt_keys
 
     def _ended(self, machine: Machine, why: str, status: int) -> None:
         node_id = machine.node_id
@@ -336,6 +399,19 @@ class Cluster:
         machine.excuses.pop(SYNC_FAILS, None)
         machine.filesystem.space = None
         self.start_later(machine, 0.5)
+
+    def may_destroy(self) -> bool:
+        """Whether a voter's data may be destroyed: all must be healthy and known."""
+        voters = self.voters()
+        if len(voters) < 3 or self.destroyed or self.operator.tasks:
+            return False
+        well = [m for m in self.up() if m.node_id in voters and not m.is_excused]
+        return len(well) == len(voters) and all(
+            member.instance_id
+            for machine in well
+            if machine.node is not None
+            for member in machine.node.replica.store.members.values()
+        )
 
     def destroy(self, machine: Machine) -> None:
         """Give up a member's data and have it replaced."""
@@ -536,9 +612,9 @@ class Operator:
         self.cluster.trace(f"the operator replaces member {node_id}")
         self._until_done(f"/{node_id}", "DELETE", "", self.add)
 
-    def transfer(self, to: int) -> None:
-        """Request a transfer of leadership, once."""
-        self._ask("POST", "/_/leader", f'{{"id": {to}}}', "", lambda reply: None)
+    def transfer(self, to: int, via: int = 0) -> None:
+        """Request a transfer of leadership, once, from member `via`; 0 to draw one."""
+        self._ask("POST", "/_/leader", f'{{"id": {to}}}', "", lambda reply: None, via)
 
     def update(self, node_id: int, url: str, then: Callable[[], None]) -> None:
         """Change the peer URL of a member."""

@@ -15,6 +15,7 @@ from typing import Final
 
 from attrs import evolve
 
+from kvdb.database import Unavailable
 from kvdb.key_range import ALL_KEYS
 from kvdb.node.disk_health import SPARE_SEGMENTS
 from kvdb.offline.restore import write_pairs
@@ -22,6 +23,7 @@ from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import (
+    CORRUPT_STORE,
     DATA,
     DISK_FULL,
     PEER_PORT,
@@ -61,10 +63,14 @@ def _require(cluster: Cluster, condition: Callable[[], bool], what: str) -> None
 
 def _backup(cluster: Cluster, random: Random) -> bool:
     """It is read only at the end: nothing that happens meanwhile may be in it."""
-    nodes = [m.node for m in cluster.up() if m.node and m.node.store.members]
+    intact = [m.node for m in cluster.up() if CORRUPT_STORE not in m.excuses]
+    nodes = [node for node in intact if node and node.store.members]
     if not nodes:
         return False
-    backup = random.choice(nodes).open_backup()
+    try:
+        backup = random.choice(nodes).open_backup()
+    except Unavailable:
+        return False  # the member is replaying its log, or cannot apply entries
     size = random.choice([1, 3])
     cluster.at_rest.append(
         partial(_restore, cluster, backup.pieces, backup.revision, size)

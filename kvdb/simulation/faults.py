@@ -20,6 +20,7 @@ from attrs import frozen
 
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.crossings import CROSSINGS
+from kvdb.simulation.degradations import DEGRADATIONS
 from kvdb.simulation.machine import (
     BAD_READS,
     BIT_FLIPPED,
@@ -340,22 +341,8 @@ def _hung_disk(cluster: Cluster, machine: Machine, random: Random) -> None:
     )
 
 
-def _may_destroy(cluster: Cluster) -> bool:
-    """Whether a voter's data may be destroyed: all voters must be healthy and known."""
-    voters = cluster.voters()
-    if len(voters) < 3 or cluster.destroyed or cluster.operator.tasks:
-        return False
-    well = [m for m in cluster.up() if m.node_id in voters and not m.is_excused]
-    return len(well) == len(voters) and all(
-        member.instance_id
-        for machine in well
-        if machine.node is not None
-        for member in machine.node.replica.store.members.values()
-    )
-
-
 def _lost_disk(cluster: Cluster, random: Random) -> bool:
-    if not _may_destroy(cluster):
+    if not cluster.may_destroy():
         return False
     machine = cluster.machines[random.choice(cluster.voters())]
     cluster.destroy(machine)
@@ -392,7 +379,7 @@ def _bit_flip(cluster: Cluster, random: Random) -> bool:
     start, or be unaffected.  The last batches are left alone: damage there cannot be
     told from a torn write (docs/internals/log-format.md).
     """
-    if not _may_destroy(cluster):
+    if not cluster.may_destroy():
         return False
     machine = cluster.machines[random.choice(cluster.voters())]
     machine.lose_power()
@@ -423,7 +410,7 @@ def _rolled_back(cluster: Cluster, random: Random) -> bool:
     have recorded that start, they must reject the member; otherwise this could not be
     detected, and no fault is injected.
     """
-    if not _may_destroy(cluster):
+    if not cluster.may_destroy():
         return False
     machine = cluster.machines[random.choice(cluster.voters())]
     machine.lose_power()
@@ -431,7 +418,7 @@ def _rolled_back(cluster: Cluster, random: Random) -> bool:
     cluster.start_later(machine, random.random())
 
     def put_back() -> None:
-        if cluster.mended or not _may_destroy(cluster):
+        if cluster.mended or not cluster.may_destroy():
             return
         if not _all_have_met(cluster, machine):
             return
@@ -586,7 +573,7 @@ def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule the faults."""
 
     def strike(fault: Fault) -> None:
-        inject = (KINDS | CROSSINGS)[fault.kind]
+        inject = (KINDS | CROSSINGS | DEGRADATIONS)[fault.kind]
         if not cluster.mended and inject(cluster, Random(fault.seed)):
             cluster.counts[f"fault: {fault.kind}"] += 1
             cluster.trace(f"fault: {fault.kind}")
@@ -600,12 +587,14 @@ def mend(cluster: Cluster) -> None:
     cluster.mended = True
     network = cluster.network
     network.slow.clear()
+    network.delays.clear()
     network.heal()
     for machine in cluster.machines.values():
         disk = machine.filesystem
         disk.space, disk.hung, disk.sync_delay = None, False, 0.001
         disk.crash_at, disk.bad_reads, disk.sync_fails = 0, 0, False
         machine.excuses.pop(SYNC_FAILS, None)
+        machine.reactor.work_seconds = 0.0
         machine.reactor.run_at(1.0)
         if machine.reactor.paused:
             machine.reactor.resume()

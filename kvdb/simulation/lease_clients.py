@@ -8,7 +8,7 @@ seen.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from attrs import define, field
@@ -25,12 +25,17 @@ from kvdb.simulation.grpc_calls import GrpcReply
 from kvdb.simulation.history import Result
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.model import Request
+from kvdb.simulation.outages import Outages
 from kvdb.simulation.request_forms import GRPC
 from kvdb.simulation.transaction_clients import RequestHistory
 from kvdb.store.transaction import PutKey
 
 TIMES: Final = (2, 3, 5)
 """Times of leases, in seconds."""
+
+HELD_TIMES: Final = (5, 6, 8)
+"""TTLs of the leases that a `LeaseHolder` keeps, in seconds.  They exceed what an
+outage may cost a lease (`kvdb.simulation.outages.CHARGED_SECONDS`)."""
 
 PAUSE_SECONDS: Final = 1.0
 """The longest time between two requests of a client."""
@@ -54,9 +59,10 @@ class KnownLease:
 
 @define(slots=True, eq=False)
 class LeaseBook:
-    """All leases whose grant was acknowledged, by id."""
+    """@ivar by_id: all leases whose grant was acknowledged."""
 
     by_id: dict[int, KnownLease] = field(factory=dict)
+    outages: Outages = field(factory=Outages)
 
     def check_end(self, lease_id: int, ended: Moment) -> None:
         """
@@ -71,6 +77,13 @@ class LeaseBook:
             raise Violation(
                 f"lease {lease_id} of {lease.ttl} s ended {lasted:.3f} s after its"
                 f" renewal at {lease.renewed.now:.3f}"
+            )
+        owed = self.outages.seconds_owed(lease.renewed, ended, lease.ttl)
+        if owed > 0:
+            raise Violation(
+                f"an outage was charged to lease {lease_id} of {lease.ttl} s: it was"
+                f" renewed at {lease.renewed.now:.3f} and ended at {ended.now:.3f},"
+                f" {owed:.3f} s too early"
             )
 
 
@@ -90,7 +103,7 @@ class LeaseClient(Client):
         self.caller.choose()
         lease = self._lease
         if lease is None:
-            self._grant()
+            self._grant(TIMES)
             return
         dice = self.random.random()
         if dice < 0.35:
@@ -117,8 +130,8 @@ class LeaseClient(Client):
 
         self.caller.ask((_PREFIX + method, message), answered)
 
-    def _grant(self) -> None:
-        ttl = self.random.choice(TIMES)
+    def _grant(self, times: Sequence[int]) -> None:
+        ttl = self.random.choice(times)
         sent = self.moment()
         self._granted += 1
         # Half of the ids are chosen by the server.
@@ -136,6 +149,8 @@ class LeaseClient(Client):
 
         def renewed(response: Any) -> None:
             if response.TTL:
+                if self.book.outages.longest_since(lease.renewed) > lease.ttl:
+                    self.counts["leases that outlived an outage"] += 1
                 lease.renewed = sent
             else:
                 self._has_ended(lease)
@@ -166,3 +181,18 @@ class LeaseClient(Client):
             self.rest()
 
         self.caller.ask(GRPC.encode(request, ""), answered)
+
+
+@define(slots=True, eq=False, kw_only=True)
+class LeaseHolder(LeaseClient):
+    """Keeps trying to renew one lease, as a service that has registered itself does."""
+
+    def begin(self) -> None:
+        """Send the next request."""
+        self.caller.choose()
+        if self._lease is None:
+            self._grant(HELD_TIMES)
+        elif self.random.random() < 0.2:
+            self._put(self._lease)  # the deletion of a key shows when the lease ends
+        else:
+            self._renew(self._lease)

@@ -29,7 +29,7 @@ from kvdb.simulation.filesystem import Crashed, SimulatedFileSystem
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
 from kvdb.simulation.timeline import Timeline
 from kvdb.store.engine.base import Engines
-from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
 from kvdb.tls.reload import Files
 
 PEER_PORT: Final = 2380
@@ -41,7 +41,8 @@ DISK_FULL: Final = "the disk is full"
 BAD_READS: Final = "reads are bad"
 BIT_FLIPPED: Final = "a bit was flipped"
 ROLLED_BACK: Final = "the disk was put back"
-"""Excuses; a member that stops for one of the last two is replaced."""
+CORRUPT_STORE: Final = "a block of the store is corrupt"
+"""Excuses; a member that stops for one of the last three is replaced."""
 
 EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     SYNC_FAILS: ("could not sync",),
@@ -49,6 +50,7 @@ EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     BAD_READS: ("offset",),
     BIT_FLIPPED: ("offset", "format"),
     ROLLED_BACK: ("an older copy of itself",),
+    CORRUPT_STORE: (CORRUPT_BLOCK,),
 }
 """For each excuse, texts of which the node's reason to stop must contain one.  A
 full disk does not stop a running node; it only prevents a start."""
@@ -98,6 +100,7 @@ class Machine:
         with the time at which it expires.
     @ivar was_excused: whether an excuse applied when the node began to stop.
     @ivar lives: how often it was started.
+    @ivar started_at: the virtual time of its last start.
     @ivar boots: how often it lost power.
     @ivar clock_error: offset of the wall clock, in seconds.
     """
@@ -116,6 +119,7 @@ class Machine:
     memory: MemoryEngines = field(factory=MemoryEngines)
     service: Kvdb | None = None
     lives: int = 0
+    started_at: float = 0.0
     boots: int = 0
     clock_error: float = 0.0
     excuses: dict[str, float] = field(factory=dict)
@@ -203,6 +207,15 @@ class Machine:
         """The running node, or None."""
         return None if self.service is None else self.service.node_service.node
 
+    def has_served_since(self, since: float) -> bool:
+        """Whether one process has run since then, with no reason to drop requests."""
+        node = self.node
+        if node is None or not node.pump.running or self._stopping:
+            return False
+        if self.node_id not in node.store.members:
+            return False  # a removed member gives up its requests
+        return self.started_at <= since and not self.memory.current.damage.reason
+
     def settings(self) -> Settings:
         """The settings with which the process is started."""
         cluster: Mapping[int, str] = {n: peer_url(n) for n in self.founders}
@@ -224,6 +237,7 @@ class Machine:
         """Start the process."""
         assert self.service is None, f"machine {self.node_id} is already running"
         self.lives += 1
+        self.started_at = self.timeline.now
         self._stopping = False
         self.reactor.power_on()
         self.service = Kvdb(self.settings(), self)

@@ -7,6 +7,7 @@ that carries them out.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -98,7 +99,8 @@ class Request:
             response += f", {self.succeeded}, {list(self.results)}"
         until = "..." if self.returned == NEVER else f"{self.returned:.4f}"
         who = f"client {self.client} of node {self.node}"
-        return f"{self.invoked:.4f} - {until}  {who}: {' '.join(asked)}: {response}"
+        text = f"{self.invoked:.4f} - {until}  {who}: {' '.join(asked)}: {response}"
+        return re.sub("-{20,}", "-...", text)  # the padding of long values
 
 
 OMITTED = object()

@@ -13,6 +13,7 @@ of its connection in an event of its own machine, never within a call by another
 from __future__ import annotations
 
 import zlib
+from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final
@@ -52,6 +53,8 @@ class SimulatedTransport:
 
     @ivar other: the other end.
     @ivar buffer: bytes written here and not yet delivered there.
+    @ivar _delayed: what was written on a way with a delay (`SimulatedNetwork.delays`)
+        and is not yet in `buffer`, each with the time at which it gets there.
     """
 
     def __init__(
@@ -68,6 +71,7 @@ class SimulatedTransport:
         self.other: SimulatedTransport = self
         self.protocol: Any = None
         self.buffer = bytearray()
+        self._delayed: deque[tuple[float, bytes]] = deque()
         self.lost = False
         self.disconnecting = False
         self._gone: Callable[[Failure], None] = lambda _: None
@@ -83,6 +87,25 @@ class SimulatedTransport:
     def write(self, data: bytes) -> None:
         if self.lost or self.disconnecting or not data:
             return
+        delay = self.network.delays.get(self.way, 0.0)
+        if not delay and not self._delayed:
+            self._send(data)
+            return
+        timeline = self.network.timeline
+        due = timeline.now + delay
+        if self._delayed:
+            due = max(due, self._delayed[-1][0])  # TCP keeps the order
+        self._delayed.append((due, data))
+        timeline.at(due, self._release)
+
+    def _release(self) -> None:
+        """The delay of the oldest delayed write is over."""
+        _, data = self._delayed.popleft()
+        if not self.lost:
+            self.buffer += data
+            self.plan()
+
+    def _send(self, data: bytes) -> None:
         self.buffer += data
         if (
             self._streaming
@@ -133,7 +156,7 @@ class SimulatedTransport:
 
     def _sent(self) -> None:
         """Everything written has been delivered."""
-        if self.lost or self.buffer:
+        if self.lost or self.buffer or self._delayed:
             return
         if self._producer is not None:
             if self._producer_waits or not self._streaming:
@@ -248,6 +271,9 @@ class SimulatedNetwork:
     """
     @ivar cut: pairs of hosts (from, to) between which nothing is delivered.
     @ivar slow: factors by which the latency of such pairs is increased.
+    @ivar delays: seconds by which each write between such pairs arrives later.  Unlike
+        a cut or a slow link, a delay keeps the intervals between the writes, so the
+        receiver sees a steady stream of old messages.
     @ivar up: the hosts whose machines are running.
     @ivar least, most: the range of the latency, in seconds.
     @ivar split: the probability that only a part of the buffer is delivered.
@@ -259,6 +285,7 @@ class SimulatedNetwork:
     random: Random
     cut: set[tuple[str, str]] = field(factory=set)
     slow: dict[tuple[str, str], float] = field(factory=dict)
+    delays: dict[tuple[str, str], float] = field(factory=dict)
     up: set[str] = field(factory=set)
     least: float = 0.0002
     most: float = 0.002

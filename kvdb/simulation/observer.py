@@ -19,7 +19,8 @@ The invariants (paper: Ongaro and Ousterhout 2014):
   member can be opened.
 
 It also adds what is applied first to the chronicle, and notes since when each member
-has known the last renewal of each lease.
+has known the last renewal of each lease, when entries are committed, and what each
+member knew at each start.
 
 Rules: it reads logs and stores, and never changes them; each check costs only as much
 as has changed since the last one.
@@ -31,7 +32,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 from attrs import define, field
 
@@ -42,12 +43,21 @@ from kvdb.simulation.chronicle import Chronicle
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import BIT_FLIPPED, DATA, Machine
+from kvdb.simulation.outages import Outages
+from kvdb.simulation.stale_reads import Start
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.segment import CorruptLog
 
 Place = tuple[int, int]
 """An entry's index and term."""
+
+LEADERLESS_TIMEOUTS: Final = 1.25
+"""Election timeouts for which a member waits for a leader after its start, at least: it
+waits for three, by a clock that may run twice as fast, and counts in whole ticks."""
+
+RECOVERY_SECONDS: Final = 2.0
+"""How long after an outage, a start or an election a TTL may still begin again."""
 
 
 @define(slots=True)
@@ -93,19 +103,27 @@ class Observer:
     @ivar counts: events by name; see docs/internals/testing.md.
     @ivar trace: called with each line of the trace.
     @ivar change_is_pending: returns whether a membership change is in progress.
+    @ivar starts: the starts of each member, in order.
+    @ivar disturbed_at: the virtual time of the last start or election.
+    @ivar _most_applied: for each member, the highest index that it has ever applied,
+        and how often it had lost power when it last applied that index.
     """
 
     counts: Counter[str]
     trace: Callable[[str], None]
     change_is_pending: Callable[[], bool]
     chronicle: Chronicle
+    outages: Outages
+    starts: dict[int, list[Start]] = field(factory=dict)
+    disturbed_at: float = 0.0
     _seen: dict[int, _Seen] = field(factory=dict)
     _leaders: dict[int, tuple[int, int]] = field(factory=dict)
     _entries: dict[Place, tuple[int, EntryType, int]] = field(factory=dict)
     _committed: dict[int, int] = field(factory=dict)
     _committed_in: dict[int, int] = field(factory=dict)
     _last_committed: int = 0
-    _states: dict[int, object] = field(factory=dict)
+    _states: dict[int, tuple[Any, ...]] = field(factory=dict)
+    _most_applied: dict[int, tuple[int, int]] = field(factory=dict)
     _compacted: int = 0
 
     # After each event.
@@ -145,6 +163,8 @@ class Observer:
         if store.applied_index != seen.applied:
             self._look_at_state(machine.node_id, store, seen)
             self._look_at_leases(machine, store, seen)
+            if seen.applied >= self._most_applied.get(machine.node_id, (0, 0))[0]:
+                self._most_applied[machine.node_id] = seen.applied, machine.boots
             requeued = node.pump.proposals.requeued
             if requeued > seen.requeued:
                 self.counts["proposals carried over"] += requeued - seen.requeued
@@ -218,8 +238,23 @@ class Observer:
             self._register(machine.node_id, log, index)
         self._check_committed(machine.node_id, seen, first, seen.committed)
         self._seen[machine.node_id] = seen
+        self.disturbed_at = machine.timeline.now
+        self._note_start(machine, seen.committed)
         self._look_at_leases(machine, node.replica.store, seen)
         return seen
+
+    def _note_start(self, machine: Machine, committed: int) -> None:
+        # States are known only at the indexes at which a member ended a slice.
+        known = max((index for index in self._states if index <= committed), default=0)
+        _, boots = self._most_applied.get(machine.node_id, (0, machine.boots))
+        start = Start(
+            at=machine.timeline.now,
+            revision=self._states[known][1] if known else 0,
+        )
+        if boots != machine.boots:
+            patience = LEADERLESS_TIMEOUTS * machine.node_settings.election_timeout
+            start.may_go_back_from = start.at + patience
+        self.starts.setdefault(machine.node_id, []).append(start)
 
     def _compare_lives(
         self, machine: Machine, old: _Seen, new: _Seen, hard_state: Any
@@ -280,6 +315,7 @@ class Observer:
                 )
             self._check_durable(machine, core.term, "leads")
             self.counts["elections"] += 1
+            self.disturbed_at = machine.timeline.now
             self.trace(f"member {name} leads in term {core.term}")
             self._check_complete(name, core.term, core.log)
         if seen.role is Role.LEADER and core.role is not Role.LEADER:
@@ -387,6 +423,7 @@ class Observer:
         if high > self._last_committed:
             self.counts["entries committed"] += high - self._last_committed
             self._last_committed = high
+            self.outages.note_commit(self.chronicle.moment())
 
     # The state machine.
 
@@ -425,7 +462,7 @@ class Observer:
         leases = store.leases.by_id
         if not leases and not seen.leases:
             return
-        now = machine.reactor.seconds()
+        now = machine.reactor.peek()
         known = seen.leases
         seen.leases = {
             lease.id: known[lease.id]
@@ -436,16 +473,19 @@ class Observer:
 
     def lease_ends(self, machine: Machine) -> dict[int, float]:
         """
-        When `machine` ends each of its leases, if it leads, in virtual time.  Its clock
-        must have the right speed.
+        When `machine` ends each of its leases at the latest, if it leads, in virtual
+        time.  Its clock must have the right speed.
         """
         assert machine.node is not None, "a leader runs"
         known = self._seen[machine.node_id].leases
-        ahead = machine.reactor.seconds() - machine.timeline.now
-        return {
-            lease.id: known[lease.id][1] + lease.ttl + GRACE_SECONDS - ahead
-            for lease in machine.node.replica.store.leases.by_id.values()
-        }
+        ahead = machine.reactor.peek() - machine.timeline.now
+        recovered = max(self.disturbed_at, self.outages.last_end) + RECOVERY_SECONDS
+        ends = {}
+        for lease in machine.node.replica.store.leases.by_id.values():
+            # After an outage, clients get time to renew their leases.
+            renewed = max(known[lease.id][1] - ahead, recovered)
+            ends[lease.id] = renewed + lease.ttl + GRACE_SECONDS
+        return ends
 
 
 def _entry(log: Any, index: int) -> Entry:

@@ -17,12 +17,12 @@ from typing import Final
 from attrs import define, evolve, frozen
 
 from kvdb.node.lease_expiry import END_RETRY_SECONDS
-from kvdb.simulation import linearizability, serializability
+from kvdb.simulation import linearizability, serializability, stale_reads
 from kvdb.simulation.cluster import LOOK_SECONDS, Cluster, Plan
 from kvdb.simulation.faults import Fault, arm, mend
 from kvdb.simulation.history import Kind, Operation, Result
 from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.machine import ROLLED_BACK
+from kvdb.simulation.machine import CORRUPT_STORE, ROLLED_BACK
 from kvdb.simulation.transaction_clients import TransactionClient
 
 FIRST_FAULT: Final = 2.0
@@ -146,6 +146,11 @@ def _run(cluster: Cluster, case: Case) -> None:
     serializability.check(
         cluster.chronicle, cluster.history, cluster.requests, cluster.leases
     )
+    stale_reads.check(
+        cluster.chronicle,
+        [*cluster.history, *cluster.requests.requests],
+        cluster.observer.starts,
+    )
     for finish in cluster.at_rest:
         finish()
     definite = sum(o.is_definite for o in cluster.history)
@@ -162,7 +167,9 @@ def _unrest(cluster: Cluster) -> str | None:
     """Why the cluster has not settled, or None."""
     if cluster.operator.tasks:
         return "a membership change is under way"
-    if any(not client.is_idle for client in cluster.all_clients):
+    if any(m.is_up and CORRUPT_STORE in m.excuses for m in cluster.machines.values()):
+        return "a member with a corrupt store is not replaced yet"
+    if any(not one.is_idle for one in (*cluster.all_clients, *cluster.visitors)):
         return "a client waits for a response"
     leader = cluster.leader()
     if leader is None or leader.node is None:

@@ -151,6 +151,8 @@ class _Replay:
             request = None if record is None else self.by_value.get(record.value)
             if request is None:
                 continue
+            if request.result is Result.REFUSED:
+                raise Violation(f"a committed request was refused: {request}")
             if request.result not in (Result.UNKNOWN, Result.PENDING):
                 raise Violation(f"applied, but not as the response says: {request}")
             request.result = Result.DONE  # it explains no other revision
@@ -178,7 +180,7 @@ class _Replay:
 
 
 @define(slots=True, eq=False)
-class _Sweep:
+class Sweep:
     """
     The requests in the order in which they were sent.
 
@@ -205,7 +207,7 @@ class _Sweep:
         for request in sorted(requests, key=lambda one: one.invoked):
             while waiting and waiting[0][0] < request.invoked:
                 newest = max(newest, heappop(waiting)[1])
-            revision = self._revision_of(request, newest)
+            revision = self.revision_of(request, newest)
             if revision is None:
                 raise Violation(
                     f"serializability: revision {newest} was returned before this"
@@ -213,7 +215,7 @@ class _Sweep:
                 )
             heappush(waiting, (request.returned, revision))
 
-    def _revision_of(self, request: Operation | Request, newest: int) -> int | None:
+    def revision_of(self, request: Operation | Request, newest: int) -> int | None:
         """The lowest revision from `newest` on that a request can have, or None."""
         if isinstance(request, Request):
             least = newest + request.has_changed
@@ -287,7 +289,7 @@ def check(
             definite.append(operation)
     done = [one for one in history.requests if one.result is Result.DONE]
     definite += [one for one in done if one.at is None and not one.is_stale]
-    _Sweep(chronicle).run(definite)
+    Sweep(chronicle).run(definite)
     _check_stale_reads(one for one in done if one.is_stale)
     _check_compactions(chronicle, history)
     for request in history.requests:

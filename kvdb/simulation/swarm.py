@@ -18,6 +18,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
+from kvdb.simulation.degradations import DEGRADATIONS
 from kvdb.simulation.faults import KINDS, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
 
@@ -27,10 +28,14 @@ SECONDS: Final = 36.0
 REACH_SEEDS: Final = 200
 """A set of at least this many seeds must reach all of `REACHED`."""
 
+DEGRADED_DIGITS: Final = (7, 9)
+"""The last digits of the seeds whose runs have `DEGRADATIONS`."""
+
 REACHED: Final = (
-    *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS)),
+    *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
     "backups restored",
     "copies refused",
+    "corrupt blocks found by a read",
     "full disks emptied",
     "networks cut after URLs were updated",
     "answers 404",
@@ -40,6 +45,7 @@ REACHED: Final = (
     "gRPC watch streams ended by a member",
     "gRPC watches ended by a compaction",
     "leases that ended at rest",
+    "leases that outlived an outage",
     "leases, KeepAlive: done",
     "leases, Revoke: done",
     "requests for several keys: done",
@@ -137,8 +143,39 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
         for kind in CROSSINGS
         if more.random() < 0.15
     ]
+    if seed % 10 in DEGRADED_DIGITS:
+        plan, faults = _degrade(plan, faults, last)
     return Case(
         plan=plan,
         faults=sorted(faults, key=lambda fault: fault.at),
         seconds=seconds,
     )
+
+
+def _degrade(plan: Plan, faults: list[Fault], last: float) -> tuple[Plan, list[Fault]]:
+    """
+    Add degradations, some of them together with a second fault, and clients that notice
+    them.  Most other faults are dropped, since a degradation needs a working cluster to
+    begin with.
+
+    @param last: the latest time of a fault.
+    """
+    random = Random(f"{plan.seed} degradations")
+    workload = evolve(
+        plan.workload,
+        clients=2,
+        transaction_clients=random.choice([0, 1, 2]),
+        lease_clients=random.choice([0, 1]),
+        lease_holders=random.choice([1, 2]),
+        grpc_watchers=random.choice([0, 1]),
+    )
+    share = random.choice([0.0, 0.1, 0.3])
+    faults = [fault for fault in faults if random.random() < share]
+    kinds = random.sample(sorted(DEGRADATIONS), random.randint(1, 3))
+    for fault in draw_schedule(random, kinds, FIRST_FAULT, last, 5.0):
+        faults.append(fault)
+        if random.random() < 0.3:
+            second = random.choice(sorted(KINDS | DEGRADATIONS))
+            at = fault.at + random.choice([0.0, random.random()])
+            faults.append(Fault(at, second, random.getrandbits(32)))
+    return evolve(plan, workload=workload), faults

@@ -6,6 +6,9 @@ times in the order in which they were scheduled.  So a seed reproduces its run.
 
 Each machine has its own monotonic clock, which may run fast or slow.  Events of a
 paused machine wait; those of a stopped one are dropped.
+
+An event normally takes no time.  To simulate a slow CPU, a clock can advance whenever
+the program reads it; timers then wait until virtual time has caught up with the clock.
 """
 
 from __future__ import annotations
@@ -24,6 +27,9 @@ Work = Callable[..., Any]
 
 ROUNDING_SECONDS: Final = 1e-6
 """By how much a timer may be early."""
+
+MAX_BUSY_SECONDS: Final = 1.0
+"""How far a slow CPU can put a machine's clock ahead of virtual time."""
 
 
 @implementer(IDelayedCall)
@@ -46,8 +52,10 @@ class Timer:
     def start(self, delay: float) -> None:
         """Be due in so many seconds of the machine's clock."""
         clock = self._clock
-        self.time = clock.seconds() + delay
+        self.time = clock.peek() + delay
         self._token += 1
+        if clock.work_seconds:
+            delay += clock.busy_seconds
         clock.timeline.at(
             clock.timeline.now + delay / clock.rate, self._due, self._token, clock.life
         )
@@ -59,7 +67,7 @@ class Timer:
         if clock.paused:
             clock.waiting.append((self._due, (token, life)))
             return
-        left = self.time - clock.seconds()
+        left = self.time - clock.peek()
         if left > ROUNDING_SECONDS:  # the clock has become slower meanwhile
             clock.timeline.after(left / clock.rate, self._due, token, life)
             return
@@ -89,7 +97,7 @@ class Timer:
 
     def delay(self, secondsLater: float) -> None:
         self._check()
-        self.start(self.time + secondsLater - self._clock.seconds())
+        self.start(self.time + secondsLater - self._clock.peek())
 
     def active(self) -> bool:
         return self._work is not None
@@ -142,6 +150,8 @@ class MachineClock:
     @ivar waiting: events that were due while it was paused.
     @ivar worked: called after each event.
     @ivar reached: the lowest time that it may show.
+    @ivar work_seconds: the CPU time that the program uses between two readings of the
+        clock.
     """
 
     timeline: Timeline
@@ -151,16 +161,28 @@ class MachineClock:
     paused: bool = False
     waiting: list[tuple[Work, tuple[Any, ...]]] = field(factory=list)
     reached: float = 0.0
+    work_seconds: float = 0.0
     _base: float = 0.0
     _since: float = 0.0
 
     def seconds(self) -> float:
+        if self.work_seconds and self.busy_seconds < MAX_BUSY_SECONDS:
+            self.reached = self.peek() + self.work_seconds
+        return self.peek()
+
+    def peek(self) -> float:
+        """Read the clock from outside the machine, which costs it no CPU time."""
         now = self._base + (self.timeline.now - self._since) * self.rate
         return now if now > self.reached else self.reached
 
+    @property
+    def busy_seconds(self) -> float:
+        """How far the clock is ahead because of the CPU time that was used."""
+        return self.peek() - self._base - (self.timeline.now - self._since) * self.rate
+
     def run_at(self, rate: float) -> None:
         """Change the speed; with a higher one, timers already set are late."""
-        self._base = self.seconds()
+        self._base = self.peek()
         self._since = self.timeline.now
         self.rate = rate
 

@@ -212,3 +212,12 @@ class TransactionClient(Client):
             self.rest()
 
         self.caller.ask(request, answered)
+
+
+@define(slots=True, eq=False, kw_only=True)
+class Visitor(TransactionClient):
+    """Sends only the request that it is given with `do`."""
+
+    def rest(self) -> None:
+        """Close the connection."""
+        self.caller.hang_up()
