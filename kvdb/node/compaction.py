@@ -3,10 +3,11 @@ Compaction of the log and of history.
 
 The log may be cut up to the index that is durable in the store.  The engine is asked to
 flush, and polled until it has; then the log is cut up to the index that was applied
-when the flush began, less a tail for followers that are slightly behind.  No request
-waits for this, and the data is not copied, whatever its size.  A leader keeps more for
-a member that is catching up: entries cut while a snapshot is being sent would require
-another snapshot, and so on for as long as there are writes.
+when the flush began, less a tail for followers that are slightly behind.  The data is
+not copied, whatever its size, and writes wait for the flush only if the log reaches its
+bound (`kvdb.node.log_bound`).  A leader keeps more for a member that is catching up:
+entries cut while a snapshot is being sent would require another snapshot, and so on for
+as long as there are writes.
 
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions; the space is freed in slices.  Clients can propose it too; if
@@ -27,6 +28,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.disk_health import TREND_TICKS
+from kvdb.node.log_bound import LogBound
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
 from kvdb.store.commands import Compact, Outcome
@@ -64,7 +66,7 @@ class Compaction(PumpObserver):
     pump: Pump
     connected: Callable[[], Collection[int]]
     _entries: int = 0
-    _bytes_at_cut: int = 0
+    _bound: LogBound = field(init=False)
     _flushing: bool = False
     _compacting: bool = False
     _reclaim_until: float = 0.0
@@ -76,28 +78,46 @@ class Compaction(PumpObserver):
 
     def __attrs_post_init__(self) -> None:
         self._had_room_at = self.pump.clock.seconds()
+        self._bound = LogBound(self.pump.replica, self.pump.settings, self.pump.disk)
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries += entries
-        settings = self.pump.settings
-        grown = self.pump.log.size_bytes - self._bytes_at_cut
-        if (
-            not self._flushing
-            and (
-                self._entries >= settings.snapshot_count
-                or grown >= settings.snapshot_bytes
-            )
-            and self.pump.disk.has_reserve()
-        ):
+        if not self._flushing and self._is_flush_due() and self.pump.disk.has_reserve():
             self._begin_flush()
         if commands:
             store = self.pump.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
             store.compact_slice(changes + changes // SWEEP_AHEAD)
 
+    def _is_flush_due(self) -> bool:
+        """Whether enough was applied since the last flush began."""
+        store, settings = self.pump.store, self.pump.settings
+        if self._entries >= settings.snapshot_count:
+            return True
+        grown = self.pump.log.bytes_between(store.durable_index, store.applied_index)
+        return grown >= settings.snapshot_bytes
+
+    def _keep_log_bounded(self) -> None:
+        """Cut a log that is at its bound, or flush: nothing more may be applied."""
+        store, wal = self.pump.store, self.pump.log
+        if wal.file_bytes >= self.pump.settings.max_log_bytes:
+            # The log may hold what no member needs any more: after a restart, or once a
+            # member has caught up.
+            self._cut_behind(store.durable_index)
+            if store.applied_index == store.durable_index and self._bound.is_reached():
+                # No flush can help.  One burst was written as a single long segment,
+                # and the tail would keep all of it.
+                self._cut_behind(store.durable_index, keeps_tail=False)
+        if (
+            not self._flushing
+            and store.applied_index > store.durable_index
+            and (self._is_flush_due() or self._bound.is_reached())
+            and self.pump.disk.has_reserve()
+        ):
+            self._begin_flush()
+
     def _begin_flush(self) -> None:
         self._entries = 0
-        self._bytes_at_cut = self.pump.log.size_bytes
         self._flushing = True
         self.pump.store.begin_flush()
 
@@ -108,8 +128,7 @@ class Compaction(PumpObserver):
         if self._flushing:
             return
         durable = store.poll_flush()
-        if wal.first_index() <= durable <= wal.last_index():
-            self._cut_behind(durable)
+        self._cut_behind(durable)
         if not disk.has_reserve():
             wal.release_reserve()
             return
@@ -164,6 +183,7 @@ class Compaction(PumpObserver):
         """Poll the flush; delete a slice of history."""
         if self._flushing:
             self._cut_log()
+        self._keep_log_bounded()
         store = self.pump.store
         store.compact_slice(SLICE_EVENTS)
         self._reclaim()
@@ -201,28 +221,25 @@ class Compaction(PumpObserver):
         return is_due and store.history_bytes() > 0 and self.pump.disk.has_reserve()
 
     def _cut_log(self) -> None:
-        store, wal = self.pump.store, self.pump.log
+        store = self.pump.store
         durable = store.poll_flush()
         if store.flushing:
             return
         self._flushing = False
-        # A log that ends before that index is waiting for disk space, to restart after
-        # a snapshot.
-        if wal.first_index() <= durable <= wal.last_index():
-            self._cut_behind(durable)
-        self._bytes_at_cut = wal.size_bytes
+        self._cut_behind(durable)
 
-    def _cut_behind(self, durable: int) -> None:
+    def _cut_behind(self, durable: int, *, keeps_tail: bool = True) -> None:
         """
         Cut the entries that are durable in the store, less a tail of entries and of
         bytes.
         """
-        wal, settings = self.pump.log, self.pump.settings
-        kept = min(settings.catch_up_entries, settings.snapshot_count)
-        by_entries = durable - kept
-        by_bytes = wal.first_within(durable, settings.catch_up_bytes) - 1
-        target = max(by_entries, by_bytes)
-        if self.pump.disk.full is not None:
+        wal = self.pump.log
+        if not wal.first_index() <= durable <= wal.last_index():
+            # A log that ends before that index is waiting for disk space, to restart
+            # after a snapshot.
+            return
+        target = self._bound.cut_index(durable)
+        if self.pump.disk.full is not None or not keeps_tail:
             target = durable
         target = min(target, self._spare(durable))
         if target < wal.first_index():
@@ -238,7 +255,7 @@ class Compaction(PumpObserver):
         """
         The index up to which no member that is catching up needs the log, or needs more
         of it than another copy of the store would take.  A small copy may be out of
-        date once it has arrived, so `catch_up_bytes` are always kept for such a member.
+        date once it has arrived, so `snapshot_bytes` are always kept for such a member.
         """
         if not self.pump.leading:
             return durable
@@ -251,7 +268,7 @@ class Compaction(PumpObserver):
                 # after that.
                 has = progress.match if progress.replicates else progress.next - 1
                 needed = min(needed, has)
-        bound = max(store.size_bytes, self.pump.settings.catch_up_bytes)
+        bound = max(store.size_bytes, self.pump.settings.snapshot_bytes)
         copy = wal.first_within(durable, bound) - 1
         return max(needed, copy)
 

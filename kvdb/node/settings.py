@@ -31,6 +31,9 @@ class NodeSettings:
     @ivar catch_up_entries: entries kept in the log by a compaction, so that a follower
         slightly behind needs no snapshot; at most `snapshot_count`.
     @ivar catch_up_bytes: the same in bytes of log, whichever is less.
+    @ivar max_log_bytes: size of the log at which writes wait for a flush.  It holds
+        `catch_up_bytes`, the `snapshot_bytes` that are being flushed, and as much again
+        for what is written meanwhile.
     @ivar history_revisions: number of revisions of history kept; 0: all of them, until
         a client requests a compaction; `NO_HISTORY`: none.
     @ivar history_bytes: the same in bytes of history, whichever is less.
@@ -47,9 +50,10 @@ class NodeSettings:
     request_timeout: float = 5.0
     progress_seconds: float = PROGRESS_SECONDS
     snapshot_count: int = 10_000
-    snapshot_bytes: int = 64 << 20
+    snapshot_bytes: int = 48 << 20
     catch_up_entries: int = 5_000
-    catch_up_bytes: int = 64 << 20
+    catch_up_bytes: int = 32 << 20
+    max_log_bytes: int = 128 << 20
     history_revisions: int = 100_000
     history_bytes: int = 1 << 30
     segment_bytes: int = SEGMENT_BYTES

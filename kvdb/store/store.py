@@ -575,6 +575,11 @@ class Store(StoreReads):
         self.flushing = True
         self.engine.begin_flush()
 
+    @property
+    def durable_index(self) -> int:
+        """What `poll_flush` last returned, without asking the engine again."""
+        return self._durable_index
+
     def poll_flush(self) -> int:
         """The highest applied index known to be durable in the engine."""
         if self.flushing and self.engine.flushed():

@@ -29,7 +29,7 @@ import struct
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Final
 
 from attrs import define, evolve, field, frozen
@@ -340,6 +340,32 @@ class WriteAheadLog:
     def missing_file(self) -> str | None:
         """The path of a segment that was deleted or moved by another program."""
         return self._journal.missing_segment()
+
+    @property
+    def file_bytes(self) -> int:
+        """The bytes of all segment files, less the unused end of the last one."""
+        segments = self._journal.segments
+        unused = segments[-1].size - segments[-1].length
+        return sum([segment.size for segment in segments]) - unused
+
+    def bytes_between(self, low: int, high: int) -> int:
+        """The bytes used by the log's entries after `low`, up to and with `high`."""
+        first, begin = from_place(self._place_after(low))
+        last, end = from_place(self._place_after(high))
+        segment = self._journal.segment
+        return sum([segment(n).length for n in range(first, last)]) + end - begin
+
+    def _place_after(self, index: int) -> int:
+        count = max(0, index - self._mark_index)
+        return self._places[count] if count < len(self._places) else self._journal.end
+
+    def bytes_freed_by(self, index: int) -> int:
+        """The bytes of the further segment files that `compact(index)` would remove."""
+        return sum(
+            segment.size
+            for segment, following in pairwise(self._journal.segments)
+            if self._mark_index < following.before <= index
+        )
 
     # Writing.
 
