@@ -28,7 +28,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.disk_health import TREND_TICKS
-from kvdb.node.log_bound import LogBound
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
 from kvdb.store.commands import Compact, Outcome
@@ -66,7 +65,6 @@ class Compaction(PumpObserver):
     pump: Pump
     connected: Callable[[], Collection[int]]
     _entries: int = 0
-    _bound: LogBound = field(init=False)
     _flushing: bool = False
     _compacting: bool = False
     _reclaim_until: float = 0.0
@@ -78,7 +76,6 @@ class Compaction(PumpObserver):
 
     def __attrs_post_init__(self) -> None:
         self._had_room_at = self.pump.clock.seconds()
-        self._bound = LogBound(self.pump.replica, self.pump.settings, self.pump.disk)
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries += entries
@@ -104,14 +101,17 @@ class Compaction(PumpObserver):
             # The log may hold what no member needs any more: after a restart, or once a
             # member has caught up.
             self._cut_behind(store.durable_index)
-            if store.applied_index == store.durable_index and self._bound.is_reached():
+            if (
+                store.applied_index == store.durable_index
+                and self.pump.log_bound.is_reached()
+            ):
                 # No flush can help.  One burst was written as a single long segment,
                 # and the tail would keep all of it.
                 self._cut_behind(store.durable_index, keeps_tail=False)
         if (
             not self._flushing
             and store.applied_index > store.durable_index
-            and (self._is_flush_due() or self._bound.is_reached())
+            and (self._is_flush_due() or self.pump.log_bound.is_reached())
             and self.pump.disk.has_reserve()
         ):
             self._begin_flush()
@@ -238,7 +238,7 @@ class Compaction(PumpObserver):
             # A log that ends before that index is waiting for disk space, to restart
             # after a snapshot.
             return
-        target = self._bound.cut_index(durable)
+        target = self.pump.log_bound.cut_index(durable)
         if self.pump.disk.full is not None or not keeps_tail:
             target = durable
         target = min(target, self._spare(durable))

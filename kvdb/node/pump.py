@@ -50,6 +50,7 @@ from kvdb.node.applier import Applier
 from kvdb.node.batching import Batching
 from kvdb.node.disk_health import DiskHealth
 from kvdb.node.forwarded_proposals import ForwardedProposals
+from kvdb.node.log_bound import LogBound
 from kvdb.node.log_writer import LogWriter
 from kvdb.node.outbox import Outbox
 from kvdb.node.proposals import Proposals
@@ -191,6 +192,7 @@ class Pump:
     writer: LogWriter = field(init=False)
     applier: Applier = field(init=False)
     disk: DiskHealth = field(init=False)
+    log_bound: LogBound = field(init=False)
     gate: WriteGate = field(init=False)
     batching: Batching = field(init=False)
     running: bool = False
@@ -210,7 +212,8 @@ class Pump:
         self.batching = Batching(self.clock, self.wake)
         self.disk = DiskHealth(self.replica, self.settings)
         warnings = RateLimitedLog(self.clock, log)
-        self.gate = WriteGate(self.store, self.disk, warnings)
+        self.log_bound = LogBound(self.replica, self.settings, self.disk)
+        self.gate = WriteGate(self.store, self.disk, self.log_bound, warnings)
         self.applier = Applier(
             self.store,
             self.proposals,
@@ -522,6 +525,14 @@ class Pump:
                 self.forwarded.hold(
                     self.clock.seconds(), message.from_, message.entries
                 )
+        elif (
+            kind is MessageType.APP
+            and message.entries
+            and self.log_bound.holds_appends(self.raw_node.raft.log)
+        ):
+            # The log is at its bound.  Dropping these entries is safe: they are not
+            # acknowledged, and the leader sends them again.
+            pass
         elif kind is MessageType.TIMEOUT_NOW and (
             refusal := self.health.refusal(Ability.CAMPAIGN)
             or self.health.refusal(Ability.WRITE)
@@ -658,6 +669,8 @@ class Pump:
 
     def _propose(self, entries: Sequence[Entry]) -> None:
         core = self.raw_node.raft
+        if self.log_bound.holds_proposals(core.log):
+            raise ProposalDropped  # they stay queued, and each tick offers them again
         if (
             self.leading
             and entries[0].type is not EntryType.NORMAL

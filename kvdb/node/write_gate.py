@@ -23,6 +23,7 @@ from attrs import define
 
 from kvdb.database import NoSpace
 from kvdb.node.disk_health import DiskHealth
+from kvdb.node.log_bound import LogBound
 from kvdb.store.commands import Command, Delete, EndLease, adds_data
 from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
 from kvdb.store.store import Store
@@ -41,17 +42,21 @@ class WriteGate:
     @ivar allowance: bytes that may be proposed until the next tick.  The last proposals
         may exceed it, which later ticks make up for.
     @ivar is_stalled: whether the engine takes no writes.
-    @ivar stalled_seconds: for how long.
+    @ivar stalled_seconds: for how long it has taken none, or one flush has kept the log
+        at its bound.
     """
 
     _store: Store
     _disk: DiskHealth
+    _log_bound: LogBound
     _warnings: RateLimitedLog
     full_voters: Callable[[], Sequence[int]] = tuple
     others_full: str = ""
     allowance: float = math.inf
     is_stalled: bool = False
     stalled_seconds: float = 0.0
+    _waits_for_flush: bool = False
+    _durable_index: int = 0  # as of the last tick
 
     def check(self, command: Command) -> None:
         """@raise NoSpace: there is none for `command`."""
@@ -70,7 +75,7 @@ class WriteGate:
     @property
     def why_slow(self) -> str:
         """Why writes wait; empty if they do not."""
-        if self.allowance == math.inf:
+        if self.allowance == math.inf and not self._waits_for_flush:
             return ""
         return (
             f"writes are slowed down: the store in {self._store.engines.directory} gets"
@@ -83,7 +88,15 @@ class WriteGate:
         self.others_full = voters and f"no space on the disks of members {voters}"
         backlog = self._store.engine.backlog
         self.is_stalled = backlog >= FULL_BACKLOG
-        self.stalled_seconds = self.stalled_seconds + seconds if self.is_stalled else 0
+        # A hung flush stops writes at the log's bound, before the backlog is full.
+        self._waits_for_flush = (
+            self._store.flushing
+            and self._store.durable_index == self._durable_index
+            and self._log_bound.is_reached()
+        )
+        self._durable_index = self._store.durable_index
+        is_waiting = self.is_stalled or self._waits_for_flush
+        self.stalled_seconds = self.stalled_seconds + seconds if is_waiting else 0
         if backlog < SLOW_BACKLOG:
             self.allowance = math.inf
             return

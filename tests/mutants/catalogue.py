@@ -579,8 +579,8 @@ MUTANTS: Final = (
     Mutant(
         "the log is compacted before the store is flushed",
         "node/compaction.py",
-        "self._cut_behind(durable)\n        self._bytes",
-        "self._cut_behind(replica.store.applied_index)\n        self._bytes",
+        "self._flushing = False\n        self._cut_behind(durable)",
+        "self._flushing = False\n        self._cut_behind(store.applied_index)",
         tests="tests/node",
     ),
     Mutant(
@@ -620,10 +620,24 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the tail of the log is bounded by the number of entries only",
-        "node/compaction.py",
-        "        target = max(by_entries, by_bytes)\n",
-        "        target = by_entries\n",
+        "node/log_bound.py",
+        "        return max(by_entries, by_bytes)\n",
+        "        return by_entries\n",
         tests="tests/node",
+    ),
+    Mutant(
+        "a follower takes appends while its log is at its bound",
+        "node/log_bound.py",
+        "self._will_shrink(core.committed)",
+        "False",
+        tests="tests/node/test_log_bound.py",
+    ),
+    Mutant(
+        "a log full of uncommitted entries takes none of a new leader",
+        "node/log_bound.py",
+        "self._will_shrink(core.committed)",
+        "self._will_shrink(core.last_index())",
+        tests="tests/node/test_log_bound.py",
     ),
     Mutant(
         "the size of the history is counted from the last start",
