@@ -58,7 +58,7 @@ from kvdb.key_range import KeyRange, one_key
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.lease_rights import leases_of
 from kvdb.queries.range_query import (
-    SMALL_BYTES,
+    SMALL_RANGE_BYTES,
     RangeQuery,
     RangeResult,
     Slot,
@@ -484,7 +484,7 @@ class Txn:
             for part, query, view, keys_only in responder.waiting:
                 # One batch of outcomes may have more reads than a turn has time for.
                 yield turns.turn()
-                if responder.size > SMALL_BYTES:
+                if responder.size > SMALL_RANGE_BYTES:
                     yield slot.take(turns)
                 with after_commit(responder.has_committed):
                     result = yield run_query_patiently(query, view, turns, memory, slot)

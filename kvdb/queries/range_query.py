@@ -15,8 +15,8 @@ Rules:
 * At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in key order is read
   again from the same view as it is sent; one in another order may have up to
   `MAX_SORTED_BYTES`, if there is memory for it (`SortMemory`).
-* At most `MAX_LARGE_QUERIES` keep more than `SMALL_BYTES`.  Others wait for one of them
-  to finish, which never depends on a client.
+* At most `MAX_LARGE_QUERIES` keep more than `SMALL_RANGE_BYTES`.  Others wait for one
+  of them to finish, which never depends on a client.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ MAX_SORTED_BYTES: Final = 32 << 20
 MAX_ALL_SORTED_BYTES: Final = 128 << 20
 """What all queries together keep beyond `MAX_KEPT_BYTES` for each."""
 
-SMALL_BYTES: Final = 32 << 10
+SMALL_RANGE_BYTES: Final = 32 << 10
 """Keys and records that a query may keep without a `Slot`."""
 
 MAX_LARGE_QUERIES: Final = 64
-"""Queries that keep more than `SMALL_BYTES` at the same time."""
+"""Queries that keep more than `SMALL_RANGE_BYTES` at the same time."""
 
 OVERHEAD_BYTES: Final = 150
 """Approximate memory for a record in addition to its bytes."""
@@ -83,7 +83,7 @@ class SortMemory:
     The memory that the queries of a member share.
 
     @ivar left: bytes for long results in another order than that of the keys.
-    @ivar slots: one for each query that keeps more than `SMALL_BYTES`.
+    @ivar slots: one for each query that keeps more than `SMALL_RANGE_BYTES`.
     @ivar overdraft: held by the one query that may exceed `left`.
     """
 
@@ -96,7 +96,7 @@ class SortMemory:
 
 @define(slots=True, eq=False)
 class Slot:
-    """The permission for one request to keep more than `SMALL_BYTES` of records."""
+    """Lets one request keep more than `SMALL_RANGE_BYTES` of records."""
 
     _memory: SortMemory
     is_taken: bool = False
@@ -394,7 +394,7 @@ def run_query(
                     found = [one for one in found if query.selects(one[1])]
                 collector.add(found)
             del found  # thousands of queries may be waiting for a turn
-            if collector.kept_bytes > SMALL_BYTES and not slot.is_taken:
+            if collector.kept_bytes > SMALL_RANGE_BYTES and not slot.is_taken:
                 if not memory.slots.tokens:
                     # Start again afterwards, so that waiting takes no memory.
                     collector.close()

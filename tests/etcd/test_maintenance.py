@@ -116,7 +116,10 @@ def test_alarms_follow_the_disk(api: Api, database: LocalDatabase) -> None:
 
 def test_the_alarm_corrupt_cannot_be_activated(api: Api) -> None:
     activate = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=AlarmType.CORRUPT)
-    assert api.call("Maintenance/Alarm", activate) == "there is no alarm CORRUPT"
+    assert (
+        api.call("Maintenance/Alarm", activate)
+        == "the alarm CORRUPT cannot be activated"
+    )
 
 
 def test_alarms_of_clients(api: Api, database: LocalDatabase) -> None:

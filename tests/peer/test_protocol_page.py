@@ -130,6 +130,7 @@ def test_report():
         links=(11, 12),
         windows=((13, 14),),
         is_full=True,
+        conditions=15,
     )
     values = {
         "role: .*2 leader": 2,
@@ -145,7 +146,8 @@ def test_report():
         "length of its clients": b"url",
         "number of links": [11, 12],
         "number of windows": [13 << 64 | 14],
-        "flags: .*4 its disk is full": 4,
+        "flags: .*4 its disk is full, 8 conditions": 4 | 8,
+        "conditions": 15,
     }
     assert laid_out("Reports", values) == encode_report(report)
 

@@ -56,6 +56,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.history import MARK_BYTES
+from kvdb.store.member_ids import ROTATE_IDS
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     Compare,
@@ -170,6 +171,7 @@ def entries() -> list[Entry]:
         SetAlarm(0, True),
         SetAlarm(7, True),
         SetAlarm(7, False),
+        ROTATE_IDS,
     ]
     return [
         _change(index, *step) if isinstance(step, tuple) else entry(index, step)
