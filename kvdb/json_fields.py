@@ -1,11 +1,53 @@
 """
-Keys and values in JSON: as text if they are UTF-8, otherwise in Base64 under another
-name.
+The fields of JSON objects, as all of kvdb reads and writes them.
+
+Rules:
+
+* keys and values are text if they are UTF-8, otherwise Base64 under another name;
+* an object that has a name twice is refused.  `json.loads` keeps only the last value,
+  which would silently drop a transaction's condition or change a user's roles.
 """
 
 from __future__ import annotations
 
+import json
 from base64 import b64encode
+from typing import Any, Final
+
+MAX_SHOWN_NAME: Final = 60
+"""The number of characters of a name that an error message quotes."""
+
+
+class DuplicateName(ValueError):
+    """A JSON object has a name twice; the message quotes the name."""
+
+
+def parse_json(data: str | bytes) -> Any:
+    """
+    Parse a JSON document.  Use this instead of `json.loads`.
+
+    @raise ValueError: it is not JSON; `DuplicateName` if an object has a name twice.
+    @raise RecursionError: it is nested too deeply.
+    """
+    if isinstance(data, bytes):
+        data = data.decode(json.detect_encoding(data), "surrogatepass")
+    return JSON_DECODER.decode(data)
+
+
+def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        seen = set()
+        for name, _ in pairs:
+            if name in seen:
+                shown = json.dumps(name[:MAX_SHOWN_NAME])
+                raise DuplicateName(f"the name {shown} occurs twice in one object")
+            seen.add(name)
+    return fields
+
+
+JSON_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique_fields)
+"""The decoder of `parse_json`, for text that has several documents in a row."""
 
 
 def text_field(name: str, data: bytes) -> dict[str, str]:
