@@ -33,6 +33,7 @@ from kvdb.database import (
     Unavailable,
     UnknownMember,
 )
+from kvdb.telemetry.limits import Limit
 
 NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
 _NAMES: Final = {b"etag": b"ETag"}
@@ -83,7 +84,11 @@ def json_response(
 
 
 class Problem(Exception):
-    """An error response: what is wrong, and a hint what to do."""
+    """
+    An error response: what is wrong, and a hint what to do.
+
+    @ivar limit: the limit that the request has hit, if that is why it failed.
+    """
 
     def __init__(
         self,
@@ -92,11 +97,14 @@ class Problem(Exception):
         hint: str = "",
         headers: Mapping[bytes, bytes] | None = None,
         more: Mapping[str, object] | None = None,
+        *,
+        limit: Limit | None = None,
     ) -> None:
         """@param more: further fields (RFC 9457, section 3.2)."""
         super().__init__(detail)
         self.status = status
         self.hint = hint
+        self.limit = limit
         self.more = more or {}
         self.headers = dict(headers or {})
 
@@ -134,7 +142,7 @@ def problem_of(error: DatabaseError) -> Problem:
     """Map an error of the database to an error response."""
     status = next(status for kind, status in _STATUSES if isinstance(error, kind))
     headers = {b"retry-after": b"1"} if status == 503 else {}
-    return Problem(status, str(error), error.hint, headers)
+    return Problem(status, str(error), error.hint, headers, limit=error.limit)
 
 
 def drop_tracebacks(failure: Failure) -> None:

@@ -35,6 +35,7 @@ from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
 from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.rest")
@@ -111,6 +112,7 @@ class Site(server.Site):
         are refused like other invalid requests.
     @ivar calls: counts the calls of gRPC, if it is served.
     @ivar is_urgent: whether a request's target is served on a spare connection.
+    @ivar limit_hits: counts the limits that this member's clients hit.
     @param label_of: maps a request's target to its route label in metrics.
     @param streams: labels of routes whose durations are not measured.
     """
@@ -125,6 +127,7 @@ class Site(server.Site):
         max_connections: int,
         label_of: Callable[[bytes], str],
         streams: Collection[str],
+        limit_hits: LimitHits,
         *args: Any,
         **kwargs: Any,
     ) -> None:
@@ -140,6 +143,7 @@ class Site(server.Site):
         self.http2: HTTP2 | None = None
         self.calls: Calls | None = None
         self.turns = turns
+        self.limit_hits = limit_hits
         self.unsent = UnsentQuota(self._too_much_unsent)
         self.open: dict[Any, None] = {}
         self.is_urgent: Callable[[bytes], bool] = lambda _: False

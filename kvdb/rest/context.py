@@ -17,6 +17,7 @@ from kvdb.etcd.gateway import Gateway
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Hosts, Origins
+from kvdb.telemetry.limits import LimitHits
 
 Exposition = Callable[[str], tuple[bytes, str]]
 """Returns the metrics and their content type for an `Accept` header."""
@@ -61,6 +62,7 @@ class Context:
     clock: IReactorTime
     turns: Turns
     settings: RestSettings
+    limit_hits: LimitHits
     gateway: Gateway
     exposition: Exposition | None
     rates: Rates | None

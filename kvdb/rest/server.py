@@ -25,6 +25,7 @@ from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import KeyFastPath
 from kvdb.rest.routes import API, RawPathResource, label_of
 from kvdb.rest.transactions import ADDRESS as TRANSACTIONS
+from kvdb.telemetry.limits import LimitHits
 
 
 def make_site(
@@ -49,12 +50,14 @@ def make_site(
         EnforcedAccounts(database, guard).start()
     longest_key, longest_value = settings.max_key_bytes, settings.max_value_bytes
     turns = Turns(clock)
+    limit_hits = LimitHits(clock)
     services = make_services(database, clock, turns, guard, longest_key)
     context = Context(
         database=database,
         clock=clock,
         turns=turns,
         settings=settings,
+        limit_hits=limit_hits,
         gateway=Gateway(services, clock, turns),
         exposition=exposition,
         rates=rates,
@@ -76,6 +79,7 @@ def make_site(
         settings.max_connections,
         label_of,
         STREAMS,
+        limit_hits,
         RawPathResource(API(context, guard).app),
         requestFactory=partial(
             BoundedRequest,

@@ -1,1 +1,1 @@
-"""Measurements and logging for all layers: histograms, rate-limited log lines."""
+"""Measurements and logging for all layers: histograms, limits, rate-limited logs."""
