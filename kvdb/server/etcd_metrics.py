@@ -64,6 +64,20 @@ ETCD_METRICS: Final = (
     _like("disk_backend_commit_duration_seconds"),
     _like("store_size_bytes", "mvcc_db_total_size_in_bytes"),
     _like("store_size_bytes", "mvcc_db_total_size_in_use_in_bytes"),
+    _like("store_keys", "debugging_mvcc_keys_total"),
+    # etcd has no gauge of leases: dashboards subtract one of these from the other.
+    Row(
+        "etcd_debugging_lease_granted",
+        COUNTER,
+        lambda s: len(s.node.store.leases.by_id) + s.node.store.leases.removed,
+        "Number of leases that this member has held since it opened its store.",
+    ),
+    Row(
+        "etcd_debugging_lease_revoked",
+        COUNTER,
+        lambda s: s.node.store.leases.removed,
+        "Number of leases that were revoked or have expired since then.",
+    ),
     Row(
         "etcd_server_quota_backend_bytes",
         GAUGE,

@@ -8,7 +8,7 @@ Rules:
 
 * Labels are bounded: routes have names, peers are members, and methods and statuses are
   those of HTTP.
-* A scrape changes nothing.
+* A scrape changes nothing, except that the first one begins the count of keys.
 * A help text states by itself what the metric measures and its unit.
 """
 
@@ -210,6 +210,18 @@ METRICS: Final = (
         GAUGE,
         lambda s: s.node.store.size_bytes,
         "Approximate size of this member's store in bytes.",
+    ),
+    Row(
+        "kvdb_store_keys",
+        GAUGE,
+        lambda s: s.node.store.count_keys(),
+        "Number of keys in this member's store.",
+    ),
+    Row(
+        "kvdb_store_leases",
+        GAUGE,
+        lambda s: len(s.node.store.leases.by_id),
+        "Number of leases in this member's store.",
     ),
     Row(
         "kvdb_log_size_bytes",

@@ -20,6 +20,7 @@ from kvdb.store.commands import Outcome, OutcomeStatus, Record
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.history import History
+from kvdb.store.key_count import KeyCount
 from kvdb.store.leases import LeaseTable
 from kvdb.store.record_codec import RECORD
 from kvdb.store.rolling_hash import RollingHash
@@ -33,6 +34,7 @@ class Keyspace:
     @ivar recent: a cache of current records.
     @ivar rolling_hash: hashes of the applied state.
     @ivar compared: keys that compares have read since this was last reset.
+    @ivar count: the number of keys, as far as they were counted.
     """
 
     batch: WriteBatch
@@ -42,6 +44,7 @@ class Keyspace:
     revision: int = 0
     recent: RecordCache = field(factory=RecordCache)
     compared: int = 0
+    count: KeyCount = field(factory=KeyCount)
 
     def read_ahead(self, record_keys: Iterable[bytes]) -> None:
         """Prepare for `current` of these keys."""
@@ -85,12 +88,14 @@ class Keyspace:
         if not joins:
             self.revision += 1
         revision = self.revision
+        name = b"k" + key
         if current is None:
             create, previous, version, before = revision, 0, 0, 0
+            if name < self.count.reached:
+                self.count.keys += 1
         else:
             create, previous, version, before = RECORD.unpack_from(current)
         record = RECORD.pack(create, revision, version + 1, lease) + value
-        name = b"k" + key
         self.batch.changes[name] = record
         self.recent.put(name, record)
         self.rolling_hash.fold(record)
@@ -106,8 +111,11 @@ class Keyspace:
         if not joins:
             self.revision += 1
         _, previous, _, lease = RECORD.unpack_from(current)
-        self.batch.changes[b"k" + key] = None
-        self.recent.discard(b"k" + key)
+        name = b"k" + key
+        self.batch.changes[name] = None
+        self.recent.discard(name)
+        if name < self.count.reached:
+            self.count.keys -= 1
         if lease:
             self.leases.move(self.batch, key, lease, 0)
         self.history.note_delete(

@@ -84,11 +84,13 @@ class LeaseTable:
     @ivar changed: ids of those granted, renewed or ended since the node last emptied
         it.
     @ivar clock_ms: how much time has passed, as far as leaders have recorded it.
+    @ivar removed: the number of leases that have ended since the table was loaded.
     """
 
     by_id: dict[int, Lease] = field(factory=dict)
     changed: dict[int, None] = field(factory=dict)
     clock_ms: int = 0
+    removed: int = field(default=0, init=False)
 
     @classmethod
     def load(cls, engine: Engine) -> LeaseTable:
@@ -152,6 +154,7 @@ class LeaseTable:
     def remove(self, batch: WriteBatch, lease_id: int) -> None:
         """Remove a lease without keys."""
         del self.by_id[lease_id]
+        self.removed += 1
         self.changed[lease_id] = None
         batch.changes[b"l" + _U64.pack(lease_id)] = None
 

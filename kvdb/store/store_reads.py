@@ -8,6 +8,7 @@ what was read before in the same turn of the reactor (`before`, `just_applied`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -17,7 +18,7 @@ from kvdb.key_range import KeyRange
 from kvdb.store.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
 from kvdb.store.commands import Outcome, Record
-from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.engine.base import Engine, EngineDamaged, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
 from kvdb.store.history import History, KeyChange
@@ -137,6 +138,30 @@ class StoreReads:
         record = decode_record(data) if data else None
         time_ms = self._history.time_of(self._batch, revision)
         return KeyChange(revision, record, time_ms)
+
+    def time_of(self, revision: int) -> int | None:
+        """
+        When the changes of a revision were proposed, in milliseconds since 1970; None
+        if that was compacted.
+        """
+        return self._history.time_of(self._batch, revision)
+
+    def count_keys(self) -> int | None:
+        """
+        The number of keys; None if they are still being counted.  The first call begins
+        to count, and `continue_count` continues.
+        """
+        count = self._keys.count
+        with suppress(EngineDamaged):  # which the member's health reports
+            count.count_slice(self.engine)
+        return count.keys if count.is_complete else None
+
+    def continue_count(self) -> None:
+        """Count another slice of keys, if `count_keys` was called."""
+        # A new store is counted at once, while that costs nothing.
+        is_wanted = self._keys.count.has_begun or self.revision <= 1
+        if is_wanted and not self.engine.damage.reason:
+            self.count_keys()
 
     def _check_revision(self, revision: int) -> None:
         if revision > self.revision:
