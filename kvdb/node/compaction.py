@@ -28,9 +28,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.disk_health import TREND_TICKS
+from kvdb.node.history_age import revision_at
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
+from kvdb.node.timestamps import time_ms_of
 from kvdb.store.commands import Compact, Outcome
+from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.history import MARK_BYTES
 
 log = Logger(namespace="kvdb.node")
@@ -44,6 +47,9 @@ many."""
 
 HISTORY_SLACK: Final = 10
 """History is cut when it exceeds its bound by one part in this many."""
+
+AGE_CHECK_SECONDS: Final = 60.0
+"""The longest time between two cuts of history that is kept by time."""
 
 FULL_SECONDS: Final = 10.0
 """For how long a full disk leaves history alone: space may come back, or another
@@ -67,6 +73,7 @@ class Compaction(PumpObserver):
     _entries: int = 0
     _flushing: bool = False
     _compacting: bool = False
+    _next_age_check: float = 0.0
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
     _had_room_at: float = field(init=False)
@@ -186,6 +193,7 @@ class Compaction(PumpObserver):
         self._keep_log_bounded()
         store = self.pump.store
         store.compact_slice(SLICE_EVENTS)
+        store.continue_count()
         self._reclaim()
         self._ask_engine()
         if self.pump.leading and not self._compacting and self.pump.writer.full is None:
@@ -202,16 +210,31 @@ class Compaction(PumpObserver):
         store, settings = self.pump.store, self.pump.settings
         bound, max_bytes = settings.history_revisions, settings.history_bytes
         target = 0
-        if not bound:
+        if not (bound or settings.history_seconds):
             return target
         if bound == NO_HISTORY or self._history_gives_way():
             return store.revision
         kept = store.revision - store.compacted_revision
-        if kept > bound + bound // HISTORY_SLACK:
+        if settings.history_seconds:
+            target = self._expired_revision()
+        elif kept > bound + bound // HISTORY_SLACK:
             target = store.revision - bound
         if store.history_bytes() > max_bytes + max_bytes // HISTORY_SLACK:
             target = max(target, store.history_within(max_bytes))
         return target
+
+    def _expired_revision(self) -> int:
+        """The oldest revision that history by time needs; 0 if no check is due."""
+        now, kept = self.pump.clock.seconds(), self.pump.settings.history_seconds
+        if now < self._next_age_check or self.pump.store.engine.damage.reason:
+            return 0
+        self._next_age_check = now + min(kept / HISTORY_SLACK, AGE_CHECK_SECONDS)
+        try:
+            return revision_at(
+                self.pump.store, time_ms_of(self.pump.time_of_day() - kept)
+            )
+        except EngineDamaged:
+            return 0  # this member is about to hand over to one that can read it
 
     def _history_gives_way(self) -> bool:
         store, now = self.pump.store, self.pump.clock.seconds()

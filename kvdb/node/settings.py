@@ -36,6 +36,8 @@ class NodeSettings:
         for what is written meanwhile.
     @ivar history_revisions: number of revisions of history kept; 0: all of them, until
         a client requests a compaction; `NO_HISTORY`: none.
+    @ivar history_seconds: if not 0, history is kept for this long, in place of
+        `history_revisions`.
     @ivar history_bytes: the same in bytes of history, whichever is less.
     @ivar segment_bytes: size of a file of the log.
     @ivar low_space_bytes: free disk space below which there is an alarm; 0: never.
@@ -55,6 +57,7 @@ class NodeSettings:
     catch_up_bytes: int = 32 << 20
     max_log_bytes: int = 128 << 20
     history_revisions: int = 100_000
+    history_seconds: float = 0.0
     history_bytes: int = 1 << 30
     segment_bytes: int = SEGMENT_BYTES
     recent_bytes: int = RECENT_BYTES

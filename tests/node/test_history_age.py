@@ -1,0 +1,38 @@
+"""History that is kept by time."""
+
+from tests.node.cluster import Cluster
+
+
+def write_each_second(cluster, count):
+    """Return the revisions, oldest first."""
+    revisions = []
+    for _ in range(count):
+        revisions.append(cluster.put(cluster.leader(), b"k", b"v").revision)
+        cluster.run(1)
+    return revisions
+
+
+def test_the_state_of_every_moment_within_the_time_stays_readable():
+    cluster = Cluster(1, history_seconds=5, history_revisions=2)
+    revisions = write_each_second(cluster, 12)
+    # The revision written 5 s ago or just before; a cut comes every half second.
+    assert cluster.leader().store.compacted_revision in revisions[-6:-4]
+
+
+def test_the_age_of_history_survives_a_restart():
+    cluster = Cluster(1, history_seconds=60)
+    cluster.clock.advance(100)  # times before 1970 count as 1970
+    revisions = write_each_second(cluster, 3)
+    assert cluster.leader().store.compacted_revision == 0
+    cluster.machines[1].crash()
+    cluster.clock.advance(60)
+    node = cluster.machines[1].start()
+    cluster.until(lambda: node.store.compacted_revision == revisions[-1], 7)
+
+
+def test_the_limit_in_bytes_still_holds():
+    cluster = Cluster(1, history_seconds=3600, history_bytes=2 << 20)
+    for _ in range(8):
+        cluster.put(cluster.leader(), b"k", bytes(1 << 20))
+    cluster.run(0.5)
+    assert cluster.leader().store.history_bytes() <= 3 << 20
