@@ -17,7 +17,8 @@ USER 10001:10001
 WORKDIR /var/lib/kvdb
 VOLUME /var/lib/kvdb
 EXPOSE 12379 12380
-# Whether the process responds.  With TLS or another port, replace or disable it.
+# Whether the process responds, asked directly even if HTTP_PROXY is set.
+# With TLS or another port, replace or disable it.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m \
-    CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:12380/_/live', timeout=4)"]
+    CMD ["python", "-c", "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:12380/_/live', timeout=4)"]
 ENTRYPOINT ["kvdb"]

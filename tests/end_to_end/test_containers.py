@@ -97,8 +97,15 @@ class Member:
         command = json.loads(instruction("HEALTHCHECK").partition("CMD ")[2])
         assert command[0] == "python"
         words = [word.replace(":12380", f":{self.port}") for word in command[1:]]
+        # Docker passes the host's proxy into containers.  Nothing listens at this one.
+        proxy = f"http://127.0.0.1:{free_ports(1)[0]}"
+        environment = {"HTTP_PROXY": proxy, "http_proxy": proxy, "no_proxy": ""}
         done = subprocess.run(
-            [sys.executable, *words], capture_output=True, timeout=PATIENCE, check=False
+            [sys.executable, *words],
+            env={**os.environ, **environment, "NO_PROXY": ""},
+            capture_output=True,
+            timeout=PATIENCE,
+            check=False,
         )
         return done.returncode == 0
 
@@ -157,6 +164,9 @@ def test_compose(tmp_path: Path) -> None:
     file = yaml.safe_load(text)
     compose_spec.PyCompose.from_json(json.dumps(file)).to_spec()
     assert (ROOT / file["services"]["kvdb1"]["build"]["dockerfile"]).is_file()
+    assert [name for name, one in file["services"].items() if "build" in one] == [
+        "kvdb1"
+    ]
     services = yaml.safe_load(replace_peers(text, r"kvdb\d"))["services"]
     members = []
     for name, service in services.items():
