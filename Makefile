@@ -45,8 +45,8 @@ PYTEST = $(BIN)/python -m pytest -q --dist worksteal $(if $(filter true 1,$(CI))
 	$(if $(COVERAGE),--cov --cov-append --cov-report=)
 
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "kvdb requires Python 3.11 or later: make PYTHON=python3.12 ..."; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' || \
+		{ echo "kvdb requires Python 3.11 to 3.14: make PYTHON=python3.12 ..."; exit 1; }
 	@$(PYTHON) -m venv $(if $(findstring --python,$(PIP)),--without-pip) $(ENV)
 
 $(RUNS): pyproject.toml | $(BIN)/python

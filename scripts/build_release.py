@@ -86,7 +86,8 @@ def client_project(main: dict[str, Any]) -> str:
         requires=json.dumps(main["build-system"]["requires"]),
         name=project["name"],
         license=project["license"],
-        python=project["requires-python"],
+        # The upper bound is that of the storage engine, which the client does not need.
+        python=project["requires-python"].partition(",<")[0],
         classifiers=json.dumps(project["classifiers"]),
         dependencies=json.dumps([needed[name] for name in CLIENT_DEPENDENCIES]),
     )

@@ -1,0 +1,69 @@
+"""The private attributes of Twisted that kvdb uses are listed, and still exist."""
+
+import ast
+import inspect
+import re
+from pkgutil import resolve_name
+
+import pytest
+
+from tests.support import ROOT
+
+PAGE = (ROOT / "docs/internals/dependencies.md").read_text()
+ROWS = re.findall(
+    r"^\| `(twisted\.[\w.]+)` \| (.*?) \| `([\w/.]+)`", PAGE, re.MULTILINE
+)
+LISTED = [
+    (owner, name, path)
+    for owner, names, path in ROWS
+    for name in re.findall(r"`(\w+)`", names)
+]
+
+
+def private_names_of(owner):
+    """The private methods and attributes that a class and its bases define."""
+    names = set()
+    for base in resolve_name(owner).__mro__:
+        if base.__module__.startswith("twisted."):
+            assigned = r"\bself\.(_[a-zA-Z]\w*)(?:: [^=\n]+)? = "
+            names |= {*vars(base), *re.findall(assigned, inspect.getsource(base))}
+    return {name for name in names if re.match(r"_[a-zA-Z]", name)}
+
+
+def names_in(path, owner):
+    """The attributes and methods that a file may be using of the class `owner`."""
+    names = set()
+    for top in ast.parse((ROOT / "kvdb" / path).read_text()).body:
+        bases = [ast.unparse(base) for base in getattr(top, "bases", ())]
+        is_subclass = any(owner.endswith(f".{base}") for base in bases)
+        for node in ast.walk(top):
+            if isinstance(node, ast.Attribute):
+                if is_subclass or ast.unparse(node.value) != "self":
+                    names.add(node.attr)
+            elif isinstance(node, ast.FunctionDef) and is_subclass:
+                names.add(node.name)
+            elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+                names.add(node.value)
+    return names
+
+
+@pytest.mark.parametrize(("owner", "name", "path"), LISTED)
+def test_a_listed_attribute_exists_and_is_used(owner, name, path):
+    assert name in private_names_of(owner)
+    assert name in names_in(path, owner)
+
+
+@pytest.mark.parametrize(("owner", "path"), {(o, p): 0 for o, _, p in LISTED})
+def test_a_file_uses_no_other_private_attribute_of_the_class(owner, path):
+    listed = {name for _, name, where in LISTED if where == path}
+    assert private_names_of(owner) & names_in(path, owner) <= listed
+
+
+def test_no_private_module_or_name_is_imported():
+    assert LISTED
+    for path in (ROOT / "kvdb").rglob("*.py"):
+        imports = re.findall(
+            r"^\s*from (twisted\S*) import (.*)", path.read_text(), re.M
+        )
+        for module, names in imports:
+            assert "._" not in module and not re.search(r"\b_", names), path
