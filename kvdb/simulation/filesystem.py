@@ -201,6 +201,9 @@ class _SimulatedLock:
     _disk: SimulatedFileSystem
     _path: str
 
+    def is_replaced(self) -> bool:
+        return False
+
     def release(self) -> None:
         self._disk.locks.discard(self._path)
 

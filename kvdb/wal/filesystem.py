@@ -93,6 +93,9 @@ class File(Protocol):
 class Lock(Protocol):
     """A held lock."""
 
+    def is_replaced(self) -> bool:
+        """Whether another file has taken the name of the locked one."""
+
     def release(self) -> None:
         """Release the lock."""
 
@@ -366,6 +369,13 @@ class RealFile:
 @define(slots=True, eq=False)
 class _RealLock:
     _fd: int
+    _path: str
+
+    def is_replaced(self) -> bool:
+        try:
+            return not os.path.samestat(os.fstat(self._fd), os.stat(self._path))
+        except FileNotFoundError:
+            return False
 
     def release(self) -> None:
         os.close(self._fd)
@@ -455,4 +465,4 @@ def hold_lock(path: str) -> Lock:
         os.close(fd)
         why = f"{error.strerror}: requires a file system with locks, as on a local disk"
         raise CannotLock(error.errno, why, path) from None
-    return _RealLock(fd)
+    return _RealLock(fd, path)

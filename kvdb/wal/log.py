@@ -338,7 +338,9 @@ class WriteAheadLog:
         return self._journal.size_bytes
 
     def missing_file(self) -> str | None:
-        """The path of a segment that was deleted or moved by another program."""
+        """The path of a file that was deleted or moved by another program."""
+        if self._lock.is_replaced():
+            return self.directory  # a copy with the same names has taken its place
         return self._journal.missing_segment()
 
     @property

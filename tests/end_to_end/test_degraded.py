@@ -21,6 +21,7 @@ def swap_for_a_copy(directory):
 LOSSES = {
     "deleted": shutil.rmtree,
     "moved": lambda directory: directory.rename(directory.with_name("elsewhere")),
+    "swapped for a copy": swap_for_a_copy,
     "log deleted": lambda directory: shutil.rmtree(directory / "log"),
     "engine deleted": lambda directory: shutil.rmtree(
         next((directory / "store").glob("engine-*"))
