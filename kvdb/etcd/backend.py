@@ -24,7 +24,7 @@ from kvdb.queries.lease_rights import may_use
 from kvdb.queries.range_query import SortMemory
 
 MAX_REQUEST_BYTES: Final = 3 << 19
-"""Keys and values in one request, by default, as in etcd."""
+"""Keys and values in one request: the default of `--max-request-bytes`, as in etcd."""
 
 DEFAULT_MAX_KEY_BYTES: Final = 4096
 """The longest new key, by default."""

@@ -18,10 +18,14 @@ from urllib.parse import quote
 
 from attrs import define, field
 
+from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.errors import Code, EtcdError, message_too_large
 
-MAX_MESSAGE_BYTES: Final = 2 << 20
-"""The longest accepted message, inflated; etcd's default."""
+MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
+"""How much longer than `--max-request-bytes` a message may be, as in etcd."""
+
+MAX_MESSAGE_BYTES: Final = MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES
+"""The longest accepted message by default, inflated."""
 
 PREFIX: Final = Struct(">BL")
 
@@ -122,6 +126,11 @@ class MessageReader:
         if not inflater.eof or inflater.unused_data:
             raise EtcdError(Code.INTERNAL, "the message is not valid gzip")
         return inflated
+
+
+def max_message_bytes(max_request_bytes: int) -> int:
+    """The longest accepted message, inflated, for a value of `--max-request-bytes`."""
+    return max_request_bytes + MESSAGE_OVERHEAD_BYTES
 
 
 def frame(message: bytes) -> bytes:

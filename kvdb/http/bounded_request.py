@@ -20,8 +20,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.web import server
 
-from kvdb.http.responses import Problem, send, too_large
+from kvdb.http.body_limit import BodyLimit
+from kvdb.http.responses import Problem, send
 from kvdb.http.web_pages import Origins
+from kvdb.telemetry.limits import Limit
 
 WITH_BODY: Final = frozenset({b"PUT", b"POST"})
 """Methods whose bodies are kept; those of others are read and discarded."""
@@ -39,21 +41,23 @@ _TRAILER: Final = Problem(
 _TOO_MANY: Final = Problem(
     503,
     "too many connections are open on this member",
-    "Close connections, or use another member.",
+    "Close connections, use another member, or raise the server's --max-connections.",
     {b"retry-after": b"5"},
+    limit=Limit.CONNECTIONS,
 )
 _NO_ROOM: Final = Problem(
     503,
     "the memory for request bodies is exhausted; nothing was done",
     "Retry later, or use another member.",
     {b"retry-after": b"5"},
+    limit=Limit.BODY_MEMORY,
 )
 
 
 class BoundedRequest(server.Request):
     """
-    A request whose body takes no more memory than the longest value, and none if the
-    method takes no body.
+    A request whose body takes no more memory than its limit, and none if the method
+    takes no body.
 
     All servers share this class.  One class for each would leak: the component
     registry keeps every class that it has looked up, with all that it refers to.
@@ -75,22 +79,23 @@ class BoundedRequest(server.Request):
     _body: Deferred[bytes] | None = None  # fires with the body
     _no_room = False
     _claimed: int | None = None
+    _body_limit: BodyLimit
     expects_continue = False  # the client waits for 100 Continue
 
     def __init__(
         self,
         *args: Any,
-        max_body: Callable[[bytes], int],
+        body_limit: Callable[[bytes, bytes], BodyLimit],
         clock: IReactorTime,
         origins: Origins,
         **kwargs: Any,
     ) -> None:
         """
-        @param max_body: returns the longest accepted body for a request's target.
+        @param body_limit: returns the limit for a request's method and target.
         @param origins: those whose pages can read the response.
         """
         super().__init__(*args, **kwargs)
-        self._max_body_of = max_body
+        self._body_limit_of = body_limit
         self._origins = origins
         self.begun = clock.seconds()
 
@@ -100,9 +105,11 @@ class BoundedRequest(server.Request):
 
     def gotLength(self, length: int | None) -> None:
         self._claimed = length
-        self.max_body = self._max_body_of(self.channel._path)
+        channel: Any = self.channel
+        self._body_limit = self._body_limit_of(channel._command, channel._path)
+        self.max_body = self._body_limit.max_bytes
         self.content = io.BytesIO()
-        if self.channel._command in WITH_BODY:
+        if channel._command in WITH_BODY:
             most = self.max_body if length is None else length
             self.longest_held = most if most <= self.max_body else 0
 
@@ -177,8 +184,9 @@ class BoundedRequest(server.Request):
         super().write(data)
 
     def _too_large(self) -> Problem:
-        size = self._claimed if self._claimed is not None else self.received
-        return too_large(self.max_body, f"{size} bytes")
+        if self._claimed is not None:
+            return self._body_limit.exceeded(self._claimed)
+        return self._body_limit.exceeded(self.received, self._whole)
 
     def drop_body(self) -> None:
         """Discard the body as it arrives, and then respond with 503."""
@@ -196,17 +204,19 @@ class BoundedRequest(server.Request):
             self.setHeader(b"connection", b"close")
             channel.persistent = False
         if channel.refuses is not None and channel.refuses(self.uri):
-            self.write_and_finish(_TOO_MANY.response())
+            self._refuse(_TOO_MANY)
         elif self._no_room:
-            self.write_and_finish(_NO_ROOM.response())
+            self._refuse(_NO_ROOM)
         elif max(self.received, self._claimed or 0) > self.max_body:
-            self.write_and_finish(self._too_large().response())
+            self._refuse(self._too_large())
         elif self.has_trailer:
-            self.write_and_finish(_TRAILER.response())
+            self._refuse(_TRAILER)
         else:
             super().process()
 
-    def write_and_finish(self, made: Any) -> None:
-        """Respond without a resource."""
-        self.write(send(self, made))
+    def _refuse(self, problem: Problem) -> None:
+        """Respond with an error, without a resource."""
+        channel: Any = self.channel
+        channel.site.limit_hits.hit(problem.limit)
+        self.write(send(self, problem.response()))
         self.finish()

@@ -40,6 +40,7 @@ Rules:
 from __future__ import annotations
 
 import enum
+import re
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, Protocol
@@ -53,6 +54,7 @@ from kvdb.http.body_quota import SHORT_BODY_BYTES
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import TURN_SECONDS
 from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.http")
 
@@ -68,6 +70,14 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_REQUEST_LINE_BYTES: Final = 52 << 10
 """Room for two of the longest keys with every byte percent-encoded, as the prefix and
 the start of a page, and for the rest of the line."""
+
+MAX_LENGTH_DIGITS: Final = 100
+"""The most digits of a `Content-Length`.  Twisted passes it to `int`, which raises an
+exception for a very long number."""
+
+_LONG_LENGTH: Final = re.compile(
+    rb"content-length:[ \t]*[0-9]{%d}" % (MAX_LENGTH_DIGITS + 1), re.IGNORECASE
+)
 
 MAX_PIPELINED_BYTES: Final = 1 << 16
 """How much of pipelined requests is buffered, plus one read of the socket."""
@@ -191,6 +201,7 @@ class HTTPConnection(http.HTTPChannel):
     _no_room = False  # the body of the next request is to be discarded
     _unread = False  # the last response preceded the end of its request
     _spent = 0.0  # of this turn's share, in bytes
+    _header_count = 0  # of the request that twisted.web is reading
     _written = 0  # length of the last write
     _responded = 0  # plain requests answered
     _responded_before = 0
@@ -468,20 +479,46 @@ class HTTPConnection(http.HTTPChannel):
         self.state = DELEGATED
         super().dataReceived(data)
 
+    # Twisted enforces its limits on the head of a request with a bare 400, or by
+    # closing the connection.  The next methods refuse first, and name the limit.
+
     def lineReceived(self, line: bytes) -> None:
+        if self.state is CLOSING:
+            return  # the rest of a head that was refused
         if not self.requests:  # the request line has a limit of its own
             self._receivedHeaderSize -= len(line)
+            self._header_count = 0
+        elif self._receivedHeaderSize + len(line) > self.totalHeadersSize:
+            self.lineLengthExceeded(line)
+            return
         super().lineReceived(line)
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        """Respond, where Twisted only closes the connection."""
+        """Refuse a request whose request line or headers are too long."""
         if self.requests:
-            status, what, limit = 400, "a header", self.totalHeadersSize
+            detail = f"the headers are longer than {self.totalHeadersSize} bytes"
+            self._refuse_head(Problem(400, detail, limit=Limit.HEADERS))
         else:
-            status, what, limit = 414, "the request line", MAX_REQUEST_LINE_BYTES
-        problem = Problem(status, f"{what} is longer than {limit} bytes")
-        self._unread = True
-        self.reject(plain_response(problem.response()))
+            detail = f"the request line is longer than {MAX_REQUEST_LINE_BYTES} bytes"
+            self._refuse_head(Problem(414, detail, limit=Limit.REQUEST_LINE_SIZE))
+
+    def headerReceived(self, line: bytes) -> bool:
+        """Take a header; return whether it is valid."""
+        self._header_count += 1
+        if self._header_count > self.maxHeaders:
+            detail = f"the request has more than {self.maxHeaders} headers"
+        elif _LONG_LENGTH.match(line):
+            detail = f"Content-Length has more than {MAX_LENGTH_DIGITS} digits"
+        else:
+            return bool(super().headerReceived(line))
+        self._refuse_head(Problem(400, detail, limit=Limit.HEADERS))
+        return False
+
+    def _refuse_head(self, problem: Problem) -> None:
+        if self.state is not CLOSING:
+            self.site.limit_hits.hit(problem.limit)
+            self._unread = True
+            self.reject(plain_response(problem.response()))
 
     def allHeadersReceived(self) -> None:
         """The head of a request has arrived."""

@@ -33,7 +33,7 @@ from kvdb.database import (
     Unavailable,
     UnknownMember,
 )
-from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.limits import Limit, LimitHits
 
 NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
 _NAMES: Final = {b"etag": b"ETag"}
@@ -157,11 +157,12 @@ def drop_tracebacks(failure: Failure) -> None:
         error = error.__context__
 
 
-def response_to(failure: Failure) -> Response:
-    """The response to a request that failed."""
+def response_to(failure: Failure, limit_hits: LimitHits) -> Response:
+    """The response to a request that failed.  Counts the limit that it hit, if any."""
     error = failure.value
     if isinstance(error, Problem | DatabaseError):
         drop_tracebacks(failure)
+        limit_hits.hit(error.limit)
     if isinstance(error, Problem):
         return error.response()
     if isinstance(error, DatabaseError):
@@ -204,12 +205,3 @@ def send(request: Request, made: Response) -> bytes:
     else:
         request.setHeader(b"content-length", b"%d" % len(made.body))
     return made.body
-
-
-def too_large(limit: int, what: str) -> Problem:
-    """The error for a value over the limit."""
-    return Problem(
-        413,
-        f"the value has {what}, the limit is {limit} bytes",
-        "The limit is the server's --max-value-bytes.",
-    )

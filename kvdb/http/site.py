@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from functools import partial
 from heapq import nsmallest
 from typing import Any, Final, Protocol
 
@@ -35,7 +36,7 @@ from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
 from kvdb.telemetry.histogram import Histogram
-from kvdb.telemetry.limits import LimitHits
+from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.rest")
@@ -144,7 +145,7 @@ class Site(server.Site):
         self.calls: Calls | None = None
         self.turns = turns
         self.limit_hits = limit_hits
-        self.unsent = UnsentQuota(self._too_much_unsent)
+        self.unsent = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
         self.open: dict[Any, None] = {}
         self.is_urgent: Callable[[bytes], bool] = lambda _: False
         self._spare: dict[Any, None] = {}
@@ -152,21 +153,12 @@ class Site(server.Site):
         self._durations: dict[str, Histogram] = {}
 
     def refuses(self, target: bytes) -> bool:
-        """Whether a request on a spare connection is refused; logs it if so."""
-        if self.is_urgent(target):
-            return False
-        self._warnings.warn(
-            "full",
-            f"refused a connection: {len(self.open)} are open; see --max-connections",
-        )
-        return True
+        """Whether a request on a spare connection is refused."""
+        return not self.is_urgent(target)
 
-    def _too_much_unsent(self) -> None:
-        self._warnings.warn(
-            "unsent",
-            "closed the slowest client connection: the memory for unsent responses is"
-            " exhausted",
-        )
+    def _abort(self, channel: Any, limit: Limit) -> None:
+        self.limit_hits.hit(limit)
+        channel.transport.abortConnection()
 
     def speaks_tls(self, peer: Any) -> None:
         """Log that a client speaks TLS to this server, which does not."""
@@ -188,7 +180,7 @@ class Site(server.Site):
             if len(self._spare) >= SPARE_CONNECTIONS:
                 oldest = min(self._spare, key=_is_served)
                 del self._spare[oldest], self.open[oldest]
-                oldest.transport.abortConnection()
+                self._abort(oldest, Limit.CONNECTIONS)
         self._register(channel, channel)
         return channel
 
@@ -233,27 +225,19 @@ class Site(server.Site):
                 continue
             if channel.waiting:
                 if seconds >= ROOM_SECONDS:
-                    self._warnings.warn(
-                        "room",
-                        "refused a request with 503: the memory for request bodies is"
-                        " exhausted",
-                    )
                     channel.not_admitted()
             elif channel.arriving:
                 longest = ARRIVE_SECONDS + channel.arrived_bytes / ARRIVE_BYTES
                 if self.intake.is_full:
                     longest = SCARCE_SECONDS + channel.arrived_bytes / SCARCE_BYTES
                 if seconds >= longest:
-                    self._warnings.warn(
-                        "slow",
-                        "closed a connection: a request arrived too slowly",
-                    )
+                    self.limit_hits.hit(Limit.ARRIVAL_TIME)
                     channel.reject(_TOO_SLOW)
             elif channel.closing:
                 if seconds >= LINGER_SECONDS:
-                    channel.transport.abortConnection()
+                    self._abort(channel, Limit.UNREAD_TIME)
             elif channel.unread and seconds >= HTTP_UNREAD_SECONDS:
-                channel.transport.abortConnection()
+                self._abort(channel, Limit.UNREAD_TIME)
             elif not channel.busy and channel in self._spare:
                 channel.loseConnection()
             elif not channel.busy:
@@ -261,6 +245,7 @@ class Site(server.Site):
         staying = sum(not channel.closing for channel in self.open)
         too_many = staying - int(self._max_connections * CROWDED)
         for _, _, channel in nsmallest(too_many, idle):
+            self.limit_hits.hit(Limit.CONNECTIONS)
             channel.loseConnection()
 
     @inlineCallbacks

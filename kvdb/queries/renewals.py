@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 from kvdb.database import Database, Unavailable
 from kvdb.store.commands import Outcome, OutcomeStatus, RenewLease, RenewLeases
 from kvdb.store.releases import COMMAND_VERSIONS
+from kvdb.telemetry.limits import Limit
 
 RENEWED_TOGETHER: Final = 256
 """Leases in one command."""
@@ -49,7 +50,10 @@ class Renewals:
     def renew(self, lease_id: int, renewer: Renewer) -> None:
         """@raise Unavailable: too many are waiting."""
         if self._waiting >= MAX_WAITING_RENEWALS:
-            raise Unavailable(f"{self._waiting} renewals are already waiting")
+            raise Unavailable(
+                f"{self._waiting} renewals are already waiting, which is the maximum",
+                limit=Limit.WAITING_RENEWALS,
+            )
         if not self._gathered:
             self._clock.callLater(RENEW_SECONDS if self._waiting else 0, self._propose)
         self._waiting += 1

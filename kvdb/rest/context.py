@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Database
-from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES
+from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
 from kvdb.etcd.gateway import Gateway
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns
@@ -33,6 +33,7 @@ class RestSettings:
     """
     Limits of the HTTP API.
 
+    @ivar max_request_bytes: keys and values in one request to etcd's API.
     @ivar has_fast_path: whether to use the fast path; responses are the same without
         it.
     @ivar max_connections: further connections are refused.
@@ -43,6 +44,7 @@ class RestSettings:
 
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
     max_value_bytes: int = DEFAULT_MAX_VALUE_BYTES
+    max_request_bytes: int = MAX_REQUEST_BYTES
     idle_seconds: int = SERVER_IDLE_SECONDS
     has_fast_path: bool = True
     max_connections: int = MAX_CONNECTIONS

@@ -53,6 +53,7 @@ from kvdb.rest.keys import content_type, written
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
 from kvdb.store.commands import Outcome, OutcomeStatus, Put
 from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import LimitHits
 
 MAX_HEAD_BYTES: Final = 2048
 """The longest header section of a plain request."""
@@ -172,6 +173,7 @@ class KeyFastPath:
     clock: IReactorTime
     max_key_bytes: int
     max_value_bytes: int
+    _limit_hits: LimitHits
     _guard: Guard | None = None
     hosts: Hosts | None = None
     varies: bool = False
@@ -385,7 +387,7 @@ class KeyFastPath:
         return self._failed(Failure(error), "PUT" if writes else "GET")
 
     def _failed(self, failure: Failure, method: str) -> bytes:
-        return self._counted(response_to(failure), method)
+        return self._counted(response_to(failure, self._limit_hits), method)
 
     def _counted(self, response: Response, method: str) -> bytes:
         self._others[KEY_ROUTE, method, response.status] += 1

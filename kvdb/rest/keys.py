@@ -12,7 +12,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.api_limits import MAX_TTL
 from kvdb.http.checks import IF_MATCH, check_query
 from kvdb.http.request import ApiRequest
-from kvdb.http.responses import Problem, Response, too_large
+from kvdb.http.responses import Problem, Response
 from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.leases import check_leases, grant
@@ -134,8 +134,6 @@ def put(context: Context, request: ApiRequest) -> Steps[Response]:
     )
     token = idempotency_key_of(request.header("idempotency-key"))
     value = yield request.read()
-    if len(value) > context.settings.max_value_bytes:
-        raise too_large(context.settings.max_value_bytes, f"{len(value)} bytes")
     if lease:
         yield check_leases(context, request, lease)
     command = Put(key, value, condition, token, lease)

@@ -21,6 +21,7 @@ from kvdb.store.commands import (
     Condition,
     ConditionKind,
 )
+from kvdb.telemetry.limits import Limit
 
 KV_PREFIX: Final = b"/_/kv/"
 """The address of a key that begins with a slash, up to and including that slash."""
@@ -105,12 +106,18 @@ def key_of(path: bytes, max_bytes: int) -> bytes:
         )
     key = unquote_to_bytes(path) if b"%" in path else path
     if len(key) > max_bytes:
-        raise Problem(
-            414,
-            f"the key has {len(key)} bytes, the limit is {max_bytes}",
-            "The limit is the server's --max-key-bytes.",
-        )
+        raise key_too_long("the key", key, max_bytes)
     return key
+
+
+def key_too_long(what: str, key: bytes, max_bytes: int) -> Problem:
+    """The error for a key or a prefix that is longer than `max_bytes`."""
+    return Problem(
+        414,
+        f"{what} has {len(key)} bytes, the limit is {max_bytes}",
+        "The limit is the server's --max-key-bytes.",
+        limit=Limit.KEY_SIZE,
+    )
 
 
 def parameter_of(
@@ -121,7 +128,7 @@ def parameter_of(
     if value is None:
         return None
     if len(value) > max_bytes:
-        raise Problem(414, f"{name} has {len(value)} bytes, the limit is {max_bytes}")
+        raise key_too_long(name, value, max_bytes)
     return value
 
 
@@ -233,6 +240,7 @@ def idempotency_key_of(value: str | None) -> bytes:
             400,
             f"an Idempotency-Key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, not"
             f" {len(encoded)}",
+            limit=Limit.IDEMPOTENCY_KEY_SIZE if encoded else None,
         )
     return encoded
 

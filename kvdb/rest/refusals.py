@@ -14,6 +14,7 @@ from kvdb.access.rules import Principal
 from kvdb.http.responses import Problem
 from kvdb.store.commands import Outcome, Reason
 from kvdb.store.leases import MAX_LEASES
+from kvdb.store.limits import LIMITS
 from kvdb.store.member_rules import explain
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
@@ -64,7 +65,7 @@ def refused(outcome: Outcome) -> Problem:
     """The error for an outcome with `OutcomeStatus.REFUSED`."""
     if outcome.reason in (Reason.NOT_KEPT, Reason.OTHER_REQUEST):  # as for members
         return Problem(422, explain(outcome), "Use a new Idempotency-Key.")
-    return Problem(*_RESPONSES[outcome.reason])
+    return Problem(*_RESPONSES[outcome.reason], limit=LIMITS.get(outcome.reason))
 
 
 def denied(principal: Principal, right: str) -> Problem:

@@ -51,6 +51,7 @@ from kvdb.rest.endpoints import (
 )
 from kvdb.rest.fast_path import KEY_ROUTE
 from kvdb.rest.parsing import is_reserved, target_path
+from kvdb.telemetry.limits import LimitHits
 
 
 class RawPathResource(KleinResource):
@@ -87,8 +88,9 @@ class API:
         if endpoint is not None and endpoint.label != KEY_ROUTE:
             done.addCallback(self._compress, request)
         if request.uri == b"/" and request.method in READS:
-            done.addErrback(_to_dashboard, request)
-        return done.addErrback(response_to).addCallback(partial(_deliver, request))
+            done.addErrback(_to_dashboard, request, self.context.limit_hits)
+        done.addErrback(response_to, self.context.limit_hits)
+        return done.addCallback(partial(_deliver, request))
 
     def _compress(self, made: Any, request: Any) -> Any:
         """Compress the response if that pays."""
@@ -193,7 +195,9 @@ _JAVA_ACCEPTS: Final = b"text/html, image/gif, image/jpeg,"
 """How the default `Accept` of Java's `HttpURLConnection` begins: it is no browser."""
 
 
-def _to_dashboard(failure: Failure, request: Request) -> Response | Failure:
+def _to_dashboard(
+    failure: Failure, request: Request, limit_hits: LimitHits
+) -> Response | Failure:
     """
     Redirect a browser if the key `/` is missing, cannot be read for want of a leader,
     or requires credentials: then whether it exists or not.
@@ -201,7 +205,7 @@ def _to_dashboard(failure: Failure, request: Request) -> Response | Failure:
     accepted = (request.getHeader(b"accept") or b"").lower()
     if not accepted.startswith(b"text/html") or accepted.startswith(_JAVA_ACCEPTS):
         return failure
-    response = response_to(failure)
+    response = response_to(failure, limit_hits)
     if response.status not in (401, 404, 503):
         return response
     # Relative, so that it holds behind a proxy's prefix.

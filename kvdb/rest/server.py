@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.access.guard import Guard
 from kvdb.database import Database
 from kvdb.etcd.accounts import EnforcedAccounts
-from kvdb.etcd.gateway import ETCD_PREFIXES, MAX_BODY_BYTES, Gateway
+from kvdb.etcd.gateway import Gateway
 from kvdb.etcd.rpc import GrpcService
 from kvdb.etcd.server import make_services
 from kvdb.http.bounded_request import BoundedRequest
@@ -20,11 +20,11 @@ from kvdb.http.turns import Turns
 from kvdb.http2.connection import HTTP2Connection
 from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService
+from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import KeyFastPath
 from kvdb.rest.routes import API, RawPathResource, label_of
-from kvdb.rest.transactions import ADDRESS as TRANSACTIONS
 from kvdb.telemetry.limits import LimitHits
 
 
@@ -69,6 +69,7 @@ def make_site(
             clock,
             longest_key,
             longest_value,
+            limit_hits,
             guard,
             settings.hosts,
             varies=bool(settings.origins.names),
@@ -83,7 +84,7 @@ def make_site(
         RawPathResource(API(context, guard).app),
         requestFactory=partial(
             BoundedRequest,
-            max_body=partial(_longest_body, longest_value),
+            body_limit=partial(body_limit, settings),
             clock=clock,
             origins=settings.origins,
         ),
@@ -109,11 +110,3 @@ def make_site(
 
 def _is_urgent(target: bytes) -> bool:
     return target.startswith(URGENT_CALLS) or label_of(target) in URGENT
-
-
-def _longest_body(longest_value: int, target: bytes) -> int:
-    """The longest body that a request to `target` may have, in bytes."""
-    if target.startswith(ETCD_PREFIXES):
-        return MAX_BODY_BYTES
-    # A transaction can have a value of any length, in Base64.
-    return 2 * longest_value if target.startswith(TRANSACTIONS) else longest_value

@@ -19,19 +19,30 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kvdb.api_limits import MAX_VALUE_BYTES
 from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.commands import MAX_IDEMPOTENCY_KEY_BYTES, Command, Put, SetMember
+from kvdb.store.commands import (
+    MAX_IDEMPOTENCY_KEY_BYTES,
+    Command,
+    Put,
+    Reason,
+    SetMember,
+)
 from kvdb.store.transaction import PutKey, Transaction
+from kvdb.telemetry.limits import Limit
 from kvdb.wal.records import MAX_ENTRY_BYTES
 
 MAX_KEY_BYTES: Final = 8 << 10
 """The longest key, and the longest bound of a role's range: a role has up to 1000
 ranges in one pair, and a request line of 16 KiB must have space for the percent-encoded
 key.  `--max-key-bytes` is at most this."""
+
+MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
+"""The longest value, and the most that `--max-request-bytes` may allow in one request.
+The rest of an entry is for the encoding of a transaction with the most operations.
+Every release can carry such an entry, and the pair that it stores."""
 
 MAX_NAME_BYTES: Final = 256
 """The longest name of a user or role: a user has up to 10,000 roles in one pair."""
@@ -44,6 +55,14 @@ MAX_MEMBER_BYTES: Final = 16 << 10
 
 NEVER_TOO_LONG: Final = 256
 """The size of an encoded command up to which nothing in it can exceed a limit."""
+
+LIMITS: Final[Mapping[Reason, Limit]] = {
+    Reason.TOO_MANY_KEYS: Limit.TRANSACTION_KEYS,
+    Reason.TOO_MANY_LEASES: Limit.LEASES,
+    Reason.TOO_MANY_ACCOUNTS: Limit.ACCOUNTS,
+    Reason.TOO_MANY_ALARMS: Limit.ALARMS,
+}
+"""The limits that only applying a command can check, by the reason of its outcome."""
 
 _LENGTH_BYTES: Final = 4
 """What precedes each command in an entry."""
@@ -79,7 +98,7 @@ def _parts(command: Command) -> Iterable[_Part]:
         case Put():
             return (
                 ("the key", len(command.key), MAX_KEY_BYTES),
-                ("the value", len(command.value), MAX_VALUE_BYTES),
+                ("the value", len(command.value), MAX_STORED_BYTES),
                 _token(command.idempotency_key),
             )
         case Transaction():
@@ -100,7 +119,7 @@ def _in_transaction(transaction: Transaction) -> Iterable[_Part]:
     for step in (*transaction.success, *transaction.failure):
         if isinstance(step, PutKey):
             yield "a key", len(step.key), MAX_KEY_BYTES
-            yield "a value", len(step.value or b""), MAX_VALUE_BYTES
+            yield "a value", len(step.value or b""), MAX_STORED_BYTES
         elif isinstance(step, Transaction):
             yield from _in_transaction(step)
 

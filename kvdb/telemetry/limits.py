@@ -54,6 +54,7 @@ class Limit(Enum):
     TRANSACTION_DEPTH = "refused a transaction that is nested too deeply"
     TRANSACTION_OPERATIONS = "refused a transaction with too many operations"
     LEASES = "refused a lease: the cluster has too many"
+    ALARMS = "refused an alarm: too many are active"
     IDEMPOTENCY_KEY_SIZE = "refused an idempotency key that is too long"
 
     # Watches and backups.
@@ -64,7 +65,7 @@ class Limit(Enum):
     BACKUP_STALL = "ended a backup whose client reads nothing"
 
     # etcd's API.
-    REQUEST_SIZE = "refused a request to etcd's API that is too large"
+    REQUEST_SIZE = "refused a request that is too large; see --max-request-bytes"
     JSON_OBJECTS = "refused a request with too many JSON objects"
     RESPONSE_SIZE = "refused a transaction whose response is too large"
     SORTED_RANGE_SIZE = "refused a range that is too large to sort"
@@ -77,7 +78,7 @@ class Limit(Enum):
     CONNECTIONS = "refused or closed a connection; see --max-connections"
     REQUEST_LINE_SIZE = "refused a request line that is too long"
     HEADERS = "refused a request whose headers are too long or too many"
-    BODY_SIZE = "refused a body that is too long; see --max-value-bytes"
+    BODY_SIZE = "refused a body that is too long"
     BODY_MEMORY = "refused a request: the memory for bodies is exhausted"
     ARRIVAL_TIME = "refused a request that arrived too slowly"
     UNSENT_MEMORY = "closed a connection: too many responses are unsent"
@@ -96,6 +97,7 @@ class Limit(Enum):
 
     # Members.
     WAITING_WRITES = "refused a write: too many are waiting"
+    WAITING_RENEWALS = "refused a renewal of a lease: too many are waiting"
     WAITING_READS = "refused a read: too many are waiting"
 
 

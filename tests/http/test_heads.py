@@ -64,7 +64,7 @@ REFUSED = (
     ("POST /v3/kv/txn", 'If-Match: "1"', 400),
     ("PUT /k", "Content-Length: 1001", 413),
     ("PUT /k", "Content-Length: 99999999999999", 413),
-    ("POST /4", "Content-Length: 1001", 413),
+    ("POST /4", "Content-Length: 1048577", 413),
     ("PUT /" + "k" * 30, "", 414),
     ("PUT /_/kv/" + "k" * 30, "", 414),
 )

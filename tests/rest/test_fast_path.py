@@ -20,6 +20,7 @@ from kvdb.rest.fast_path import (
     body_length,
 )
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
+from kvdb.telemetry.limits import LimitHits
 from tests.support.local_database import LocalDatabase, Server, undated
 
 HOST = "Host: n"
@@ -157,7 +158,9 @@ class SameAsSlowPath(SynchronousTestCase):
     def test_outcomes_are_the_same(self) -> None:
         # Most of them are only possible for a command with a condition or a token.
         server = Server()
-        fast_path = KeyFastPath(server.database, server.clock, 16, 16)
+        fast_path = KeyFastPath(
+            server.database, server.clock, 16, 16, LimitHits(server.clock)
+        )
         for outcome in (
             Outcome(OutcomeStatus.DONE, 7),
             Outcome(OutcomeStatus.NOT_FOUND),
@@ -206,7 +209,8 @@ class FastPathRequests(SynchronousTestCase):
             self.assertEqual(body_length(section), length, section)
 
     def test_the_cache_is_bounded(self) -> None:
-        fast_path = KeyFastPath(LocalDatabase(), Server().clock, 16, 16)
+        clock = Server().clock
+        fast_path = KeyFastPath(LocalDatabase(), clock, 16, 16, LimitHits(clock))
         for number in range(2 * MAX_CACHED_HEADS + 10):
             fast_path.match(b"GET /k HTTP/1.1\r\nHost: n%d\r\n\r\n" % number)
             fast_path.match(b"GET /k HTTP/1.1\r\nHost: n\r\nX-Odd: %d\r\n\r\n" % number)

@@ -10,7 +10,6 @@ from typing import get_args
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.api_limits import MAX_VALUE_BYTES
 from kvdb.key_range import KeyRange, one_key
 from kvdb.offline.archive import verify
 from kvdb.offline.directory import real_disk
@@ -51,6 +50,7 @@ from kvdb.store.limits import (
     MAX_KEY_BYTES,
     MAX_MEMBER_BYTES,
     MAX_NAME_BYTES,
+    MAX_STORED_BYTES,
     excess_of,
 )
 from kvdb.store.snapshot import MAX_PAIR_BYTES, SnapshotReader
@@ -105,7 +105,7 @@ def filled() -> Store:
 
 def fitted(first: bytes, second: bytes) -> Transaction:
     """A transaction whose entry has the greatest length, with two values."""
-    long = PutKey(first, bytes(MAX_VALUE_BYTES))
+    long = PutKey(first, bytes(MAX_STORED_BYTES))
     token = b"f" * len(TOKEN)
     empty = Transaction(success=(long, PutKey(second, b"")), idempotency_key=token)
     left = MAX_ENTRY_BYTES - len(join_commands([encode_command(1, 1, 1, empty)]))
@@ -118,7 +118,7 @@ def largest() -> Iterator[Command]:
     The largest forms of all commands, in an order in which all can be carried out.
     """
     yield GrantLease(LEASE, 2**63)
-    yield Put(key(0), bytes(MAX_VALUE_BYTES), idempotency_key=TOKEN, lease=LEASE)
+    yield Put(key(0), bytes(MAX_STORED_BYTES), idempotency_key=TOKEN, lease=LEASE)
     yield Delete(key(0), idempotency_key=b"d" * len(TOKEN))
     yield fitted(key(1), key(2))
     # As many keys as a transaction may set and delete; the history has them in a pair.
@@ -235,14 +235,14 @@ def test_every_command_in_its_largest_form(tmp_path: Path) -> None:
 
 TOO_LONG: dict[str, Command] = {
     "the key has 8193 bytes": Put(key(0) + b"k", b""),
-    "the value has 8388609 bytes": Put(b"k", bytes(MAX_VALUE_BYTES + 1)),
+    "the value has 15728641 bytes": Put(b"k", bytes(MAX_STORED_BYTES + 1)),
     "the idempotency key has 257": Put(b"k", b"", idempotency_key=TOKEN + b"t"),
     "idempotency key has 257 bytes": Delete(b"k", idempotency_key=TOKEN + b"t"),
     "a key has 8193 bytes": Transaction(
         failure=[Transaction(success=[PutKey(key(0) + b"k", None)])]
     ),
-    "a value has 8388609 bytes": Transaction(
-        success=[PutKey(b"k", bytes(MAX_VALUE_BYTES + 1))]
+    "a value has 15728641 bytes": Transaction(
+        success=[PutKey(b"k", bytes(MAX_STORED_BYTES + 1))]
     ),
     "the request takes": Transaction(
         success=[*fitted(b"a", b"b").success, DeleteKeys(one_key(b"c"))],

@@ -1,0 +1,39 @@
+"""
+The longest body that a request may have, and the error for a longer one.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from kvdb.http.responses import Problem
+from kvdb.telemetry.limits import Limit
+
+
+@frozen(slots=True)
+class BodyLimit:
+    """
+    @ivar what: what the error calls the body, such as "the value".
+    @ivar hint: names the option that moves the limit; empty if none does.
+    """
+
+    max_bytes: int
+    what: str
+    limit: Limit
+    hint: str = ""
+
+    def exceeded(self, size: int, is_whole: bool = True) -> Problem:
+        """
+        The error for a body of `size` bytes.
+
+        @param is_whole: false if more of the body may follow.
+        """
+        has = f"{size} bytes" if is_whole else f"at least {size} bytes"
+        detail = f"{self.what} has {has}, the limit is {self.max_bytes} bytes"
+        return Problem(413, detail, self.hint, limit=self.limit)
+
+
+def value_limit(max_bytes: int) -> BodyLimit:
+    """The limit for the value of a key."""
+    hint = "The limit is the server's --max-value-bytes."
+    return BodyLimit(max_bytes, "the value", Limit.VALUE_SIZE, hint)

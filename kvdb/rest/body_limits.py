@@ -1,0 +1,51 @@
+"""
+Chooses the limit for a request's body by what the body is.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvdb.etcd.framing import max_message_bytes
+from kvdb.http.body_limit import BodyLimit, value_limit
+from kvdb.http.responses import Problem
+from kvdb.rest.context import RestSettings
+from kvdb.rest.endpoints import endpoint_of
+from kvdb.rest.fast_path import KEY_ROUTE
+from kvdb.rest.parsing import target_path
+from kvdb.telemetry.limits import Limit
+
+MIN_TRANSACTION_BODY_BYTES: Final = 2 << 20
+"""What a transaction may have in any case: a small `--max-value-bytes` must not refuse
+one with many short values."""
+
+MAX_OTHER_BODY_BYTES: Final = 1 << 20
+"""The longest body that is not a value, a transaction or a call of etcd's API."""
+
+_OTHER: Final = BodyLimit(MAX_OTHER_BODY_BYTES, "the body", Limit.BODY_SIZE)
+
+_TRANSACTION_HINT: Final = (
+    "The limit is twice the server's --max-value-bytes, and at least"
+    f" {MIN_TRANSACTION_BODY_BYTES >> 20} MiB."
+)
+
+
+def body_limit(settings: RestSettings, method: bytes, target: bytes) -> BodyLimit:
+    """The limit for the body of a request."""
+    try:
+        endpoint = endpoint_of(method, target_path(target))
+    except Problem:
+        return _OTHER
+    label = None if endpoint is None else endpoint.label
+    if label == KEY_ROUTE and method == b"PUT":
+        return value_limit(settings.max_value_bytes)
+    if label == "txn":
+        # There is room for the longest value in Base64.
+        most = max(2 * settings.max_value_bytes, MIN_TRANSACTION_BODY_BYTES)
+        return BodyLimit(most, "the transaction", Limit.BODY_SIZE, _TRANSACTION_HINT)
+    if label == "etcd":
+        # There is room for the longest message in Base64, and for the names of fields.
+        most = max_message_bytes(settings.max_request_bytes) * 3 // 2
+        hint = "The limit grows with the server's --max-request-bytes."
+        return BodyLimit(most, "the request in JSON", Limit.REQUEST_SIZE, hint)
+    return _OTHER
