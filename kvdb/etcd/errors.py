@@ -38,6 +38,7 @@ from kvdb.database import (
 from kvdb.health import Unhealthy
 from kvdb.http.responses import drop_tracebacks
 from kvdb.store.engine.base import EngineDamaged
+from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -76,12 +77,14 @@ class EtcdError(Exception):
 
     @ivar code: one of `Code`.
     @ivar text: what the client is told.
+    @ivar limit: the limit that the call has hit, if that is why it failed.
     """
 
-    def __init__(self, code: int, text: str) -> None:
+    def __init__(self, code: int, text: str, *, limit: Limit | None = None) -> None:
         super().__init__(text)
         self.code = Code(code)
         self.text = text
+        self.limit = limit
 
     @property
     def status(self) -> str:
@@ -89,8 +92,8 @@ class EtcdError(Exception):
         return f"rpc error: code = {self.code.go_name} desc = {self.text}"
 
 
-def _named(code: Code, text: str) -> partial[EtcdError]:
-    return partial(EtcdError, code, "etcdserver: " + text)
+def _named(code: Code, text: str, limit: Limit | None = None) -> partial[EtcdError]:
+    return partial(EtcdError, code, "etcdserver: " + text, limit=limit)
 
 
 # Calls.  These texts are those of etcd's gRPC library.
@@ -106,7 +109,9 @@ invalid_sort_option: Final = _named(Code.INVALID_ARGUMENT, "invalid sort option"
 value_provided: Final = _named(Code.INVALID_ARGUMENT, "value is provided")
 lease_provided: Final = _named(Code.INVALID_ARGUMENT, "lease is provided")
 too_many_operations: Final = _named(
-    Code.INVALID_ARGUMENT, "too many operations in txn request"
+    Code.INVALID_ARGUMENT,
+    "too many operations in txn request",
+    Limit.TRANSACTION_OPERATIONS,
 )
 duplicate_key: Final = _named(
     Code.INVALID_ARGUMENT, "duplicate key given in txn request"
@@ -118,15 +123,22 @@ future_revision: Final = _named(
     Code.OUT_OF_RANGE, "mvcc: required revision is a future revision"
 )
 no_space: Final = _named(Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-request_too_large: Final = _named(Code.INVALID_ARGUMENT, "request is too large")
-message_too_large: Final = _named(Code.RESOURCE_EXHAUSTED, "request is too large")
+request_too_large: Final = _named(
+    Code.INVALID_ARGUMENT, "request is too large", Limit.REQUEST_SIZE
+)
+message_too_large: Final = _named(
+    Code.RESOURCE_EXHAUSTED, "request is too large", Limit.REQUEST_SIZE
+)
 """The transport did not accept the message, whatever is in it."""
 response_too_large: Final = _named(  # etcd has no limit
-    Code.RESOURCE_EXHAUSTED, "the response is too large, the changes were made"
+    Code.RESOURCE_EXHAUSTED,
+    "the response is too large, the changes were made",
+    Limit.RESPONSE_SIZE,
 )
 too_much_unsent: Final = _named(
     Code.RESOURCE_EXHAUSTED,
     "too many responses wait for their clients; changes, if any, were made",
+    Limit.RESPONSE_MEMORY,
 )
 too_many_requests: Final = _named(Code.RESOURCE_EXHAUSTED, "too many requests")
 
@@ -200,7 +212,7 @@ unhealthy: Final = _named(Code.UNAVAILABLE, "unhealthy cluster")
 def key_too_long(length: int, limit: int) -> EtcdError:
     """Etcd has no such limit."""
     text = f"etcdserver: the key has {length} bytes, the limit is {limit}"
-    return EtcdError(Code.INVALID_ARGUMENT, text)
+    return EtcdError(Code.INVALID_ARGUMENT, text, limit=Limit.KEY_SIZE)
 
 
 def error_of(failure: Failure) -> EtcdError:
@@ -208,7 +220,14 @@ def error_of(failure: Failure) -> EtcdError:
     error = failure.value
     if isinstance(error, EtcdError | DatabaseError):
         drop_tracebacks(failure)
-    match error:
+    mapped = _map(failure)
+    if isinstance(error, DatabaseError) and error.limit is not None:
+        mapped.limit = error.limit
+    return mapped
+
+
+def _map(failure: Failure) -> EtcdError:
+    match error := failure.value:
         case EtcdError():
             return error
         case UnknownMember():

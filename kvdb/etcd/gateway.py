@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import Factory, define, field
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
@@ -39,6 +39,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
 from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps, Turns
+from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -166,6 +167,7 @@ class Gateway:
     services: Services
     clock: IReactorTime
     turns: Turns
+    limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
 
     def post(self, request: ApiRequest) -> Deferred[Response | StreamingResponse]:
         """Carry out a call."""
@@ -174,7 +176,7 @@ class Gateway:
         if method is None:
             raise Problem(404, "address not found", more=_NOT_FOUND)
         done: Deferred[Any] = request.read().addCallback(self._call, method, request)
-        return done.addErrback(_error_response)
+        return done.addErrback(_error_response, self.limit_hits)
 
     def _call(self, body: bytes, method: Method, request: ApiRequest) -> Any:
         service: Any = self.services.get(method.name)
@@ -184,11 +186,15 @@ class Gateway:
         try:
             requests = [message_of(method.request, one) for one in values_of(body)]
         except (ValueError, RecursionError) as error:
-            raise EtcdError(Code.INVALID_ARGUMENT, f"invalid JSON: {error}") from error
+            limit = Limit.JSON_OBJECTS if isinstance(error, TooManyValues) else None
+            raise EtcdError(
+                Code.INVALID_ARGUMENT, f"invalid JSON: {error}", limit=limit
+            ) from error
         if method.client_streaming or method.server_streaming:
             if not method.client_streaming:
                 requests = [_only(requests, method)]
-            return JsonStream(method, self.clock).start(service, requests, caller)
+            stream = JsonStream(method, self.clock, self.limit_hits)
+            return stream.start(service, requests, caller)
         response: Deferred[Any] = call_unary(service, _only(requests, method), caller)
         return response.addCallback(self._respond, method)
 
@@ -218,6 +224,10 @@ def _metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     return {name.removeprefix("grpc-metadata-"): headers[name] for name in headers}
 
 
+class TooManyValues(ValueError):
+    """A body has more than `MAX_OBJECTS` objects or `MAX_VALUES` values."""
+
+
 def values_of(body: bytes) -> Iterator[Any]:
     """
     The JSON values in a body, one after another.
@@ -225,9 +235,9 @@ def values_of(body: bytes) -> Iterator[Any]:
     @raise ValueError: it is not JSON, or has too many objects or values.
     """
     if body.count(b"{") > MAX_OBJECTS:
-        raise ValueError(f"there are more than {MAX_OBJECTS} objects")
+        raise TooManyValues(f"there are more than {MAX_OBJECTS} objects")
     if body.count(b",") > MAX_VALUES:
-        raise ValueError(f"there are more than {MAX_VALUES} values")
+        raise TooManyValues(f"there are more than {MAX_VALUES} values")
     text = body.decode().strip()
     decoder = json.JSONDecoder()
     at = 0
@@ -284,10 +294,11 @@ def _message(response: Message | bytes, method: Method) -> Message:
     return response
 
 
-def _error_response(failure: Failure) -> Any:
+def _error_response(failure: Failure, limit_hits: LimitHits) -> Any:
     if failure.check(Problem):  # the body could not be read
         return failure
     error = error_of(failure)
+    limit_hits.hit(error.limit)
     value = {"error": error.text, "message": error.text, "code": error.code}
     return Response(HTTP_STATUSES[error.code], encode(value), _HEADERS)
 
@@ -302,6 +313,7 @@ class JsonStream:
 
     _method: Method
     _clock: IReactorTime
+    _limit_hits: LimitHits
     first: Deferred[Response | StreamingResponse] = field(init=False)
     _requests: Requests | None = None
     _sink: Sink | None = None
@@ -361,6 +373,7 @@ class JsonStream:
     def fail(self, error: EtcdError) -> None:
         if self._ended:
             return
+        self._limit_hits.hit(error.limit)
         status = HTTP_STATUSES[error.code]
         value = {
             "code": error.code,

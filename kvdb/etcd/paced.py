@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import UNREAD_SECONDS, Responses
 from kvdb.etcd.errors import deadline_exceeded, error_of
+from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -88,7 +89,7 @@ class PacedCall:
             "a snapshot or range was aborted: its client read nothing for {s:g} s",
             s=UNREAD_SECONDS,
         )
-        self._responses.fail(deadline_exceeded())
+        self._responses.fail(deadline_exceeded(limit=Limit.UNREAD_TIME))
 
     def _cancel_stall(self) -> None:
         if self._stall is not None:

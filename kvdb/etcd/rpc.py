@@ -53,6 +53,7 @@ from kvdb.etcd.messages import METHODS, Method
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
 from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -61,6 +62,12 @@ DEADLINE_POLL_SECONDS: Final = 0.1
 
 UNKNOWN_METHOD: Final = "unknown"
 """Stands for methods that do not exist in metrics."""
+
+WAITING_METHODS: Final = frozenset(
+    {"v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"}
+)
+"""Unary methods that wait for other clients.  Their durations are not reported, because
+etcd's alert on slow requests covers every unary method."""
 
 WHOLE_BYTES: Final = 1 << 20
 """Responses up to this length are written at once.  Several longer ones together would
@@ -125,9 +132,17 @@ class GrpcService:
     @ivar started: calls by method.
     @ivar received_bytes, sent_bytes: of all messages.
     @param turns: shares the time for long responses between calls.
+    @param limit_hits: counts the calls that a limit ends; by default, a new counter.
     """
 
-    def __init__(self, services: Services, clock: IReactorTime, turns: Turns) -> None:
+    def __init__(
+        self,
+        services: Services,
+        clock: IReactorTime,
+        turns: Turns,
+        limit_hits: LimitHits | None = None,
+    ) -> None:
+        self.limit_hits = limit_hits or LimitHits(clock)
         self.clock = clock
         self.turns = turns
         self.counts: Counter[tuple[str, Code]] = Counter()
@@ -194,9 +209,9 @@ class GrpcService:
         return LongResponse(length, pieces, release)
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Durations of calls by method; those of streams depend on their clients."""
+        """Durations of calls by method, except for streams and `WAITING_METHODS`."""
         for service in self._services.values():
-            if service.durations.total:
+            if service.durations.total and service.method.name not in WAITING_METHODS:
                 yield service.method.name, service.durations
 
     def add_timed(self, call: _Call) -> None:
@@ -290,6 +305,7 @@ class _Call:
             status = _status(error.code, error.text)
             # Without a response, status and headers are one block.
             self._stream.end(status if self._responded else [*_HEADERS, *status])
+            self._grpc.limit_hits.hit(error.limit)
             self._end(error.code)
 
     def _end(self, code: Code) -> None:
@@ -420,13 +436,16 @@ class UnaryCall(_Call):
         self._service.durations.observe(self._grpc.clock.seconds() - self._begun)
 
     def is_late(self, now: float) -> bool:
+        return _Call.is_late(self, now) or self._is_unread(now)
+
+    def _is_unread(self, now: float) -> bool:
         since = self._full_since
-        return _Call.is_late(self, now) or (
-            since is not None and now - since >= UNREAD_SECONDS
-        )
+        return since is not None and now - since >= UNREAD_SECONDS
 
     def cancel(self, error: EtcdError) -> None:
         if self._long is not None:
+            if self._is_unread(self._grpc.clock.seconds()):
+                self._grpc.limit_hits.hit(Limit.UNREAD_TIME)
             self._abort(CANCEL, error.code)
             return
         self.fail(error)

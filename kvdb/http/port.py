@@ -18,8 +18,12 @@ BACKLOG: Final = 1024
 QUIET_SECONDS: Final = 30
 PROBE_SECONDS: Final = 15
 DEAD_SECONDS: Final = 120
-"""A quiet connection is probed from then on, so often.  It ends when a probe or data
-is not acknowledged for so long; see `TCP_USER_TIMEOUT` in tcp(7)."""
+"""A quiet connection is probed after `QUIET_SECONDS`, and then every `PROBE_SECONDS`.
+It is closed when the client has acknowledged nothing for `DEAD_SECONDS`.
+
+With data in flight, the kernel's `tcp_retries2` applies instead; see tcp(7).
+`TCP_USER_TIMEOUT` would shorten that, but it also closes the connection of a live
+client whose receive window stays zero, such as a paused process with a watch."""
 
 
 class ImmediateWriteServer(tcp.Server):
@@ -53,7 +57,7 @@ class ImmediateWritePort(tcp.Port):
         for name, value in (
             ("TCP_KEEPIDLE", QUIET_SECONDS),
             ("TCP_KEEPINTVL", PROBE_SECONDS),
-            ("TCP_USER_TIMEOUT", DEAD_SECONDS * 1000),
+            ("TCP_KEEPCNT", (DEAD_SECONDS - QUIET_SECONDS) // PROBE_SECONDS),
         ):
             if hasattr(socket, name):  # Linux has them
                 made.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

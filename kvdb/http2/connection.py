@@ -22,6 +22,9 @@ Rules:
 * The acknowledgement of a PING waits for other output, up to `ACKNOWLEDGE_SECONDS`, and
   follows it.  Clients made with gRPC's library for Go send a PING for each response
   that arrives while none is under way, to measure the bandwidth.
+* A stream beyond the limits is refused alone, with the reason.
+* A connection with a response in progress stays open however long its client reads
+  nothing: the handler decides how long to wait, and a watch waits indefinitely.
 * A connection is idle if it has no streams to serve, and nothing arrives.  What is
   unsent then is dropped with it.
 """
@@ -48,6 +51,7 @@ from kvdb.http2.stream import (
     Headers,
     StreamHandler,
 )
+from kvdb.telemetry.limits import Limit
 
 INPUT_PIECE_BYTES: Final = 8 << 10
 """How much of a read is processed at once."""
@@ -59,11 +63,17 @@ MAX_HTTP2_UNSENT_BYTES: Final = 32 << 20
 """Unsent responses of one connection, beyond which it is closed.  Handlers stop at
 `CONNECTION_FULL_BYTES`."""
 
-UNCOUNTED_STREAMS: Final = 64
-"""Streams of a connection that do not count as held."""
+MAX_SERVED_STREAMS: Final = 24_000
+"""Open streams of a connection; further ones are refused.  Some clients open a stream
+for each watch, so this is more than the number of watches that a member accepts."""
 
-STREAM_BYTES: Final = 2 << 10
-"""How much each further one counts, for the objects that serve it."""
+MAX_COUNTED_STREAMS: Final = 48_000
+"""Open streams of all connections together; further ones are refused.  Each takes about
+2 KiB, besides what its handler holds."""
+
+UNCOUNTED_STREAMS: Final = 64
+"""Streams of a connection that do not count against `MAX_COUNTED_STREAMS`, so that a
+few clients cannot lock out the others."""
 
 MAX_CHECKED: Final = 32
 """Streams that are checked together whether their response was sent."""
@@ -85,7 +95,7 @@ ROOM_SECONDS: Final = 10.0
 
 UNREAD_SECONDS: Final = 60.0
 """How long a client may read nothing while its transport is full, or send nothing while
-responses wait for its windows."""
+responses wait for its windows, unless a response is still in progress."""
 
 
 PING_BYTES: Final = 17
@@ -93,6 +103,13 @@ PING_BYTES: Final = 17
 
 PING: Final = 6
 """Its type."""
+
+_EXHAUSTED: Final[Headers] = [
+    (b":status", b"200"),
+    (b"content-type", b"application/grpc"),
+    (b"grpc-status", b"8"),
+]
+"""gRPC's RESOURCE_EXHAUSTED.  A reset of the stream could not carry a reason."""
 
 
 class _Closed:
@@ -118,11 +135,13 @@ class ServedStream:
 
     @ivar is_plain: data goes directly to the handler.
     @ivar has_response: its response has begun.
+    @ivar is_counted: it counts against `MAX_COUNTED_STREAMS`.
     """
 
     handler: StreamHandler = _CLOSED
     is_plain = True
     has_response = False
+    is_counted = False
     _half_closed = False
     _over = False
     _since = 0.0  # when it began, or its message
@@ -219,6 +238,9 @@ class ServedStream:
             connection.full_streams.pop(self, None)
         if self._waits or self._admitted:
             connection.server.intake.release(self)
+        if self.is_counted:
+            self.is_counted = False
+            connection.server.counted_streams -= 1
         if self._counted:
             self.count(-self._counted)
         self._held = None
@@ -330,14 +352,15 @@ class ServedStream:
         if seconds < ROOM_SECONDS or self._paused or self._half_closed:
             return
         if self._waits:
-            self._abort(ENHANCE_YOUR_CALM)
+            self._abort(ENHANCE_YOUR_CALM, Limit.BODY_MEMORY)
         elif self._missing:
             if seconds >= ARRIVE_SECONDS + self._arrived / ARRIVE_BYTES:
-                self._abort(CANCEL)
+                self._abort(CANCEL, Limit.ARRIVAL_TIME)
         elif not self.has_response and seconds >= REQUEST_SECONDS:
-            self._abort(CANCEL)
+            self._abort(CANCEL, Limit.ARRIVAL_TIME)
 
-    def _abort(self, code: int) -> None:
+    def _abort(self, code: int, limit: Limit) -> None:
+        self._connection.server.limit_hits.hit(limit)
         handler = self.handler
         self.reset(code)
         handler.gone()
@@ -449,8 +472,8 @@ class HTTP2Connection(Protocol):
     def begun(self, number: int, headers: Headers) -> None:
         stream = ServedStream(self, number, headers)
         self.streams[number] = stream
-        if len(self.streams) > UNCOUNTED_STREAMS:
-            stream.count(STREAM_BYTES)
+        if len(self.streams) > UNCOUNTED_STREAMS and not self._admit(stream):
+            return
         if self.refuses is not None and self.refuses(dict(headers).get(b":path", b"")):
             stream.reset(REFUSED_STREAM)
             self.server.clock.callLater(0, self.loseConnection)
@@ -459,6 +482,20 @@ class HTTP2Connection(Protocol):
         if number in self.streams:  # not ended yet
             stream.handler = handler
         stream.headers = ()
+
+    def _admit(self, stream: ServedStream) -> bool:
+        """Count a new stream, or refuse it if there are too many."""
+        if len(self.streams) > MAX_SERVED_STREAMS:
+            reason = b"a connection can have at most %d open calls" % MAX_SERVED_STREAMS
+        elif self.server.counted_streams >= MAX_COUNTED_STREAMS:
+            reason = b"a member can have at most %d open calls" % MAX_COUNTED_STREAMS
+        else:
+            stream.is_counted = True
+            self.server.counted_streams += 1
+            return True
+        self.server.limit_hits.hit(Limit.HTTP2_STREAMS)
+        stream.end([*_EXHAUSTED, (b"grpc-message", reason)])
+        return False
 
     def data(self, number: int, data: bytes, is_last: bool) -> None:
         stream = self.streams.get(number)
@@ -558,7 +595,7 @@ class HTTP2Connection(Protocol):
     def _count_unsent(self) -> None:
         quota = self.server.unsent
         if self.unsent > MAX_HTTP2_UNSENT_BYTES:
-            self.server.warn("unread", "closed a connection: it reads no responses")
+            self.server.limit_hits.hit(Limit.UNSENT_MEMORY)
             self.cut()
         elif self.unsent > FULL_BYTES:
             self._counts = True
@@ -655,15 +692,20 @@ class HTTP2Connection(Protocol):
         if self.closing:
             return
         if self._full:
-            if now - self._since >= UNREAD_SECONDS:
+            if now - self._since < UNREAD_SECONDS:
+                return
+            if not any(stream.has_response for stream in self.streams.values()):
+                self.server.limit_hits.hit(Limit.UNREAD_TIME)
                 self.cut()
-            return
-        if self._heard or self.streams:
+                return
+        elif self._heard or self.streams:
             self._heard = False
             self._since = now
         else:
             longest = UNREAD_SECONDS if self.unsent else self.server.idle_seconds
             if now - self._since >= longest:
+                if self.unsent:
+                    self.server.limit_hits.hit(Limit.UNREAD_TIME)
                 self.loseConnection()
                 return
         for stream in list(self.streams.values()):

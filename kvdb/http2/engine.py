@@ -36,8 +36,10 @@ from ngh2 import (
 from kvdb.http2.authority import AuthorityMender
 from kvdb.http2.stream import Headers
 
-MAX_STREAMS: Final = 4096
-"""Open streams of a connection; one more closes it."""
+MAX_STREAMS: Final = 32_768
+"""Open streams of a connection, as announced to the client; one more closes it.  A
+client that reaches this number makes its further calls wait, without an error.  So the
+connection refuses streams well before, at `MAX_SERVED_STREAMS`."""
 
 STREAM_WINDOW: Final = 64 << 10
 """How many bytes a client may send ahead on a stream at first, and normally."""

@@ -16,19 +16,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from attrs import define, field
+from attrs import Factory, define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.logger import Logger
 
 from kvdb.http2.stream import StreamService
-from kvdb.telemetry.rate_limited_log import RateLimitedLog
-
-log = Logger(namespace="kvdb.http2")
+from kvdb.telemetry.limits import Limit, LimitHits
 
 MAX_HELD_REQUEST_BYTES: Final = 64 << 20
-"""Limit for parts of short messages, data that arrived for streams that take none now,
-and streams beyond the first of each connection; long messages have their own quota."""
-
+"""Limit for parts of short messages, and data that arrived for streams that take none
+now; long messages have their own quota."""
 
 ACKNOWLEDGE_SECONDS: Final = 0.005
 """How long the acknowledgement of a PING may wait for other output."""
@@ -100,6 +96,7 @@ class HTTP2Server(Generic[C]):
     @ivar idle_seconds: after how long an idle connection is closed.
     @ivar now: the time of the last check, so that streams need no clock.
     @ivar held_bytes: the sum of what clients make this server hold.
+    @ivar counted_streams: the open streams that count against `MAX_COUNTED_STREAMS`.
     """
 
     protocol: Callable[[HTTP2Server[C]], C]
@@ -109,21 +106,15 @@ class HTTP2Server(Generic[C]):
     intake: Intake
     unsent: Unsent
     idle_seconds: float
+    limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
     now: float = 0.0
     held_bytes: int = 0
+    counted_streams: int = 0
     _open: dict[Connection, None] = field(factory=dict)
     _dirty: list[Connection] = field(factory=list)
     _in_batch: bool = False
     _end_of_turn: IDelayedCall | None = None
     _acknowledging: dict[Connection, None] = field(factory=dict)
-    _warnings: RateLimitedLog = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self._warnings = RateLimitedLog(self.clock, log)
-
-    def warn(self, kind: str, text: str) -> None:
-        """Log a misbehaving client."""
-        self._warnings.warn(kind, text)
 
     def accept(self) -> C:
         """A protocol for a new connection, which begins with the preface."""
@@ -182,10 +173,7 @@ class HTTP2Server(Generic[C]):
         connection.held_bytes += change
         self.held_bytes += change
         if self.held_bytes > MAX_HELD_REQUEST_BYTES:
-            self.warn(
-                "held",
-                "closed a connection: the memory for incomplete requests is exhausted",
-            )
+            self.limit_hits.hit(Limit.HTTP2_REQUEST_MEMORY)
             staying = [one for one in self._open if not one.is_cut]
             max(staying, key=lambda one: one.held_bytes).cut()
 

@@ -33,6 +33,7 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.rpc import DEADLINE_POLL_SECONDS, WHOLE_BYTES, GrpcService
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL
+from kvdb.telemetry.limits import Limit
 from tests.etcd.streams import Call, Noted, call
 
 PUT, RANGE = "etcdserverpb.KV/Put", "etcdserverpb.KV/Range"
@@ -386,3 +387,21 @@ def test_a_large_response_is_sent_as_its_client_reads(
     for stream in (first, second, third):
         assert b"".join(stream.frames[1:-1])[PREFIX.size :] == expected
         assert stream.status == 0
+
+
+def test_waits_for_locks_and_elections_have_no_durations() -> None:
+    clock = Clock()
+    names = [PUT, "v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"]
+    services: Any = dict.fromkeys(names, lambda request, caller: b"")
+    grpc = GrpcService(services, clock, Turns(clock))
+    for name in names:
+        made = call(grpc.begin, name)
+        clock.advance(1)
+        assert made.say(PutRequest()).stream.status == 0
+    assert list(dict(grpc.durations())) == [PUT]
+
+
+def test_a_limit_that_ends_a_call_is_counted(server: Server) -> None:
+    server.answer = Unavailable("too many writes", limit=Limit.WAITING_WRITES)
+    server.call(PUT).say(PutRequest())
+    assert server.grpc.limit_hits.counts == {Limit.WAITING_WRITES: 1}

@@ -157,6 +157,9 @@ async def test_the_kernel_looks_for_dead_clients():
         option = talker.transport.getHandle().getsockopt
         assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert option(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 30
-        assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 120_000
+        assert option(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) == 15
+        assert option(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) == 6
+        # It would also close the connection of a live client that does not read.
+        assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 0
         talker.transport.loseConnection()
         await reader.done

@@ -20,16 +20,17 @@ from hyperframe.frame import (
 
 from kvdb.http import body_quota
 from kvdb.http.turns import TURN_SECONDS
-from kvdb.http2 import engine
+from kvdb.http2 import connection, engine
 from kvdb.http2 import server as servers
 from kvdb.http2.connection import (
     ARRIVE_SECONDS,
     INPUT_PIECE_BYTES,
+    MAX_COUNTED_STREAMS,
     MAX_HTTP2_UNSENT_BYTES,
+    MAX_SERVED_STREAMS,
     REQUEST_SECONDS,
     ROOM_SECONDS,
     SHORT_BYTES,
-    STREAM_BYTES,
     UNCOUNTED_STREAMS,
     UNREAD_SECONDS,
 )
@@ -38,13 +39,14 @@ from kvdb.http2.engine import (
     MAX_HEADER_BYTES,
     MAX_STREAMS,
 )
-from kvdb.http2.server import MAX_HELD_REQUEST_BYTES
 from kvdb.http2.stream import (
     CANCEL,
     CONNECTION_FULL_BYTES,
     ENHANCE_YOUR_CALM,
     FULL_BYTES,
 )
+from kvdb.node.watches import MAX_WATCHES
+from kvdb.telemetry.limits import Limit
 from tests.http.test_unsent import Ticking
 from tests.http2.frames import PREFACE, Attacker, numbers, repeated
 from tests.http2.memory import (
@@ -61,6 +63,9 @@ from tests.http2.memory import (
     framed,
 )
 
+STREAM_BYTES = 2 << 10
+"""The memory that an open stream may take."""
+
 
 @pytest.fixture
 def server() -> Iterator[Server]:
@@ -76,6 +81,7 @@ def server() -> Iterator[Server]:
     other.hang_up()
     assert made.http2.held_bytes == made.site.intake.held_bytes == 0
     assert made.site.unsent.held_bytes == 0
+    assert made.http2.counted_streams == 0
     assert not made.site.open
 
 
@@ -109,16 +115,43 @@ def acknowledge(attacker: Attacker) -> None:
 # Floods.
 
 
-def test_too_many_streams(server: Server) -> None:
+@pytest.mark.parametrize(
+    ("limit", "served", "reason"),
+    [
+        ("MAX_SERVED_STREAMS", 70, b"a connection can have at most 70 open calls"),
+        (
+            "MAX_COUNTED_STREAMS",
+            70 + UNCOUNTED_STREAMS,
+            b"a member can have at most 70 open calls",
+        ),
+    ],
+)
+def test_a_stream_beyond_a_limit_is_refused_alone(
+    server, monkeypatch, limit, served, reason
+):
+    monkeypatch.setattr(connection, limit, 70)
+    use(server, StreamingEcho)
+    crowded = client(server)
+    for _ in range(served):
+        crowded.begin()
+    refused = crowded.begin()
+    headers = dict(crowded.exchange().responses[refused].headers)
+    assert (headers[b"grpc-status"], headers[b"grpc-message"]) == (b"8", reason)
+    assert not crowded.closed
+    assert len(handlers(server)) == len(crowded.protocol.streams) == served
+    assert server.http2.limit_hits.counts == {Limit.HTTP2_STREAMS: 1}
+
+
+def test_more_streams_than_announced_close_the_connection(server, monkeypatch):
+    monkeypatch.setattr(engine, "MAX_STREAMS", 100)
     attacker = attack(server)
     acknowledge(attacker)
-    for number in numbers(MAX_STREAMS):
+    for number in numbers(100):
         attacker.send(attacker.request(number))
     assert not attacker.closed
-    assert server.http2.held_bytes == STREAM_BYTES * (MAX_STREAMS - UNCOUNTED_STREAMS)
-    attacker.send(attacker.request(2 * MAX_STREAMS + 1))
+    attacker.send(attacker.request(201))
     assert attacker.closed
-    assert len(handlers(server)) == MAX_STREAMS
+    assert len(handlers(server)) == 100
 
 
 def test_rapid_reset(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -228,16 +261,16 @@ class Small:
     def writable(self) -> None: ...
 
 
-def test_streams_take_no_more_than_they_count(server: Server) -> None:
+def test_streams_take_little_memory(server: Server) -> None:
     use(server, Small)
     attacker = attack(server)
-    frames = [attacker.request(number) for number in numbers(MAX_STREAMS)]
+    frames = [attacker.request(number) for number in numbers(4096)]
     tracemalloc.start()
     for frame in frames:
         attacker.send(frame)
     used, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert used < MAX_STREAMS * STREAM_BYTES
+    assert used < len(frames) * STREAM_BYTES
 
 
 def test_a_flood_of_requests_is_spread_over_turns() -> None:
@@ -519,5 +552,19 @@ def test_a_transport_that_stays_full(server: Server) -> None:
     assert reader.wire.aborted
 
 
+def test_a_full_transport_stays_open_while_a_response_is_in_progress(server) -> None:
+    use(server, StreamingEcho)
+    reader = client(server)
+    number = reader.begin()
+    reader.exchange()
+    reader.protocol.pauseProducing()
+    server.pass_time(20 * UNREAD_SECONDS)
+    assert not reader.closed and number in reader.protocol.streams
+
+
 def test_one_connection_cannot_exhaust_the_memory_for_all_with_streams() -> None:
-    assert MAX_HELD_REQUEST_BYTES > 4 * MAX_STREAMS * STREAM_BYTES
+    assert MAX_COUNTED_STREAMS >= 2 * MAX_SERVED_STREAMS
+
+
+def test_a_client_can_open_a_stream_for_each_watch_and_never_has_to_wait() -> None:
+    assert MAX_WATCHES < MAX_SERVED_STREAMS < MAX_STREAMS
