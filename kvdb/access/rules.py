@@ -18,22 +18,22 @@ Users and their rights, and the access file, which defines them:
     [anonymous]                       # without credentials
     roles = []
 
-Rules: what is not granted is refused; unknown names and fields are errors, since a
-typing error must neither grant nor revoke access.
+Rules: what is not granted is refused; unknown names and fields are errors, and so is a
+name that occurs twice, since a typing error must neither grant nor revoke access.
 """
 
 from __future__ import annotations
 
-import json
 import re
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, field, frozen
 
 from kvdb.access.secrets import Hashed, parse_hashed
+from kvdb.json_fields import DuplicateName, parse_json
 from kvdb.key_range import KeyRange, merged, with_prefix
 from kvdb.saved_text import decode_text, syntax_hint
 
@@ -68,15 +68,31 @@ class Principal:
     metrics: bool = False
     read_ranges: tuple[KeyRange, ...] = ()
     write_ranges: tuple[KeyRange, ...] = ()
+    _origin: Principal | None = field(default=None, init=False, eq=False, repr=False)
+
+    def named(self, name: str | None) -> Principal:
+        """
+        A principal with the same permissions.  The two share `readable` and `writable`,
+        which are therefore computed once for any number of users with the same roles.
+        """
+        other = evolve(self, name=name)
+        # Not an argument of the constructor, or `evolve` would copy it to a principal
+        # with other permissions.
+        object.__setattr__(other, "_origin", self)
+        return other
 
     @cached_property
     def readable(self) -> Sequence[KeyRange]:
         """All keys that it may read, `merged`."""
+        if self._origin is not None:
+            return self._origin.readable
         return merged([*map(with_prefix, self.read), *self.read_ranges])
 
     @cached_property
     def writable(self) -> Sequence[KeyRange]:
         """All keys that it may write, `merged`."""
+        if self._origin is not None:
+            return self._origin.writable
         return merged([*map(with_prefix, self.write), *self.write_ranges])
 
     @property
@@ -114,6 +130,18 @@ class Access:
     anonymous: Principal
 
 
+@frozen(slots=True)
+class _Roles:
+    """
+    The roles in an access file.
+
+    @ivar combined: the permissions of each list of roles that was seen so far.
+    """
+
+    by_name: Mapping[str, Principal]
+    combined: dict[tuple[str, ...], Principal] = field(factory=dict)
+
+
 def parse_access(data: bytes) -> Access:
     """
     Parse TOML, or JSON of the same structure.
@@ -122,10 +150,12 @@ def parse_access(data: bytes) -> Access:
     """
     whole = _parse(data)
     _only(whole, ("roles", "users", "anonymous"), "the file")
-    roles = {
-        _name(name, "role"): _role(_table(body, f"roles.{name}"), f"roles.{name}")
-        for name, body in _table(whole.get("roles", {}), "roles").items()
-    }
+    roles = _Roles(
+        {
+            _name(name, "role"): _role(_table(body, f"roles.{name}"), f"roles.{name}")
+            for name, body in _table(whole.get("roles", {}), "roles").items()
+        }
+    )
     raw_users = _table(whole.get("users", {}), "users")
     if len(raw_users) > MAX_USERS:
         raise ValueError(
@@ -144,7 +174,9 @@ def _parse(data: bytes) -> dict[str, Any]:
     text = decode_text(data)
     is_json = text.lstrip().startswith("{")
     try:
-        whole = json.loads(text) if is_json else tomllib.loads(text)
+        whole = parse_json(text) if is_json else tomllib.loads(text)
+    except DuplicateName:
+        raise  # the syntax is right, so no hint applies
     except (ValueError, RecursionError) as error:
         form = "JSON" if is_json else "TOML"
         hint = syntax_hint(text, error)
@@ -163,7 +195,7 @@ def _role(body: dict[str, Any], where: str) -> Principal:
     )
 
 
-def _user(name: str, body: dict[str, Any], roles: Mapping[str, Principal]) -> User:
+def _user(name: str, body: dict[str, Any], roles: _Roles) -> User:
     where = f"users.{name}"
     _only(body, ("secret", "roles"), where)
     secret = body.get("secret")
@@ -177,11 +209,21 @@ def _user(name: str, body: dict[str, Any], roles: Mapping[str, Principal]) -> Us
 
 
 def _principal(
-    name: str | None, body: dict[str, Any], roles: Mapping[str, Principal], where: str
+    name: str | None, body: dict[str, Any], roles: _Roles, where: str
 ) -> Principal:
     names = body.get("roles", [])
     if not isinstance(names, list) or not all(isinstance(n, str) for n in names):
         raise ValueError(f"{where}.roles is not a list of role names")
+    key = tuple(names)
+    if key not in roles.combined:
+        roles.combined[key] = _combine(names, roles.by_name, where)
+    return roles.combined[key].named(name)
+
+
+def _combine(
+    names: Sequence[str], roles: Mapping[str, Principal], where: str
+) -> Principal:
+    """The permissions of all these roles together."""
     for one in names:
         if one not in roles:
             known = ", ".join(sorted(roles)) or "none"
@@ -194,7 +236,7 @@ def _principal(
     if max(len(read), len(write)) > MAX_PREFIXES:
         raise ValueError(f"{where} has more than {MAX_PREFIXES} prefixes")
     admin, metrics = any(r.admin for r in mine), any(r.metrics for r in mine)
-    return Principal(name, read, write, admin, metrics)
+    return Principal(None, read, write, admin, metrics)
 
 
 def _prefixes(value: Any, where: str) -> tuple[bytes, ...]:
