@@ -114,6 +114,14 @@ class _Check:
     waiting: list[Deferred[Principal]] = field(factory=list)
 
 
+@frozen(slots=True)
+class _Accepted:
+    """A user who has shown the right secret, and the hash that it matched."""
+
+    name: str
+    hashed: Hashed | None
+
+
 @define(slots=True, eq=False)
 class _Failures:
     """
@@ -171,7 +179,7 @@ class Guard:
     _warnings: RateLimitedLog = field(init=False)
     _key: bytes = field(init=False, repr=False)
     _generation: int = 0
-    _right: OrderedDict[bytes, User] = field(factory=OrderedDict, repr=False)
+    _right: OrderedDict[bytes, _Accepted] = field(factory=OrderedDict, repr=False)
     _wrong: OrderedDict[bytes, None] = field(factory=OrderedDict, repr=False)
     _checking: dict[tuple[int, bytes], _Check] = field(factory=dict, repr=False)
     _failures: _Failures = field(factory=lambda: _Failures(ADDRESS_FAILURES))
@@ -207,11 +215,6 @@ class Guard:
         """
         self.access = access
         self._generation += 1
-        known, self._right = self._right, OrderedDict()
-        for digest, before in known.items():
-            user = self._users.get(before.principal.name or "")
-            if user is not None and user.hashed == before.hashed:
-                self._right[digest] = user
         self._wrong.clear()
         self.changed()
 
@@ -224,8 +227,24 @@ class Guard:
         """The principal of this `Authorization` header, if it was accepted before."""
         if header is None or self.access is None:
             return self.anonymous
-        user = self._right.get(self._digest(header))
+        user = self._accepted(self._digest(header))
         return None if user is None else user.principal
+
+    def _accepted(self, digest: bytes) -> User | None:
+        """
+        The user whose credentials have this digest, if they were accepted before and
+        the user still has that secret.
+
+        This is decided at each use, so that a change of the rules costs nothing for
+        the users who are logged in.
+        """
+        before = self._right.get(digest)
+        if before is not None:
+            user = self._users.get(before.name)
+            if user is not None and user.hashed == before.hashed:
+                return user
+            del self._right[digest]
+        return None
 
     def identify(self, header: bytes | None, address: str) -> Deferred[Principal]:
         """
@@ -248,7 +267,7 @@ class Guard:
     def _identify(
         self, digest: bytes, shown: tuple[str, bytes] | None, address: str
     ) -> Deferred[Principal]:
-        user = self._right.get(digest)
+        user = self._accepted(digest)
         if user is not None:
             self._right.move_to_end(digest)
             return succeed(user.principal)
@@ -295,7 +314,7 @@ class Guard:
         elif check.user is None or not matches:
             error = self._failed(digest, check.place, check.name)
         else:
-            _remember(self._right, digest, check.user)
+            _remember(self._right, digest, _Accepted(check.name, check.user.hashed))
             for done in check.waiting:
                 done.callback(check.user.principal)
             return

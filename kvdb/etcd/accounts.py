@@ -16,10 +16,14 @@ may do everything, any user may read the metrics, and clients without a user not
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from operator import is_
 from typing import Final
+from weakref import WeakValueDictionary
 
-from attrs import define, field
+from attrs import define, field, frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.access.guard import Guard
@@ -27,65 +31,123 @@ from kvdb.access.rules import MAX_PREFIXES, Access, Principal, User
 from kvdb.access.secrets import parse_hashed
 from kvdb.database import Database
 from kvdb.key_range import KeyRange, with_prefix
-from kvdb.store.account_change import KeyRight
-from kvdb.store.accounts import ROOT, AccountState, AccountTable, UserRecord
+from kvdb.store.account_change import KeyGrant, KeyRight
+from kvdb.store.accounts import (
+    MAX_ACCOUNTS,
+    ROOT,
+    AccountState,
+    AccountTable,
+    UserRecord,
+)
 
 _ALL_KEYS: Final = KeyRange(b"\0", None)
 """All keys as clients of etcd select them: the empty key does not exist."""
 
 
-def access_of(accounts: AccountTable) -> Access | None:
-    """The rules that the accounts mean; None if they are not enabled."""
-    if not accounts.state.is_enabled:
-        return None
-    return Access(Users(accounts), Principal(None))
+_ROOT_RIGHTS: Final = Principal(None, (b"",), (b"",), admin=True, metrics=True)
+
+_Grants = tuple[KeyGrant, ...]
+
+
+@define(slots=True, eq=False)
+class _Rights:
+    """
+    What a list of roles allows.
+
+    @ivar grants: those of each role, from which `principal` was computed.
+    @ivar state: of the accounts when `grants` were last found to be current.
+    """
+
+    grants: Sequence[_Grants]
+    principal: Principal
+    state: AccountState
+
+
+@frozen(slots=True)
+class _Decoded:
+    """A user, and what it was computed from."""
+
+    record: UserRecord
+    rights: _Rights
+    user: User
 
 
 @define(slots=True, eq=False)
 class Users(Mapping[str, User]):
-    """The users in the store; each is decoded when it is first needed."""
+    """
+    The users in the store, as they are at the time of each lookup.
 
-    _accounts: AccountTable
-    _decoded: dict[str, User] = field(factory=dict, repr=False)
+    A user is decoded when it is first needed, and again only if its record or one of
+    its roles has changed.  The table replaces what it changes, so comparing identities
+    is enough to notice that.  Users with the same roles share their permissions.
+    """
+
+    accounts: AccountTable
+    _decoded: OrderedDict[str, _Decoded] = field(factory=OrderedDict, repr=False)
+    _rights: WeakValueDictionary[tuple[bytes, ...], _Rights] = field(
+        factory=WeakValueDictionary, repr=False
+    )
 
     def __getitem__(self, name: str) -> User:
-        user = self._decoded.get(name)
-        if user is None:
-            record = self._accounts.users[name.encode()]
-            user = self._decoded[name] = self._decode(name, record)
-        return user
+        record = self.accounts.users[name.encode()]
+        found = self._decoded.get(name)
+        if (
+            found is None
+            or found.record is not record
+            or not self._is_current(found.rights, record.roles)
+        ):
+            found = self._decoded[name] = self._decode(name, record)
+            if len(self._decoded) > MAX_ACCOUNTS:  # some of them were deleted
+                self._decoded.popitem(last=False)
+        return found.user
 
     def __iter__(self) -> Iterator[str]:
-        return (name.decode() for name in self._accounts.users)
+        return (name.decode() for name in self.accounts.users)
 
     def __len__(self) -> int:
-        return len(self._accounts.users)
+        return len(self.accounts.users)
 
-    def _decode(self, name: str, record: UserRecord) -> User:
+    def _decode(self, name: str, record: UserRecord) -> _Decoded:
         hashed = parse_hashed(record.secret.decode()) if record.secret else None
-        if ROOT in record.roles:
-            return User(
-                hashed, Principal(name, (b"",), (b"",), admin=True, metrics=True)
-            )
-        read = Ranges()
-        write = Ranges()
-        for role in record.roles:
-            for grant in self._accounts.roles[role]:
-                if grant.right is not KeyRight.WRITE:
-                    read.add(grant.keys)
-                if grant.right is not KeyRight.READ:
-                    write.add(grant.keys)
-        return User(
-            hashed,
-            Principal(
-                name,
-                tuple(read.prefixes),
-                tuple(write.prefixes),
-                metrics=True,
-                read_ranges=tuple(read.others),
-                write_ranges=tuple(write.others),
-            ),
-        )
+        roles = record.roles
+        rights = self._rights.get(roles)
+        if rights is None or not self._is_current(rights, roles):
+            grants = self._grants_of(roles)
+            principal = _ROOT_RIGHTS if ROOT in roles else _principal_with(grants)
+            rights = _Rights(grants, principal, self.accounts.state)
+            self._rights[roles] = rights
+        return _Decoded(record, rights, User(hashed, rights.principal.named(name)))
+
+    def _is_current(self, rights: _Rights, roles: Sequence[bytes]) -> bool:
+        """Whether none of these roles has changed since `rights` were computed."""
+        if rights.state is not self.accounts.state:
+            if not all(map(is_, rights.grants, self._grants_of(roles))):
+                return False
+            rights.state = self.accounts.state
+        return True
+
+    def _grants_of(self, roles: Sequence[bytes]) -> Sequence[_Grants]:
+        """The grants of each role; none matter for a user with the role `root`."""
+        return [] if ROOT in roles else [self.accounts.roles[role] for role in roles]
+
+
+def _principal_with(grants: Iterable[_Grants]) -> Principal:
+    """The permissions of a user whose roles have these grants."""
+    read = Ranges()
+    write = Ranges()
+    for grant in chain.from_iterable(grants):
+        if grant.right is not KeyRight.WRITE:
+            read.add(grant.keys)
+        if grant.right is not KeyRight.READ:
+            write.add(grant.keys)
+    return Principal(
+        None,
+        tuple(read.prefixes),
+        tuple(write.prefixes),
+        metrics=True,
+        read_ranges=tuple(read.others),
+        write_ranges=tuple(write.others),
+    )
 
 
 @define(slots=True)
@@ -113,6 +175,7 @@ class EnforcedAccounts:
     _guard: Guard
     _state: AccountState = field(factory=AccountState)
     _has_caught_up: bool = False
+    _users: Users | None = None
 
     def start(self) -> None:
         """Enforce the accounts from now on."""
@@ -132,9 +195,19 @@ class EnforcedAccounts:
         is_new = not before.is_enabled or now.revoked > before.revision
         revokes = now.is_enabled and is_new
         guard.revocations += revokes
-        guard.replace(access_of(accounts))
+        guard.replace(self._access_of(accounts))
         if revokes:
             guard.revoked("users or roles have changed")
+
+    def _access_of(self, accounts: AccountTable) -> Access | None:
+        """The rules that the accounts mean; None if they are not enabled."""
+        if not accounts.state.is_enabled:
+            self._users = None
+            return None
+        # A snapshot replaces the whole table.
+        if self._users is None or self._users.accounts is not accounts:
+            self._users = Users(accounts)
+        return Access(self._users, Principal(None))
 
     def _confirm(self) -> Deferred[None]:
         return self._database.read_barrier().addCallback(self._confirmed)

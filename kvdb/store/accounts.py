@@ -118,6 +118,9 @@ def decode_accounts(data: bytes) -> AccountState:
 @define(slots=True, eq=False)
 class AccountTable:
     """
+    A change replaces the record of a user, or the grants of a role, and leaves all
+    others the same objects: `kvdb.etcd.accounts` relies on that.
+
     @ivar users: by name.
     @ivar roles: their grants, in order of the keys, by name.
     @ivar state: another object after each change.
