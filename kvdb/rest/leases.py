@@ -7,14 +7,12 @@ Rules:
   requires the rights on its keys (`kvdb.queries.lease_rights`).
 * A request with an Idempotency-Key creates one lease, however often it is sent: the id
   is derived from that key.
-* Pages are bounded, and read in slices.
+* Pages are bounded, and the work for one depends only on its length.
 """
 
 from __future__ import annotations
 
 import hashlib
-from heapq import nsmallest
-from itertools import islice
 from typing import Any, Final
 
 from twisted.internet.defer import inlineCallbacks
@@ -46,6 +44,7 @@ from kvdb.store.commands import (
     Reason,
     RenewLease,
 )
+from kvdb.store.leases import Lease
 
 LEASES_PREFIX: Final = b"/_/leases/"
 
@@ -54,9 +53,6 @@ MAX_ITEMS: Final = 1000
 """The most leases or keys on a page."""
 
 DEFAULT_ITEMS: Final = 100
-
-LEASES_AT_ONCE: Final = 10_000
-"""Leases that are compared between two looks at the clock."""
 
 
 @inlineCallbacks
@@ -97,27 +93,17 @@ def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
     yield context.database.read_barrier()
     yield context.turns.turn()
-    ids = iter(list(context.database.store.leases.by_id))
-    first: list[int] = []
-    while some := list(islice(ids, LEASES_AT_ONCE)):
-        first += [one for one in some if one >= start]
-        first = nsmallest(limit + 1, first)
-        if context.turns.is_over():
-            yield context.turns.turn()
-    following = format_lease_id(first[limit]) if len(first) > limit else None
-    found = [_fields(context, one) for one in first[:limit]]
-    leases = [fields for fields in found if fields is not None]
+    found = context.database.store.leases.page(start, limit + 1)
+    following = format_lease_id(found[limit].id) if len(found) > limit else None
+    leases = [_fields(context, lease) for lease in found[:limit]]
     return json_response(200, {"leases": leases, "next": following})
 
 
-def _fields(context: Context, lease_id: int) -> dict[str, Any] | None:
-    """A lease in JSON; None if it has ended."""
-    lease = context.database.store.leases.by_id.get(lease_id)
-    if lease is None:
-        return None
-    left = 0.0 if lease.is_ending else context.database.seconds_left(lease_id) or 0.0
+def _fields(context: Context, lease: Lease) -> dict[str, Any]:
+    """A lease in JSON."""
+    left = 0.0 if lease.is_ending else context.database.seconds_left(lease.id) or 0.0
     return {
-        "id": format_lease_id(lease_id),
+        "id": format_lease_id(lease.id),
         "ttl": lease.ttl,
         "seconds_left": round(left, 3),
     }
@@ -158,9 +144,10 @@ def show(context: Context, request: ApiRequest) -> Steps[Response]:
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
     yield context.database.read_barrier()
     yield context.turns.turn()
-    fields = _fields(context, lease_id)
-    if fields is None:
+    lease = context.database.store.leases.by_id.get(lease_id)
+    if lease is None:
         raise _not_found()
+    fields = _fields(context, lease)
     keys = context.database.store.keys_of_lease(lease_id, start, limit + 1)
     for key in keys:
         request.require(reads(one_key(key)))

@@ -20,10 +20,11 @@ attached to it; the number of leases is limited.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
-from attrs import define, evolve, field
+from attrs import Factory, define, evolve, field
 
 from kvdb.key_range import with_prefix
 from kvdb.store.commands import (
@@ -91,6 +92,12 @@ class LeaseTable:
     changed: dict[int, None] = field(factory=dict)
     clock_ms: int = 0
     removed: int = field(default=0, init=False)
+    # The keys of `by_id` in order, for `page`.
+    _ids: list[int] = field(
+        default=Factory(lambda self: sorted(self.by_id), takes_self=True),
+        init=False,
+        repr=False,
+    )
 
     @classmethod
     def load(cls, engine: Engine) -> LeaseTable:
@@ -102,6 +109,11 @@ class LeaseTable:
         clock = engine.get(_CLOCK_KEY)
         clock_ms = 0 if clock is None else _U64.unpack(clock)[0]
         return cls(found, dict.fromkeys(found), clock_ms)
+
+    def page(self, start: int, limit: int) -> list[Lease]:
+        """The first `limit` leases whose id is at least `start`, in order of ids."""
+        first = bisect_left(self._ids, start)
+        return [self.by_id[one] for one in self._ids[first : first + limit]]
 
     def is_usable(self, lease_id: int) -> bool:
         """Whether keys can be attached to a lease."""
@@ -119,6 +131,7 @@ class LeaseTable:
         if len(self.by_id) >= MAX_LEASES:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.TOO_MANY_LEASES)
         self._put(batch, Lease(command.lease_id, command.ttl, self.clock_ms, index))
+        insort(self._ids, command.lease_id)
         return Outcome(OutcomeStatus.DONE)
 
     def renew(self, batch: WriteBatch, lease_id: int, index: int) -> bool:
@@ -155,6 +168,7 @@ class LeaseTable:
         """Remove a lease without keys."""
         del self.by_id[lease_id]
         self.removed += 1
+        del self._ids[bisect_left(self._ids, lease_id)]
         self.changed[lease_id] = None
         batch.changes[b"l" + _U64.pack(lease_id)] = None
 

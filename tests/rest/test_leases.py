@@ -8,8 +8,8 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access.rules import parse_access
-from kvdb.rest import leases
-from kvdb.store.commands import GrantLease, Put
+from kvdb.store.commands import EndLease, GrantLease, Put
+from kvdb.store.leases import Lease, LeaseTable
 from kvdb.store.transaction import MAX_CHANGED_KEYS
 from tests.support.access_files import Guarded, cheap
 from tests.support.local_database import Reply, Server
@@ -127,7 +127,6 @@ class LeaseTests(SynchronousTestCase):
         self.assertEqual(self.refused("DELETE", f"/_/leases/{ID}").status, 404)
 
     def test_list(self) -> None:
-        self.patch(leases, "LEASES_AT_ONCE", 3)
         for number in (7, 3, 2**64 - 1, 5, 1):
             self.database.write(GrantLease(number, 10 + number % 10))
         page = self.ask("GET", "/_/leases?limit=3")
@@ -138,6 +137,39 @@ class LeaseTests(SynchronousTestCase):
         rest = self.ask("GET", "/_/leases?start=" + page["next"])
         self.assertEqual([int(one["id"], 16) for one in rest["leases"]], [7, 2**64 - 1])
         self.assertIsNone(rest["next"])
+
+    def test_the_list_follows_grants_renewals_and_ends(self) -> None:
+        for number in (9, 4, 6, 4):
+            self.database.write(GrantLease(number, 10))
+        self.ask("POST", f"/_/leases/{9:016x}")
+        for command in (EndLease(4), EndLease(6), EndLease(5), GrantLease(6, 10)):
+            self.database.write(command)
+        page = self.ask("GET", "/_/leases")
+        self.assertEqual([int(one["id"], 16) for one in page["leases"]], [6, 9])
+        store = self.database.store
+        loaded = LeaseTable.load(store.engine)
+        self.assertEqual(loaded.page(1, 10), store.leases.page(1, 10))
+
+    def test_a_page_does_not_look_at_all_leases(self) -> None:
+        compared = []
+
+        class Id(int):
+            """Counts how often it is ordered against another id."""
+
+            def __lt__(self, other: int) -> bool:
+                compared.append(self)
+                return int(self) < int(other)
+
+            def __ge__(self, other: int) -> bool:
+                return not self < other
+
+        self.database.store.leases = LeaseTable(
+            {Id(n): Lease(n, 10, 0, 1) for n in range(1, 20_000)}
+        )
+        compared.clear()
+        page = self.ask("GET", f"/_/leases?limit=2&start={7000:016x}")
+        self.assertEqual([int(one["id"], 16) for one in page["leases"]], [7000, 7001])
+        self.assertTrue(0 < len(compared) < 50, len(compared))
 
     def test_errors(self) -> None:
         for method, target, body in (
