@@ -91,7 +91,14 @@ class Compaction(PumpObserver):
         if commands:
             store = self.pump.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
-            store.compact_slice(changes + changes // SWEEP_AHEAD)
+            self._sweep(changes + changes // SWEEP_AHEAD)
+
+    def _sweep(self, events: int) -> None:
+        """Delete about so many events of the history that was cut."""
+        store = self.pump.store
+        # Reading a corrupt block here would stop a member that can still vote.
+        if not store.engine.damage.reason:
+            store.compact_slice(events)
 
     def _is_flush_due(self) -> bool:
         """Whether enough was applied since the last flush began."""
@@ -192,7 +199,7 @@ class Compaction(PumpObserver):
             self._cut_log()
         self._keep_log_bounded()
         store = self.pump.store
-        store.compact_slice(SLICE_EVENTS)
+        self._sweep(SLICE_EVENTS)
         store.continue_count()
         self._reclaim()
         self._ask_engine()

@@ -12,6 +12,7 @@ Rules:
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -68,7 +69,9 @@ class HealthMonitor(PumpObserver):
     _replay_until: int = field(init=False)
     _blocked_seconds: float = 0.0  # since the start, without a way to commit
     _missing_file: str | None = None
-    _awaited: tuple[int, float] = (0, 0.0)  # a committed index, and since when
+    # Commit indexes that were ahead of the store, each with the time of the tick that
+    # found it: at most one for each tick of `BEHIND_PATIENCE`, and one before those.
+    _awaited: deque[tuple[int, float]] = field(factory=deque)
     _unable_since: float | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -113,24 +116,33 @@ class HealthMonitor(PumpObserver):
         """Note since when this member has been missing entries that are committed."""
         pump, now = self.pump, self.pump.clock.seconds()
         follows = pump.leader != NO_NODE and not pump.leading
-        index, _ = self._awaited
-        if pump.store.applied_index >= index or pump.leader == NO_NODE:
-            # Heartbeats give a follower no commit index beyond its own log; reports do.
-            of_leader = self.reports.latest(pump.leader) if follows else None
-            reported = 0 if of_leader is None else of_leader[1].commit_index
-            self._awaited = max(pump.commit_index, reported), now
+        awaited = self._awaited
+        if pump.leader == NO_NODE:
+            awaited.clear()
+        # Heartbeats give a follower no commit index beyond its own log; reports do.
+        of_leader = self.reports.latest(pump.leader) if follows else None
+        reported = 0 if of_leader is None else of_leader[1].commit_index
+        newest = max(pump.commit_index, reported), now
+        if newest[0] > (awaited[-1][0] if awaited else pump.store.applied_index):
+            awaited.append(newest)
+        # Of those that are overdue, only the newest matters.
+        while len(awaited) > 1 and self._is_overdue(awaited[1][1]):
+            awaited.popleft()
         if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
             self._unable_since = None
         elif self._unable_since is None:
             self._unable_since = now
 
     def _is_behind(self) -> bool:
+        if self._awaited:
+            index, since = self._awaited[0]
+            if self.pump.store.applied_index < index and self._is_overdue(since):
+                return True
+        return self._unable_since is not None and self._is_overdue(self._unable_since)
+
+    def _is_overdue(self, since: float) -> bool:
         patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
-        too_early = self.pump.clock.seconds() - patience
-        index, since = self._awaited
-        if self.pump.store.applied_index < index and since <= too_early:
-            return True
-        return self._unable_since is not None and self._unable_since <= too_early
+        return since <= self.pump.clock.seconds() - patience
 
     def refresh(self) -> None:
         """Find the conditions again, and act on those that have begun."""

@@ -348,6 +348,13 @@ class Node(PumpObserver):
 
     def open_etcd_snapshot(self) -> OpenBackup:
         self._check_backup()
+        if self.store.engines.missing_file() is not None:
+            raise Unhealthy(
+                "the store's directory was deleted or moved, and a snapshot in etcd's"
+                " format needs it for temporary files.  GET"
+                " /_/snapshot?consistency=stale still saves this member's data",
+                "Ask another member.",
+            )
         return self.backups.open_for_etcd()
 
     def _check_backup(self) -> None:

@@ -9,7 +9,8 @@ own, which serves until the new one is complete, and only then notifies its core
 Rules: one snapshot is received at a time; it replaces the store completely or not at
 all; a snapshot that the core no longer wants is discarded.  It is received no faster
 than the disk takes it, and takes no space that the store in use needs.  A member that
-has refused one is offered the next after a pause.
+has refused one is offered the next after a pause, and so is one whose snapshot could
+not be read from a damaged store.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from twisted.python.failure import Failure
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot
-from kvdb.store.engine.base import SLOW_BACKLOG
+from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged
 from kvdb.store.snapshot import SnapshotReceiver
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
@@ -118,7 +119,8 @@ class Snapshots(PumpObserver):
                     else "arrived"
                 ),
             )
-            if isinstance(result, Failure) and result.check(SnapshotDeclined):
+            lasting = SnapshotDeclined, EngineDamaged
+            if isinstance(result, Failure) and result.check(*lasting):
                 self._paused_until[message.to] = self.pump.clock.seconds() + self._pause
                 self._pause = min(2 * self._pause, PAUSE_SECONDS)
             else:

@@ -6,15 +6,19 @@ the manual lists, on every consumer.
 import re
 
 import pytest
+from twisted.internet.defer import maybeDeferred
 
 from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
 from kvdb.health import EFFECTS, Condition, Unhealthy, from_bits, to_bits
 from kvdb.node.health_monitor import HealthMonitor
+from kvdb.node.node import Node
+from kvdb.node.pump import Pump
 from kvdb.peer.handshake import Refusal, RefusalCode
-from kvdb.store.commands import Delete, Put
+from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
-from tests.node.cluster import Cluster
+from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
+from tests.node.cluster import Cluster, Wire
 from tests.node.served import KEY, Served, exchange_reports, run_with_reports
 from tests.support import ROOT
 from tests.support.accounts import account_changes
@@ -413,3 +417,87 @@ def test_a_member_alone_stops_waiting_for_entries_that_may_not_be_committed():
     assert served.status("GET", "/k?consistency=stale") == 503
     cluster.run(1)
     assert served.text("GET", "/k?consistency=stale") == "v"
+
+
+# Conditions that last.
+
+
+def test_a_member_stays_behind_for_as_long_as_it_lags(monkeypatch):
+    """It keeps applying entries, but each of them 7 s after the leader has."""
+    cluster, leader, node, _ = settled()
+    receive, held = Node.messages_received, []
+
+    def receive_late(receiver, *arguments):
+        if receiver is not node:
+            receive(receiver, *arguments)
+            return
+        now = cluster.clock.seconds()
+        held.append((now + 7, arguments))
+        while held[0][0] <= now:
+            receive(node, *held.pop(0)[1])
+
+    # It goes on following the leader, since its election timer does not advance.
+    monkeypatch.setattr(Pump, "may_campaign", property(lambda p: p is not node.pump))
+    monkeypatch.setattr(Node, "messages_received", receive_late)
+    is_behind = []
+    for _ in range(30):
+        cluster.put(leader, b"/k", b"w")
+        run_with_reports(cluster, 0.5)
+        is_behind.append(Condition.BEHIND in node.health.conditions)
+    assert not any(is_behind[:9]) and all(is_behind[12:]), is_behind
+    monkeypatch.undo()
+    cluster.until(lambda: not node.health.conditions, 8)
+
+
+def test_a_member_that_knows_of_damage_does_not_stop_for_its_history():
+    cluster, leader, node, _ = settled()
+    cluster.put(leader, b"/k", b"w")
+    cluster.settle()
+    engine = node.store.engine
+    history = frozenset(key for key, _ in engine.scan(b"h", b"i"))
+    corrupt_a_block(cluster, leader, node)
+    engine.corrupt_keys = history
+    cluster.put(leader, b"/other", b"v")
+    cluster.result(leader.write(Compact(leader.store.revision)))
+    cluster.run(0.5)
+    assert machine_of(cluster, node).stopped == []
+    assert node.store.compacted_revision == leader.store.revision
+
+
+def test_a_member_stops_if_its_own_work_meets_the_damage():
+    cluster, leader, node, _ = settled()
+    cluster.put(leader, b"/k", b"w")
+    cluster.settle()
+    engine = node.store.engine
+    engine.corrupt_keys = frozenset(key for key, _ in engine.scan(b"h", b"i"))
+    cluster.result(leader.write(Compact(leader.store.revision)))
+    cluster.run(0.5)
+    assert machine_of(cluster, node).stopped == [(CORRUPT_BLOCK, 1)]
+
+
+def test_a_damaged_leader_pauses_between_snapshots_that_it_cannot_read(monkeypatch):
+    def read_and_fail(wire, to, message, chunks):
+        return maybeDeferred(list, chunks)
+
+    cluster = Cluster(3, snapshot_count=5, catch_up_entries=1)
+    leader = cluster.leader()
+    lagging, other = (node for node in cluster.nodes() if node is not leader)
+    machine_of(cluster, lagging).stop()
+    for _ in range(20):
+        cluster.put(leader, b"/k", b"v")
+    cluster.run(0.5)
+    monkeypatch.setattr(Wire, "send_snapshot", read_and_fail)
+    leader.store.engine.corrupt_keys = frozenset({b"k/k"})
+    machine_of(cluster, other).stop()
+    machine_of(cluster, lagging).start()
+    cluster.run(5)
+    assert Condition.STORE_DAMAGED in leader.health.conditions
+    attempts = leader.snapshots.count_failed
+    assert 1 <= attempts <= 3
+
+
+def test_a_snapshot_for_etcd_is_refused_without_the_directory_of_the_store(monkeypatch):
+    cluster, node = settled(1)
+    monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
+    wait_for(cluster, node, Condition.DATA_GONE)
+    assert Served(cluster, node).backups() == {"backup": 200, "Snapshot": 503}
