@@ -131,3 +131,36 @@ def test_an_abandoned_lease_ends_however_often_the_cluster_fails(fault):
         if not has_lease(cluster):
             return
     pytest.fail("the lease is still there")
+
+
+@pytest.mark.parametrize("outage", [partitioned, all_down])
+def test_recurring_outages_extend_a_lease_by_a_bounded_time(outage):
+    ttl, outages, worked = 6, 0, 0.0
+    cluster = with_lease(ttl)
+    while has_lease(cluster):
+        outage(cluster, 4)
+        outages += 1
+        until_it_serves(cluster)
+        began = cluster.clock.seconds()
+        while has_lease(cluster) and cluster.clock.seconds() < began + 3.5:
+            cluster.run(0.1)
+        worked += cluster.clock.seconds() - began
+        assert worked <= 2 * ttl + 6 + CLOCK_SECONDS * outages
+    assert worked >= ttl
+
+
+def test_a_member_that_starts_after_an_outage_does_not_charge_it_either():
+    """It cannot know of the outage, so it gives clients no extra time to reconnect."""
+    cluster = with_lease(10)
+    cluster.run(6)
+    for machine in cluster.machines.values():
+        machine.crash()
+    cluster.clock.advance(60)
+    for node in (1, 2):
+        cluster.machines[node].start()
+    until_it_serves(cluster)
+    cluster.until(cluster.machines[3].start().is_ready)
+    cluster.result(cluster.leader().transfer_leadership(3))
+    cluster.run(10 - 6)
+    assert has_lease(cluster)
+    cluster.until(lambda: not has_lease(cluster), 10)
