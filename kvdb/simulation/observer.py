@@ -247,13 +247,13 @@ class Observer:
         # States are known only at the indexes at which a member ended a slice.
         known = max((index for index in self._states if index <= committed), default=0)
         _, boots = self._most_applied.get(machine.node_id, (0, machine.boots))
+        patience = LEADERLESS_TIMEOUTS * machine.node_settings.election_timeout
         start = Start(
             at=machine.timeline.now,
             revision=self._states[known][1] if known else 0,
+            may_go_back_from=machine.timeline.now + patience,
+            after_power_loss=boots != machine.boots,
         )
-        if boots != machine.boots:
-            patience = LEADERLESS_TIMEOUTS * machine.node_settings.election_timeout
-            start.may_go_back_from = start.at + patience
         self.starts.setdefault(machine.node_id, []).append(start)
 
     def _compare_lives(

@@ -5,9 +5,10 @@ Every response shows that its member had applied some revision: that of a write,
 linearizable read, or of another stale read.  A stale read that is sent to this member
 later must see that revision, also if the member has restarted in between.
 
-There is one exception.  A loss of power can take back the newest commit index, and a
-member that reaches no leader afterwards serves what it knows to be committed.  Even
-then, it must have replayed its log up to there.
+A member that reaches no leader after a start serves what its log knows to be committed.
+That may lack its last responses, because the commit index is written once in a tick.
+It includes all earlier stale reads, unless the machine has lost power: the commit index
+is written before each of them, but not synced.
 """
 
 from __future__ import annotations
@@ -34,12 +35,15 @@ class Start:
 
     @ivar revision: a revision that its log knew to be committed at that time.
     @ivar may_go_back_from: when the member may give up waiting for a leader to commit
-        what it had applied before a power loss; `NEVER` if there was no power loss.
+        the last entries of its log.
+    @ivar after_power_loss: whether the machine has lost power since the member was last
+        as far as it had ever been.
     """
 
     at: float
     revision: int
-    may_go_back_from: float = NEVER
+    may_go_back_from: float
+    after_power_loss: bool
 
 
 def check(
@@ -59,7 +63,14 @@ def check(
             by_member.setdefault(request.node, []).append(request)
     sweep = Sweep(chronicle)
     for node, answered in by_member.items():
-        _check_member(sweep, answered, starts.get(node, ()))
+        own = starts.get(node, ())
+        _check_member(sweep, answered, own, own)
+        stale = [request for request in answered if _is_stale(request)]
+        _check_member(sweep, stale, own, [one for one in own if one.after_power_loss])
+
+
+def _is_stale(request: Operation | Request) -> bool:
+    return request.is_stale if isinstance(request, Request) else request.stale
 
 
 def _shows_state(request: Operation | Request) -> bool:
@@ -74,18 +85,22 @@ def _shows_state(request: Operation | Request) -> bool:
 
 
 def _check_member(
-    sweep: Sweep, answered: Sequence[Operation | Request], starts: Sequence[Start]
+    sweep: Sweep,
+    answered: Sequence[Operation | Request],
+    starts: Sequence[Start],
+    lossy: Sequence[Start],
 ) -> None:
     """
     @param answered: the requests that one member answered, in the order of sending.
     @param starts: the starts of that member.
+    @param lossy: those of the starts after which it may go back behind `answered`.
     """
     # Each item: when a response arrived, the revision that it shows, its position.
     in_flight: list[tuple[float, int, int]] = []
     newest, evidence = 0, None
     for position, request in enumerate(answered):
         begun = [start for start in starts if start.at <= request.returned]
-        forgetful = [one for one in begun if one.may_go_back_from <= request.returned]
+        forgetful = [one for one in lossy if one.may_go_back_from <= request.returned]
         forgot = forgetful[-1].at if forgetful else -1.0
         if evidence is not None and evidence.invoked <= forgot:
             newest, evidence = 0, None
@@ -93,7 +108,7 @@ def _check_member(
             _, shown, earlier = heappop(in_flight)
             if shown > newest and answered[earlier].invoked > forgot:
                 newest, evidence = shown, answered[earlier]
-        is_stale = request.is_stale if isinstance(request, Request) else request.stale
+        is_stale = _is_stale(request)
         revision = sweep.revision_of(request, newest)
         if revision is not None:
             heappush(in_flight, (request.returned, revision, position))

@@ -92,20 +92,28 @@ def test_what_a_lease_of_five_seconds_is_owed(commits, ended, is_early):
 # The check of stale reads.
 
 
-def check_read(seen, *, node=1, revision=2, may_go_back_from=NEVER):
+def check_read(
+    seen, *, node=1, revision=2, may_go_back_from=NEVER, power_loss=False, stale=False
+):
     """
-    Member 1 acknowledges revision 3 and restarts with `revision` in its log.  Then
-    `node` answers a stale read with revision `seen`; None for no such key.
+    Member 1 shows revision 3, in a `stale` read or a write, and restarts with
+    `revision` in its log.  Then `node` answers a stale read with revision `seen`; None
+    for no such key.
     """
     chronicle = Chronicle()
     for one in (2, 3):
         chronicle.note([(b"/k", Record(b"v", 2, one, one - 1, 0))])
-    write = Operation(1, Kind.PUT, "k", 0.0, node=1)
-    write.end(1.0, Result.DONE, 3)
+    first = Operation(1, Kind.GET if stale else Kind.PUT, "k", 0.0, stale=stale, node=1)
+    first.end(1.0, Result.DONE, 3)
     read = Operation(1, Kind.GET, "k", 8.0, stale=True, node=node)
     read.end(9.0, Result.DONE if seen else Result.ABSENT, seen)
-    start = Start(at=2.0, revision=revision, may_go_back_from=may_go_back_from)
-    stale_reads.check(chronicle, [write, read], {1: [start]})
+    start = Start(
+        at=2.0,
+        revision=revision,
+        may_go_back_from=may_go_back_from,
+        after_power_loss=power_loss,
+    )
+    stale_reads.check(chronicle, [first, read], {1: [start]})
 
 
 @pytest.mark.parametrize("restart", [{}, {"may_go_back_from": 10.0}], ids=str)
@@ -117,7 +125,13 @@ def test_a_stale_read_must_see_what_its_member_showed_before_a_restart(restart):
             check_read(older, **restart)
 
 
-def test_a_leaderless_member_may_go_back_to_its_log_after_a_power_loss():
+def test_a_leaderless_member_may_go_back_to_its_log():
     check_read(2, may_go_back_from=5.0)
     with pytest.raises(Violation, match=r"before member 1 had replayed its log"):
         check_read(2, revision=3, may_go_back_from=5.0)
+
+
+def test_only_a_power_loss_takes_a_member_back_behind_a_stale_read():
+    check_read(2, stale=True, may_go_back_from=5.0, power_loss=True)
+    with pytest.raises(Violation, match="went back behind revision 3"):
+        check_read(2, stale=True, may_go_back_from=5.0)
