@@ -124,6 +124,10 @@ class SharedLock:
         """Whether it prevents a node from starting."""
         return self._fd is not None
 
+    def is_replaced(self) -> bool:
+        """Never: only a running member asks."""
+        return False
+
     def release(self) -> None:
         if self._fd is not None:
             os.close(self._fd)

@@ -947,7 +947,7 @@ MUTANTS: Final = (
     Mutant(
         "a deleted record stays in the cache",
         "store/keyspace.py",
-        '        self.recent.discard(b"k" + key)\n',
+        "        self.recent.discard(name)\n",
         "",
         seed=1,
     ),
