@@ -25,6 +25,7 @@ from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import consistency_of
+from kvdb.store.engine.base import EngineDamaged
 
 log = Logger(namespace="kvdb.rest")
 
@@ -76,6 +77,11 @@ class Sending:
         assert sink is not None, "sent before it began"
         try:
             piece = next(self._backup.pieces, None)
+        except EngineDamaged:
+            # The member logs the damage and its remedy once, as a condition.
+            log.warn("a backup was aborted: the store is damaged")
+            sink.abort()
+            return
         except Exception:
             log.failure("a backup was aborted: the store could not be read")
             sink.abort()

@@ -12,6 +12,7 @@ from kvdb.node.backups import MAX_BACKUPS
 from kvdb.rest.backup import BACKUP_STALL_SECONDS
 from kvdb.store.backup import BackupReader, BadBackup
 from kvdb.store.commands import Put
+from kvdb.store.engine.base import EngineDamaged
 from tests.support.local_database import Conversation, Server
 
 
@@ -128,6 +129,18 @@ class BackingUpTests(SynchronousTestCase):
         list(reader.feed(body))
         with self.assertRaises(BadBackup):
             reader.finish()
+
+    def test_a_damaged_store_aborts_the_download_without_a_traceback(self) -> None:
+        talk = self.begin()
+        self.turns(2)
+
+        def fails() -> bytes:
+            raise EngineDamaged("a bad block")
+
+        talk.protocol.requests[0].producer._source._backup.pieces = iter(fails, b"")
+        self.turns(5)
+        self.assertTrue(talk.transport.disconnected)
+        self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_linearizable_by_default(self) -> None:
         self.database.failure = Unavailable("no leader")
