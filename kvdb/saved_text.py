@@ -42,8 +42,13 @@ def decode_text(data: bytes) -> str:
         raise ValueError(f"line {line}: is not {name}: save it as UTF-8") from None
     if "\0" in text[:2]:  # UTF-16 without its mark
         raise ValueError("line 1: is not UTF-8: save it as UTF-8")
-    # Files that were joined have a mark each.
-    return re.sub("(?m)^\ufeff+", "", re.sub("\r\r\n|\r\n?", "\n", text))
+    # A substitution holds the GIL for milliseconds per megabyte; `in` is far quicker.
+    if "\r" in text:
+        text = re.sub("\r\r\n|\r\n?", "\n", text)
+    text = text.removeprefix("\ufeff")
+    if "\ufeff" in text:  # files that were joined have a mark each
+        text = re.sub("(?m)^\ufeff+", "", text)
+    return text
 
 
 def lookalike_hint(text: str) -> str:

@@ -39,7 +39,14 @@ from kvdb.server.host import Host
 from kvdb.server.settings import Settings
 from kvdb.store.peer_urls import read_url
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
-from kvdb.tls.reload import Files, InvalidFile, Reloadable, ReloadService, read_file
+from kvdb.tls.reload import (
+    MAX_ACCESS_FILE_BYTES,
+    Files,
+    InvalidFile,
+    Reloadable,
+    ReloadService,
+    read_file,
+)
 from kvdb.tls.settings import TLSFiles
 
 log = Logger(namespace="kvdb.server.security")
@@ -66,7 +73,7 @@ def load_tls(files: Files, named: TLSFiles) -> Any:
 
 def load_access(files: Files, path: str) -> Access:
     """@raise InvalidFile: with the reason."""
-    data = read_file(files, path, "--access-file")
+    data = read_file(files, path, "--access-file", MAX_ACCESS_FILE_BYTES)
     try:
         return parse_access(data)
     except ValueError as error:
@@ -145,8 +152,13 @@ class Security(Service):
         if settings.access_file is not None:
             files = self._host.files
             load = partial(load_access, files, settings.access_file)
+            # Parsing the largest file takes hundreds of milliseconds.
             self.access = Reloadable(
-                "the access file", [settings.access_file], files, load
+                "the access file",
+                [settings.access_file],
+                files,
+                load,
+                run=self._host.in_thread,
             )
             things.append(self.access)
             host = self._host

@@ -14,12 +14,14 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from attrs import define, field
 from twisted.application.service import Service
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 log = Logger(namespace="kvdb.tls")
 
@@ -27,7 +29,11 @@ RELOAD_SECONDS: Final = 5.0
 """Time between two checks for changed files."""
 
 MAX_FILE_BYTES: Final = 1 << 20
-"""Maximum size of such a file."""
+"""Maximum size of a file with certificates or a key."""
+
+MAX_ACCESS_FILE_BYTES: Final = 8 << 20
+"""Maximum size of the access file: more than 800 bytes for each of the most users that
+it may define."""
 
 Read = TypeVar("Read")
 
@@ -57,22 +63,24 @@ class RealFiles:
 
     def read(self, path: str) -> bytes:
         with Path(path).open("rb") as file:
-            return file.read(MAX_FILE_BYTES + 1)
+            return file.read(MAX_ACCESS_FILE_BYTES + 1)  # the highest of the limits
 
 
-def read_file(files: Files, path: str, option: str) -> bytes:
+def read_file(
+    files: Files, path: str, option: str, limit: int = MAX_FILE_BYTES
+) -> bytes:
     """
     Read the file of an option.
 
-    @raise InvalidFile: it cannot be read, or is too long.
+    @raise InvalidFile: it cannot be read, or is longer than `limit` bytes.
     """
     try:
         data = files.read(path)
     except OSError as error:
         why = error.strerror or str(error)
         raise InvalidFile(f"{option}: {path} cannot be read ({why})") from None
-    if len(data) > MAX_FILE_BYTES:
-        raise InvalidFile(f"{option}: {path} is longer than {MAX_FILE_BYTES} bytes")
+    if len(data) > limit:
+        raise InvalidFile(f"{option}: {path} is longer than {limit} bytes")
     return data
 
 
@@ -86,6 +94,8 @@ class Reloadable(Generic[Read]):
     @ivar value: the newest valid one.
     @ivar problem: why the current files are invalid; empty if they are valid.
     @ivar changed: called with each new value.
+    @ivar run: calls `load` for a reload; in a thread, if that may take long.  Only one
+        such call is in flight at a time, so an older value never replaces a newer one.
     """
 
     what: str
@@ -95,7 +105,9 @@ class Reloadable(Generic[Read]):
     value: Read = field(init=False)
     problem: str = ""
     changed: Callable[[Read], None] | None = None
+    run: Callable[[Callable[[], Any]], Deferred[Any]] = maybeDeferred
     _stamp: object = None
+    _is_loading: bool = False
 
     def __attrs_post_init__(self) -> None:
         self._stamp = self._stamps()
@@ -103,16 +115,32 @@ class Reloadable(Generic[Read]):
 
     def check(self, even_if_unchanged: bool = False) -> None:
         """Reload the files if they have changed."""
+        if self._is_loading:
+            if even_if_unchanged:
+                self._stamp = None  # makes the check after this load reload them
+            return
         stamp = self._stamps()
         if stamp == self._stamp and not even_if_unchanged:
             return
         self._stamp = stamp
-        try:
-            self.value = self.load()
-        except InvalidFile as error:
-            self.problem = f"{error}; the previous version stays in effect"
-            log.error("{problem}", problem=self.problem)
-            return
+        self._is_loading = True
+        loading = self.run(self.load).addCallbacks(self._loaded, self._refused)
+        loading.addBoth(self._finished)
+
+    def _finished(self, failure: Failure | None) -> None:
+        if failure is not None:
+            log.failure("cannot reload {what}", failure, what=self.what)
+        self._is_loading = False
+        if self._stamp is None:
+            self.check()
+
+    def _refused(self, failure: Failure) -> None:
+        failure.trap(InvalidFile)
+        self.problem = f"{failure.value}; the previous version stays in effect"
+        log.error("{problem}", problem=self.problem)
+
+    def _loaded(self, value: Read) -> None:
+        self.value = value
         self.problem = ""
         log.info("reloaded {what}", what=self.what)
         if self.changed is not None:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 from twisted.internet import reactor as default_reactor
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import (
     ILogObserver,
@@ -54,6 +54,9 @@ class Machine(RealHost):
 
     def time_of_day(self) -> float:
         return self.now
+
+    def in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
+        return maybeDeferred(work)
 
     def on_hangup(self, work: Callable[[], None]) -> None:
         self.hang_up = work
