@@ -35,7 +35,7 @@ class Condition(enum.Enum):
     """
 
     REPLAYING = "replaying"
-    """The store is older than it was before this start: the log is being applied."""
+    """The store has not been filled again from the log, or by a first snapshot."""
     CATCHING_UP = "catching-up"
     """The member has yet to apply what the cluster committed before its start."""
     NO_LEADER = "no-leader"

@@ -185,6 +185,8 @@ class HealthMonitor(PumpObserver):
                 Condition.REPLAYING,
                 f"this member is replaying its log: {left} entries are left",
             )
+        elif not self.pump.store.applied_index:
+            yield Condition.REPLAYING, "this member has joined, and has no data yet"
         yield Condition.CATCHING_UP, "this member has not caught up since its start"
 
     def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:

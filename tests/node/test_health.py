@@ -365,6 +365,13 @@ def test_nothing_old_is_served_during_a_replay(size):
     assert served.text("GET", "/k?consistency=stale") == "v"
 
 
+def test_a_member_that_joins_does_not_serve_its_empty_store():
+    cluster, *_ = settled()
+    served = Served(cluster, cluster.add(4).start())
+    cluster.run(4)
+    assert served_or_refused(served.stale_reads() | served.backups()) == "no"
+
+
 @pytest.mark.parametrize("target", ["/_/snapshot", "/_/watch?key=/k", "/health"])
 def test_a_request_with_a_barrier_waits_for_the_replay(target):
     cluster, _, node, _ = settled()
