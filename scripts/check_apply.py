@@ -32,10 +32,11 @@ NOT_CHECKED: Final = frozenset(
         "kvdb/store/engine/rocks.py",
         "kvdb/store/etcd_snapshot.py",
         "kvdb/store/limits.py",
+        "kvdb/telemetry/limits.py",
     }
 )
-"""With what they import: they only store and transfer bytes, or judge what is not
-proposed yet, and no applied state depends on them."""
+"""With what they import: they only store and transfer bytes, validate what is not
+proposed yet, or name limits in errors.  No applied state depends on them."""
 
 STABLE: Final = frozenset(
     [

@@ -8,7 +8,6 @@ what was read before in the same turn of the reactor (`before`, `just_applied`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -152,8 +151,10 @@ class StoreReads:
         to count, and `continue_count` continues.
         """
         count = self._keys.count
-        with suppress(EngineDamaged):  # which the member's health reports
+        try:
             count.count_slice(self.engine)
+        except EngineDamaged:
+            return None  # the member's health reports it
         return count.keys if count.is_complete else None
 
     def continue_count(self) -> None:
