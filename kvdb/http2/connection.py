@@ -555,6 +555,8 @@ class HTTP2Connection(Protocol):
         if self.full_streams:
             self._wake()
         if engine.is_closed:
+            if engine.is_flooded:
+                self.server.limit_hits.hit(Limit.HTTP2_FRAMES)
             self._close()
 
     def _hold_back(self, data: bytes) -> bytes:
@@ -595,8 +597,7 @@ class HTTP2Connection(Protocol):
     def _count_unsent(self) -> None:
         quota = self.server.unsent
         if self.unsent > MAX_HTTP2_UNSENT_BYTES:
-            self.server.limit_hits.hit(Limit.UNSENT_MEMORY)
-            self.cut()
+            self.server.cut(self, Limit.UNSENT_MEMORY)
         elif self.unsent > FULL_BYTES:
             self._counts = True
             quota.recount(self, self.unsent)
@@ -695,8 +696,7 @@ class HTTP2Connection(Protocol):
             if now - self._since < UNREAD_SECONDS:
                 return
             if not any(stream.has_response for stream in self.streams.values()):
-                self.server.limit_hits.hit(Limit.UNREAD_TIME)
-                self.cut()
+                self.server.cut(self, Limit.UNREAD_TIME)
                 return
         elif self._heard or self.streams:
             self._heard = False

@@ -25,6 +25,7 @@ from ngh2 import (
     Connection,
     ConnectionClosed,
     DataReceived,
+    DenialOfServiceError,
     NGH2Error,
     RequestReceived,
     Role,
@@ -34,7 +35,7 @@ from ngh2 import (
 )
 
 from kvdb.http2.authority import AuthorityMender
-from kvdb.http2.stream import Headers
+from kvdb.http2.stream import ENHANCE_YOUR_CALM, Headers
 
 MAX_STREAMS: Final = 32_768
 """Open streams of a connection, as announced to the client; one more closes it.  A
@@ -118,10 +119,12 @@ class Engine:
     The server's side of one connection.
 
     @ivar is_closed: the connection is to be closed.
+    @ivar is_flooded: the reason is that the client has exceeded a limit on frames.
     """
 
     _listener: Listener
     is_closed: bool = False
+    is_flooded: bool = False
     _connection: Connection = field(init=False)
     _mender: AuthorityMender = field(factory=lambda: AuthorityMender(_takes_authority))
 
@@ -144,7 +147,8 @@ class Engine:
             data = self._mender.mend(data)
         try:
             self._connection.receive_data(data)
-        except NGH2Error:
+        except NGH2Error as error:
+            self.is_flooded = isinstance(error, DenialOfServiceError)
             self.is_closed = True
             return
         self._tell()
@@ -168,6 +172,7 @@ class Engine:
             elif isinstance(event, TrailersReceived):
                 listener.half_closed(event.stream_id)
             elif isinstance(event, ConnectionClosed):
+                self.is_flooded = event.error_code == ENHANCE_YOUR_CALM
                 self.is_closed = True
 
     def to_send(self, most: int) -> bytes:

@@ -18,9 +18,13 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from attrs import Factory, define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
 
 from kvdb.http2.stream import StreamService
 from kvdb.telemetry.limits import Limit, LimitHits
+from kvdb.telemetry.rate_limited_log import RateLimitedLog
+
+log = Logger(namespace="kvdb.http2")
 
 MAX_HELD_REQUEST_BYTES: Final = 64 << 20
 """Limit for parts of short messages, and data that arrived for streams that take none
@@ -33,6 +37,7 @@ ACKNOWLEDGE_SECONDS: Final = 0.005
 class Connection(Protocol):
     """See `kvdb.http2.connection`."""
 
+    address: str
     held_bytes: int
     is_cut: bool
     transport: Any
@@ -115,6 +120,17 @@ class HTTP2Server(Generic[C]):
     _in_batch: bool = False
     _end_of_turn: IDelayedCall | None = None
     _acknowledging: dict[Connection, None] = field(factory=dict)
+    _warnings: RateLimitedLog = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._warnings = RateLimitedLog(self.clock, log)
+
+    def cut(self, connection: Connection, limit: Limit) -> None:
+        """Close a connection that has exceeded `limit`, and log whose it was."""
+        self.limit_hits.hit(limit)
+        text = f"closed a connection from {connection.address}: see the limit {limit}"
+        self._warnings.warn(limit, text)
+        connection.cut()
 
     def accept(self) -> C:
         """A protocol for a new connection, which begins with the preface."""
@@ -173,9 +189,9 @@ class HTTP2Server(Generic[C]):
         connection.held_bytes += change
         self.held_bytes += change
         if self.held_bytes > MAX_HELD_REQUEST_BYTES:
-            self.limit_hits.hit(Limit.HTTP2_REQUEST_MEMORY)
             staying = [one for one in self._open if not one.is_cut]
-            max(staying, key=lambda one: one.held_bytes).cut()
+            largest = max(staying, key=lambda one: one.held_bytes)
+            self.cut(largest, Limit.HTTP2_REQUEST_MEMORY)
 
     # Calls of the site.
 
