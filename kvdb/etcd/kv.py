@@ -17,6 +17,7 @@ from kvdb.access.rights import ADMIN, Need, reads, writes
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend, range_of, signed, unsigned
 from kvdb.etcd.calls import Caller, LongResponse, Pending, Services, UnaryResponse
+from kvdb.etcd.limit_errors import exhausted, too_large
 from kvdb.etcd.messages import (
     CompactionRequest,
     CompactionResponse,
@@ -44,8 +45,10 @@ from kvdb.queries.range_query import (
 )
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
+from kvdb.store.limits import APPLIED_LIMITS
 from kvdb.store.record_codec import RECORD, encode_record
 from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
+from kvdb.telemetry.limits import Limit
 
 FEW: Final = 512
 """Keys that a range may have to be read at once: that takes about a millisecond."""
@@ -76,13 +79,13 @@ REFUSALS: Final = {
     Reason.NO_LEASE: errors.lease_not_found,
     Reason.NO_KEY: errors.key_not_found,
     Reason.DUPLICATE_KEY: errors.duplicate_key,
-    Reason.TOO_MANY_KEYS: errors.request_too_large,
+    Reason.TOO_MANY_KEYS: partial(too_large, *APPLIED_LIMITS[Reason.TOO_MANY_KEYS]),
     Reason.FUTURE_REVISION: errors.future_revision,
     Reason.COMPACTED_REVISION: errors.compacted,
     Reason.ALARM: errors.no_space,
-    Reason.TOO_MANY_ALARMS: errors.too_many_requests,
+    Reason.TOO_MANY_ALARMS: partial(exhausted, *APPLIED_LIMITS[Reason.TOO_MANY_ALARMS]),
     Reason.LEASE_EXISTS: errors.lease_exists,
-    Reason.TOO_MANY_LEASES: errors.too_many_requests,
+    Reason.TOO_MANY_LEASES: partial(exhausted, *APPLIED_LIMITS[Reason.TOO_MANY_LEASES]),
     Reason.USER_EXISTS: errors.user_exists,
     Reason.NO_USER: errors.user_not_found,
     Reason.ROLE_EXISTS: errors.role_exists,
@@ -92,7 +95,9 @@ REFUSALS: Final = {
     Reason.NO_ROOT_USER: errors.root_user_missing,
     Reason.NO_ROOT_ROLE: errors.root_role_missing,
     Reason.ROOT_IS_REQUIRED: errors.invalid_auth_management,
-    Reason.TOO_MANY_ACCOUNTS: errors.too_many_requests,
+    Reason.TOO_MANY_ACCOUNTS: partial(
+        exhausted, *APPLIED_LIMITS[Reason.TOO_MANY_ACCOUNTS]
+    ),
 }
 """The errors for refused commands."""
 
@@ -279,16 +284,17 @@ class KV:
                 query, view, turns, sized, self.backend.sorting, count
             )
         except NoMemory as error:
-            raise errors.too_many_requests() from error
+            raise exhausted(error.limit, str(error)) from error
         except TooLarge as error:
-            raise errors.request_too_large() from error
+            raise too_large(error.limit, str(error)) from error
         self._page_counts.add(query, result)
         encode = partial(encode_kvs, keys_only=request.keys_only)
         counts = encode_counts(result.count, result.more)
         if long := result.long:
             if long.size > MAX_LONG_BYTES:
                 long.close()
-                raise errors.request_too_large()
+                detail = "the response would not fit the 4 GiB of a gRPC message"
+                raise too_large(Limit.RESPONSE_SIZE, detail)
             pieces = chain([header + counts], map(encode, long.pieces()))
             return LongResponse(len(header + counts) + long.size, pieces, long.close)
         parts = [header]

@@ -23,7 +23,7 @@ from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.access.rights import Need, reads, writes
-from kvdb.etcd import errors
+from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import range_of
 from kvdb.etcd.calls import Caller, Pending, Services
 from kvdb.etcd.errors import EtcdError
@@ -78,6 +78,7 @@ from kvdb.store.transaction import (
     Target,
     Transaction,
 )
+from kvdb.telemetry.limits import Limit
 
 MAX_OPERATIONS: Final = 128
 """Compares or operations in a branch, less those of the transactions around it."""
@@ -126,7 +127,10 @@ def check_transaction(request: TxnRequest, left: int = MAX_OPERATIONS) -> int:
             case "request_txn":
                 count += check_transaction(operation.request_txn, left - longest)
                 if count > MAX_ALL_OPERATIONS:
-                    raise errors.too_many_operations()
+                    raise limit_errors.too_many_operations(
+                        Limit.TRANSACTION_OPERATIONS,
+                        f"the limit is {MAX_ALL_OPERATIONS}, with nested ones",
+                    )
             case _:
                 raise errors.key_not_found()
     return count
@@ -155,7 +159,9 @@ def changed_by(operations: Sequence[Any], depth: int = MAX_DEPTH) -> _Changed:
     @raise EtcdError: a key is changed twice.
     """
     if not depth:
-        raise errors.too_many_operations()
+        raise limit_errors.too_many_operations(
+            Limit.TRANSACTION_DEPTH, f"it is nested more than {MAX_DEPTH} deep"
+        )
     changed = _Changed()
     nested: list[KeyRange] = []
     for operation in operations:
@@ -350,7 +356,8 @@ class _Responder:
     def too_large(self) -> EtcdError:
         """The error for a response that is too large."""
         if not self.has_committed:
-            return errors.request_too_large()
+            detail = f"the response would exceed {MAX_RESPONSE_BYTES} bytes"
+            return limit_errors.too_large(Limit.RESPONSE_SIZE, detail)
         # The keys have grown since the preview.
         return errors.response_too_large()
 

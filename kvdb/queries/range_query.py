@@ -33,6 +33,7 @@ from kvdb.key_range import KeyRange
 from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD
 from kvdb.store.transaction import Target
+from kvdb.telemetry.limits import Limit
 
 MAX_KEPT_BYTES: Final = 4 << 20
 """Keys and records that are kept for one query in key order."""
@@ -72,9 +73,13 @@ Found = tuple[bytes, bytes]
 class TooLarge(Exception):
     """The result does not fit into the memory for one query."""
 
+    limit = Limit.SORTED_RANGE_SIZE
+
 
 class NoMemory(TooLarge):
     """There is none now: other queries use it."""
+
+    limit = Limit.SORT_MEMORY
 
 
 @define(slots=True, eq=False)
@@ -284,14 +289,19 @@ class _Collector:
         query = self.query
         if self.sorts_all or query.order is not None or self.measure is None:
             if self.kept_bytes > MAX_SORTED_BYTES:
-                raise TooLarge(f"the result has more than {MAX_SORTED_BYTES >> 20} MiB")
+                raise TooLarge(
+                    f"a range that is sorted, or read in a transaction, has"
+                    f" more than {MAX_SORTED_BYTES >> 20} MiB"
+                )
             self._reserve(self.kept_bytes - MAX_KEPT_BYTES - self.taken)
             return
         self.is_long = True
 
     def _reserve(self, more: int) -> None:
         if more > self.memory.left:
-            raise NoMemory("other queries use the memory for sorted results")
+            raise NoMemory(
+                f"other ranges use the {MAX_ALL_SORTED_BYTES >> 20} MiB for sorting"
+            )
         self.memory.left -= more
         self.taken += more
 

@@ -13,15 +13,8 @@ from typing import Final
 from kvdb.access.rules import Principal
 from kvdb.http.responses import Problem
 from kvdb.store.commands import Outcome, Reason
-from kvdb.store.leases import MAX_LEASES
-from kvdb.store.limits import LIMITS
+from kvdb.store.limits import APPLIED_LIMITS
 from kvdb.store.member_rules import explain
-from kvdb.store.transaction import (
-    MAX_CHANGED_KEYS,
-    MAX_COMPARED_BYTES,
-    MAX_COMPARED_KEYS,
-    MAX_REPLACED_BYTES,
-)
 
 CHALLENGE: Final = b'Basic realm="kvdb", charset="UTF-8", Bearer realm="kvdb"'
 
@@ -41,20 +34,8 @@ _RESPONSES: Final[Mapping[Reason, tuple[int, str, str]]] = {
         "lease not found: it has ended, or was never granted",
         "Create a lease with POST /_/leases.",
     ),
-    Reason.TOO_MANY_LEASES: (
-        422,
-        f"there are {MAX_LEASES} leases, which is the maximum",
-        "",
-    ),
     Reason.NO_KEY: (422, "key not found, and its value or lease is to be kept", ""),
     Reason.DUPLICATE_KEY: (422, "a transaction changes a key twice", ""),
-    Reason.TOO_MANY_KEYS: (
-        422,
-        f"a transaction changes more than {MAX_CHANGED_KEYS} keys or"
-        f" {MAX_REPLACED_BYTES >> 20} MiB, or compares more than"
-        f" {MAX_COMPARED_KEYS} keys or {MAX_COMPARED_BYTES >> 20} MiB",
-        "",
-    ),
     Reason.FUTURE_REVISION: (400, "the revision is in the future", ""),
     Reason.COMPACTED_REVISION: (410, "the revision has been compacted", ""),
 }
@@ -65,7 +46,10 @@ def refused(outcome: Outcome) -> Problem:
     """The error for an outcome with `OutcomeStatus.REFUSED`."""
     if outcome.reason in (Reason.NOT_KEPT, Reason.OTHER_REQUEST):  # as for members
         return Problem(422, explain(outcome), "Use a new Idempotency-Key.")
-    return Problem(*_RESPONSES[outcome.reason], limit=LIMITS.get(outcome.reason))
+    if outcome.reason in APPLIED_LIMITS:
+        limit, detail = APPLIED_LIMITS[outcome.reason]
+        return Problem(422, detail, limit=limit)
+    return Problem(*_RESPONSES[outcome.reason])
 
 
 def denied(principal: Principal, right: str) -> Problem:

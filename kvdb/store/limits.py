@@ -23,6 +23,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.accounts import MAX_ACCOUNTS, MAX_GRANTS
+from kvdb.store.alarms import MAX_ALARMS
 from kvdb.store.commands import (
     MAX_IDEMPOTENCY_KEY_BYTES,
     Command,
@@ -30,7 +32,15 @@ from kvdb.store.commands import (
     Reason,
     SetMember,
 )
-from kvdb.store.transaction import PutKey, Transaction
+from kvdb.store.leases import MAX_LEASES
+from kvdb.store.transaction import (
+    MAX_CHANGED_KEYS,
+    MAX_COMPARED_BYTES,
+    MAX_COMPARED_KEYS,
+    MAX_REPLACED_BYTES,
+    PutKey,
+    Transaction,
+)
 from kvdb.telemetry.limits import Limit
 from kvdb.wal.records import MAX_ENTRY_BYTES
 
@@ -56,13 +66,29 @@ MAX_MEMBER_BYTES: Final = 16 << 10
 NEVER_TOO_LONG: Final = 256
 """The size of an encoded command up to which nothing in it can exceed a limit."""
 
-LIMITS: Final[Mapping[Reason, Limit]] = {
-    Reason.TOO_MANY_KEYS: Limit.TRANSACTION_KEYS,
-    Reason.TOO_MANY_LEASES: Limit.LEASES,
-    Reason.TOO_MANY_ACCOUNTS: Limit.ACCOUNTS,
-    Reason.TOO_MANY_ALARMS: Limit.ALARMS,
+APPLIED_LIMITS: Final[Mapping[Reason, tuple[Limit, str]]] = {
+    Reason.TOO_MANY_KEYS: (
+        Limit.TRANSACTION_KEYS,
+        f"a transaction changes more than {MAX_CHANGED_KEYS} keys or"
+        f" {MAX_REPLACED_BYTES >> 20} MiB, or compares more than"
+        f" {MAX_COMPARED_KEYS} keys or {MAX_COMPARED_BYTES >> 20} MiB",
+    ),
+    Reason.TOO_MANY_LEASES: (
+        Limit.LEASES,
+        f"there are {MAX_LEASES} leases, which is the maximum",
+    ),
+    Reason.TOO_MANY_ACCOUNTS: (
+        Limit.ACCOUNTS,
+        f"there can be at most {MAX_ACCOUNTS} users, as many roles, and {MAX_GRANTS}"
+        " permissions of a role",
+    ),
+    Reason.TOO_MANY_ALARMS: (
+        Limit.ALARMS,
+        f"{MAX_ALARMS} alarms are active, which is the maximum",
+    ),
 }
-"""The limits that only applying a command can check, by the reason of its outcome."""
+"""The limits that are checked only when a command is applied, each with a message for
+users, by the reason of the refusal."""
 
 _LENGTH_BYTES: Final = 4
 """What precedes each command in an entry."""

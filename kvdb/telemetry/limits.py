@@ -67,7 +67,7 @@ class Limit(Enum):
     # etcd's API.
     REQUEST_SIZE = "refused a request that is too large; see --max-request-bytes"
     JSON_OBJECTS = "refused a request with too many JSON objects"
-    RESPONSE_SIZE = "refused a transaction whose response is too large"
+    RESPONSE_SIZE = "refused a request whose response is too large"
     SORTED_RANGE_SIZE = "refused a range that is too large to sort"
     SORT_MEMORY = "refused a range: the memory for sorting is exhausted"
     HELD_VIEWS = "refused a range: slow readers hold too many views"

@@ -240,7 +240,7 @@ def test_a_response_that_would_be_too_large_is_refused_before_the_commit(monkeyp
     member.fill(10, bytes(1000))
     put, read = {"request_put": {"key": b"a"}}, {"request_range": QUEUE}
     error = member.call(member.txn, TxnRequest(success=[put, read]))
-    assert error.text == "etcdserver: request is too large"
+    assert error.text.startswith("etcdserver: request is too large: the response would")
     assert member.store.get(b"a") is None
     # Only the branch that is taken counts, with the changes that precede each read.
     delete = {"request_delete_range": QUEUE}

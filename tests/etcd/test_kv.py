@@ -51,7 +51,10 @@ def test_a_response_that_no_message_can_hold(
     monkeypatch.setattr(kv, "MAX_LONG_BYTES", 1000)
     clock = Clock()
     api = Api(KV(backend_of(database, clock)).services(), clock)
-    assert api.call("KV/Range", ALL) == "etcdserver: request is too large"
+    assert api.call("KV/Range", ALL) == (
+        "etcdserver: request is too large:"
+        " the response would not fit the 4 GiB of a gRPC message"
+    )
     assert not database.store.open_ranges
 
 

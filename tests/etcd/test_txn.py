@@ -138,9 +138,10 @@ def test_all_reads_together_are_bounded(
     world = World()
     world.txn(put(b"a", bytes(1_000)))
     assert len(world.txn(*[get(b"a", end)] * 5)["responses"]) == 5
-    assert world.txn(*[get(b"a", end)] * 6) == "etcdserver: request is too large"
+    too_large = "etcdserver: request is too large: the response would exceed 5000 bytes"
+    assert world.txn(*[get(b"a", end)] * 6) == too_large
     refused = world.txn(put(b"b"), *[get(b"a", end)] * 6)
-    assert refused == "etcdserver: request is too large"
+    assert refused == too_large
     assert world.database.store.get(b"b") is None
     assert world.txn(put(b"b"), *[get(b"a", end, keys_only=True)] * 6)["succeeded"]
     assert not world.database.store.open_ranges
@@ -154,4 +155,6 @@ def test_nested_operations_are_bounded() -> None:
         request_txn=TxnRequest(success=[inner] * 30, failure=[inner] * 30)
     )
     too_many = "etcdserver: too many operations in txn request"
-    assert world.txn(*[nested] * 30) == too_many
+    assert (
+        world.txn(*[nested] * 30) == f"{too_many}: the limit is 4096, with nested ones"
+    )

@@ -1,0 +1,31 @@
+"""
+Errors of etcd's API for limits that etcd does not have.
+
+Each has the code and the text of etcd's nearest error, followed by the limit that the
+request met.  Limits that etcd has too keep its exact text, which clients recognize.
+"""
+
+from __future__ import annotations
+
+from kvdb.etcd import errors
+from kvdb.etcd.errors import EtcdError
+from kvdb.telemetry.limits import Limit
+
+
+def too_large(limit: Limit, detail: str) -> EtcdError:
+    """The request, or what it reads or changes, is too large."""
+    return _naming(errors.request_too_large(), limit, detail)
+
+
+def too_many_operations(limit: Limit, detail: str) -> EtcdError:
+    """A transaction has too many parts."""
+    return _naming(errors.too_many_operations(), limit, detail)
+
+
+def exhausted(limit: Limit | None, detail: str) -> EtcdError:
+    """The member or the cluster has no room for the request now."""
+    return _naming(errors.too_many_requests(), limit, detail)
+
+
+def _naming(nearest: EtcdError, limit: Limit | None, detail: str) -> EtcdError:
+    return EtcdError(nearest.code, f"{nearest.text}: {detail}", limit=limit)

@@ -1,0 +1,35 @@
+"""A limit that etcd does not have is named after the text of etcd's nearest error."""
+
+import pytest
+
+from kvdb.etcd.errors import Code, EtcdError
+from kvdb.etcd.kv import check_outcome
+from kvdb.etcd.messages import RequestOp, TxnRequest
+from kvdb.etcd.txn import changed_by
+from kvdb.rest.refusals import refused
+from kvdb.store.commands import Outcome, OutcomeStatus, Reason
+from kvdb.store.limits import APPLIED_LIMITS
+from kvdb.store.transaction import MAX_DEPTH
+from kvdb.telemetry.limits import Limit
+
+
+@pytest.mark.parametrize("reason", [r for r in Reason if r.name.startswith("TOO_MANY")])
+def test_both_apis_name_the_limit_of_a_refused_command(reason):
+    limit, detail = APPLIED_LIMITS[reason]
+    outcome = Outcome(OutcomeStatus.REFUSED, reason=reason)
+    with pytest.raises(EtcdError) as raised:
+        check_outcome(outcome)
+    assert raised.value.text.endswith(f": {detail}")
+    problem = refused(outcome)
+    assert (problem.status, str(problem)) == (422, detail)
+    assert raised.value.limit is problem.limit is limit
+
+
+def test_a_transaction_that_is_nested_too_deeply():
+    operations = []
+    for _ in range(MAX_DEPTH):
+        operations = [RequestOp(request_txn=TxnRequest(success=operations))]
+    with pytest.raises(EtcdError, match="nested more than 16 deep") as raised:
+        changed_by(operations)
+    assert raised.value.code is Code.INVALID_ARGUMENT
+    assert raised.value.limit is Limit.TRANSACTION_DEPTH
