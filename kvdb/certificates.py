@@ -1,19 +1,25 @@
 """
 Verification of the other side's certificate, for members and for the client.
 
-Rule: host names are checked here, because Twisted's own check accepts a certificate
-without any name: it does not handle `CertificateError`.
+Rules:
+
+* Host names are checked here, because Twisted's own check accepts a certificate without
+  any name: it does not handle `CertificateError`.
+* Each name in a certificate is judged alone: an invalid one matches nothing, and does
+  not affect the others.
+* A host name with a trailing dot is the same name as without it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from ipaddress import ip_address
+from typing import Final
 
+from cryptography import x509
 from OpenSSL import SSL, crypto
-from service_identity import CertificateError, VerificationError
-from service_identity.cryptography import extract_patterns
-from service_identity.hazmat import DNS_ID, IPAddress_ID, verify_service_identity
+from service_identity import CertificateError
+from service_identity.hazmat import DNS_ID, DNSPattern
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 
 MAX_SHOWN_NAMES: Final = 10
@@ -26,27 +32,59 @@ MAX_SHOWN_BYTES: Final = 255
 def valid_for(certificate: crypto.X509, host: str) -> bool:
     """Whether a certificate's subject alternative names hold `host` (RFC 9525)."""
     try:
-        wanted: Any = IPAddress_ID(host) if _is_address(host) else DNS_ID(host)
-        patterns = extract_patterns(certificate.to_cryptography())
-        verify_service_identity(patterns, [wanted], [])
-    except (VerificationError, CertificateError, ValueError):
+        names = _alternative_names(certificate)
+        if _is_address(host):
+            # The zone of an IPv6 address means something on this machine only.
+            return x509.IPAddress(ip_address(host.partition("%")[0])) in names
+        wanted = DNS_ID(host.removesuffix("."))
+    except ValueError:
         return False
-    return True
+    patterns = (_pattern(name) for name in names if isinstance(name, x509.DNSName))
+    return any(one is not None and wanted.verify(one) for one in patterns)
 
 
 def shown_names(certificate: crypto.X509, other: bytes = b"") -> list[bytes]:
     """
-    The first names in a certificate, for a message; not escaped.
+    The first names in a certificate, for a message; not escaped.  A DNS name that can
+    match no host, such as an IP address, is marked as invalid.
 
     @param other: stands for a name that is not that of a host.
-    @raise CertificateError, ValueError: they cannot be read.
+    @raise ValueError: they cannot be read.
     """
     names = []
-    for entry in extract_patterns(certificate.to_cryptography())[:MAX_SHOWN_NAMES]:
-        pattern = getattr(entry, "pattern", other)
-        name = pattern if isinstance(pattern, bytes) else str(pattern).encode()
-        names.append(name[:MAX_SHOWN_BYTES])
+    ordered = sorted(  # host names first, and addresses last
+        _alternative_names(certificate),
+        key=lambda one: isinstance(one, x509.IPAddress) - isinstance(one, x509.DNSName),
+    )
+    for name in ordered[:MAX_SHOWN_NAMES]:
+        shown = other
+        if isinstance(name, x509.DNSName | x509.IPAddress):
+            shown = str(name.value).encode().lower()
+        if isinstance(name, x509.DNSName) and _pattern(name) is None:
+            shown = b"the invalid DNS name " + shown
+        if shown:
+            names.append(shown[:MAX_SHOWN_BYTES])
     return names
+
+
+def _alternative_names(certificate: crypto.X509) -> list[x509.GeneralName]:
+    """@raise ValueError: they cannot be read."""
+    try:
+        extensions = certificate.to_cryptography().extensions
+        found = extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except x509.ExtensionNotFound:
+        return []
+    except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+        raise ValueError(str(error)) from None
+    return list(found.value)
+
+
+def _pattern(name: x509.DNSName) -> DNSPattern | None:
+    """What a name matches; None if it is invalid."""
+    try:
+        return DNSPattern.from_bytes(name.value.removesuffix(".").encode())
+    except CertificateError:
+        return None
 
 
 def connection_to(
@@ -55,7 +93,8 @@ def connection_to(
     """A connection that requires certificates of `host`, each accepted by `verify`."""
     connection = SSL.Connection(context, None)
     if not _is_address(host):
-        connection.set_tlsext_host_name(host.encode("ascii"))
+        # Without a trailing dot: RFC 6066, section 3.
+        connection.set_tlsext_host_name(host.removesuffix(".").encode("ascii"))
     connection.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify)
     return connection
 

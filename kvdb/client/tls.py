@@ -33,6 +33,10 @@ from kvdb.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC041
 from kvdb.certificates import connection_to, shown_names, valid_for
 from kvdb.saved_text import pem_hint, plain_pem, typed_path
 
+MAX_PEM_BYTES: Final = 1 << 20
+"""Maximum size of a file with certificates or a key.  A bundle of all public CAs has a
+quarter of that."""
+
 _PEM: Final = re.compile(
     rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
 )
@@ -67,7 +71,7 @@ class TLS:
         Read the settings from PEM files.
 
         @param key: the file of the private key; by default, `cert`.
-        @raise ValueError: a file cannot be read, or its contents are invalid.
+        @raise ValueError: a file cannot be read, is too long, or is invalid.
         """
         own = _read(cert)  # only once: it may be a pipe
         made = cls(cacert=_read(cacert), cert=own, key=_read(key) if key else own)
@@ -139,6 +143,7 @@ _NOT_SIGNED: Final = "is not signed by a trusted CA"
 _WHY: Final = {
     9: "is not valid yet: check the clocks",
     10: "has expired",
+    26: "has a key usage that does not allow serverAuth",
 }
 """OpenSSL's error numbers (X509_V_ERR_*); all others concern the signature."""
 
@@ -152,9 +157,15 @@ def _read(path: str | None) -> bytes | None:
     if path is None:
         return None
     try:
-        return Path(typed_path(os.fspath(path))).read_bytes()
+        with Path(typed_path(os.fspath(path))).open("rb") as file:
+            data = file.read(MAX_PEM_BYTES + 1)
     except OSError as error:
         raise ValueError(f"{path} cannot be read: {error.strerror}") from None
+    if len(data) > MAX_PEM_BYTES:
+        raise ValueError(
+            f"{path} is longer than {MAX_PEM_BYTES} bytes, the limit for a PEM file"
+        )
+    return data
 
 
 def _trust(cacert: bytes | None) -> Any:

@@ -183,7 +183,13 @@ class Security(Service):
 
     def _reloaded(self, what: str, named: TLSFiles) -> Reloadable[Any]:
         files = self._host.files
-        return Reloadable(what, named.paths, files, partial(load_tls, files, named))
+        load = partial(load_tls, files, named)
+        return Reloadable(what, named.paths, files, load, changed=self._renewed)
+
+    def _renewed(self, _: object) -> None:
+        """Log now what would otherwise show only when a connection is next made."""
+        for warning in self._of_certificates():
+            log.warn("{warning}", warning=warning)
 
     # Clients.
 
@@ -293,23 +299,36 @@ class Security(Service):
     def warnings(self) -> Iterator[str]:
         """Missing protection, expiring certificates and unreachable URLs."""
         yield from self._open_doors()
+        yield from self._of_certificates()
+        yield from self._no_address()
+        if self.access is not None and self.access.problem:
+            yield self.access.problem
+
+    def _of_certificates(self) -> Iterator[str]:
+        """Certificates that cannot be loaded, are refused, or expire soon."""
         now = self._host.time_of_day()
         for prefix, tls in (("", self.tls), ("peer-", self.peer_tls)):
             if tls is None:
                 continue
+            from kvdb.tls.files import day
+
             if tls.problem:
                 yield tls.problem
+            objections = list(tls.value.objections)
+            if tls.value.begins > now:
+                objections.append(f"it is not valid before {day(tls.value.begins)}")
+            if objections:
+                yield (
+                    f"--{prefix}cert-file: {'members' if prefix else 'clients'} will"
+                    " refuse the certificate on new connections: "
+                    + "; ".join(objections)
+                )
             if tls.value.expires < now + EXPIRY_SECONDS:
-                from kvdb.tls.files import day
-
                 yield (
                     f"a certificate in --{prefix}cert-file or"
                     f" --{prefix}trusted-ca-file expires on {day(tls.value.expires)}"
                 )
-        yield from self._no_address()
         yield from self._wrong_name()
-        if self.access is not None and self.access.problem:
-            yield self.access.problem
 
     def _no_address(self) -> Iterator[str]:
         """Whether peer URLs are unreachable from other machines."""
@@ -391,6 +410,13 @@ class Security(Service):
                     f"no encryption: the network can read what clients send to {place}"
                     f"{secrets}; see --cert-file"
                 )
+        if settings.peer_tls is not None and not is_secured(self.peer_url):
+            yield (
+                "no peer authentication: --peer-cert-file and the related options"
+                f" do not protect {self.peer_url}, and any host that can reach it may"
+                " act as a member; use https:// in peer URLs"
+            )
+            return
         if is_loopback(self.peer_address):
             return
         if not is_secured(self.peer_url):

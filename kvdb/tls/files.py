@@ -9,6 +9,8 @@ option.
 from __future__ import annotations
 
 import datetime
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import frozen
@@ -18,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 
 from kvdb.saved_text import pem_hint, plain_pem
+from kvdb.tls.fitness import objections
 from kvdb.tls.reload import Files, InvalidFile, read_file
 from kvdb.tls.settings import TLSFiles
 
@@ -39,14 +42,19 @@ class Material:
 
     @ivar server: for accepted connections.
     @ivar client: for outgoing connections.
-    @ivar expires: when the first of the certificates expires, in seconds since 1970.
+    @ivar expires: when the first certificate expires, among those presented and those
+        trusted, in seconds since 1970.
     @ivar certificate: the one presented to the other side.
+    @ivar begins: when the last of the presented certificates becomes valid.
+    @ivar objections: why the other side will refuse it, apart from names and dates.
     """
 
     server: SSL.Context
     client: SSL.Context
     expires: float
     certificate: crypto.X509
+    begins: float
+    objections: Sequence[str]
 
 
 def load(files: Files, named: TLSFiles) -> Material:
@@ -57,38 +65,52 @@ def load(files: Files, named: TLSFiles) -> Material:
     """
     option = f"--{named.prefix}cert-file"
     chain = _certificates(files, named.cert, option)
-    key_option = f"--{named.prefix}key-file"
-    key = _key(files, named.key, key_option)
+    key = _key(files, named.key, f"--{named.prefix}key-file")
     trusted = []
     if named.ca is not None:
         trusted = _certificates(files, named.ca, f"--{named.prefix}trusted-ca-file")
-    contexts = [SSL.Context(SSL.TLS_METHOD) for _ in range(2)]
-    for context in contexts:
-        context.set_min_proto_version(SSL.TLS1_2_VERSION)
-        context.set_cipher_list(CIPHERS)
-        context.set_options(_OPTIONS)
-        context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-        context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
-        try:
-            context.use_certificate(chain[0])
-            context.use_privatekey(key)
-            context.check_privatekey()
-        except (SSL.Error, ValueError, TypeError):
-            raise InvalidFile(
-                f"{key_option}: {named.key} is not the key of the certificate in"
-                f" {named.cert}"
-            ) from None
-        for extra in chain[1:]:
-            context.add_extra_chain_cert(extra)
-        store = context.get_cert_store()
-        assert store is not None, "a context without a store"
-        # Every certificate in the file is trusted, even if it is not a root.
-        store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
-        for one in trusted:
-            store.add_cert(crypto.X509.from_cryptography(one))
-    server, client = contexts
-    expires = min(one.not_valid_after_utc.timestamp() for one in (chain[0], *trusted))
-    return Material(server, client, expires, crypto.X509.from_cryptography(chain[0]))
+    context = partial(_context, named, chain, key, trusted)
+    return Material(
+        context(),
+        context(),
+        min(one.not_valid_after_utc.timestamp() for one in (*chain, *trusted)),
+        crypto.X509.from_cryptography(chain[0]),
+        max(one.not_valid_before_utc.timestamp() for one in chain),
+        # A context cannot be changed after its first use, so the trial gets its own.
+        objections(context(), context(), named),
+    )
+
+
+def _context(
+    named: TLSFiles,
+    chain: Sequence[x509.Certificate],
+    key: Any,
+    trusted: Sequence[x509.Certificate],
+) -> SSL.Context:
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_min_proto_version(SSL.TLS1_2_VERSION)
+    context.set_cipher_list(CIPHERS)
+    context.set_options(_OPTIONS)
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    try:
+        context.use_certificate(chain[0])
+        context.use_privatekey(key)
+        context.check_privatekey()
+    except (SSL.Error, ValueError, TypeError):
+        raise InvalidFile(
+            f"--{named.prefix}key-file: {named.key} is not the key of the"
+            f" certificate in {named.cert}"
+        ) from None
+    for extra in chain[1:]:
+        context.add_extra_chain_cert(extra)
+    store = context.get_cert_store()
+    assert store is not None, "a context without a store"
+    # Every certificate in the file is trusted, even if it is not a root.
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    for one in trusted:
+        store.add_cert(crypto.X509.from_cryptography(one))
+    return context
 
 
 def _certificates(files: Files, path: str, option: str) -> list[x509.Certificate]:

@@ -22,7 +22,6 @@ from typing import Any, Final
 
 from cryptography.x509.oid import NameOID
 from OpenSSL import SSL, crypto
-from service_identity import CertificateError
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
     IDelayedCall,
@@ -58,7 +57,7 @@ def names_of(certificate: crypto.X509) -> str:
     """The names for which a certificate is valid, as text."""
     try:
         names = shown_names(certificate)
-    except (CertificateError, ValueError):
+    except ValueError:
         names = []
     # The creator of the certificate chose the names freely: escape them for the log.
     return ", ".join(repr(name)[2:-1] for name in names) or "no host"

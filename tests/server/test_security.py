@@ -208,7 +208,8 @@ def test_no_warnings_with_protection(machine: Machine, tmp_path: Path) -> None:
     peer = evolve(tls, prefix="peer-")
     outside = ["--listen-host", "10.0.0.1"]
     found = security(machine, *outside, tls=tls, peer_tls=peer)
-    assert list(found.warnings()) == []
+    [warning] = found.warnings()
+    assert warning.endswith("use https:// in peer URLs")
     found.for_members("https://10.0.0.1:1", found)  # type: ignore[arg-type]
     assert list(found.warnings()) == []
     found.stopService()
@@ -226,7 +227,8 @@ def test_a_certificate_for_another_peer_url_is_reported(
     """The member itself would not notice: the others refuse it."""
     peer = evolve(put(machine, Authority(tmp_path)), prefix="peer-")
     found = security(machine, peer_tls=peer)
-    assert list(found.warnings()) == []  # its URL is not https
+    [warning] = found.warnings()  # its URL is not https, so the names do not matter
+    assert warning.startswith("no peer authentication: --peer-cert-file and")
     found.for_members("https://127.0.0.1:1", found)  # type: ignore[arg-type]
     [warning] = found.warnings()
     assert "is valid for 10.0.0.1, not for 127.0.0.1" in warning

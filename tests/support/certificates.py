@@ -58,6 +58,7 @@ class Authority:
     )
     made: int = 0
     above: Authority | None = None
+    ends: datetime.timedelta = 100 * DAY
     certificate: x509.Certificate = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -70,7 +71,7 @@ class Authority:
             .public_key(self.key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(NOW - 10 * DAY)
-            .not_valid_after(NOW + 100 * DAY)
+            .not_valid_after(NOW + self.ends)
             .add_extension(x509.BasicConstraints(True, None), True)
             .sign((self.above or self).key, hashes.SHA256())
         )
@@ -94,7 +95,7 @@ class Authority:
 
     def issue(
         self,
-        *hosts: str,
+        *hosts: str | x509.GeneralName,
         begins: datetime.timedelta = -DAY,
         ends: datetime.timedelta = 50 * DAY,
         usages: tuple[x509.ObjectIdentifier, ...] = (SERVER, CLIENT),
@@ -103,6 +104,9 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         names: list[x509.GeneralName] = []
         for host in hosts:
+            if isinstance(host, x509.GeneralName):
+                names.append(host)
+                continue
             try:
                 names.append(x509.IPAddress(ipaddress.ip_address(host)))
             except ValueError:
