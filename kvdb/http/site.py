@@ -111,6 +111,8 @@ class Site(server.Site):
     @ivar counts: requests answered by twisted.web.
     @ivar http2: serves connections that begin with the preface of HTTP/2; None if they
         are refused like other invalid requests.
+    @ivar unsent_streams: counts responses that wait for room in a stream of HTTP/2.
+        It is apart from `unsent`, so that they cannot cost a whole connection.
     @ivar calls: counts the calls of gRPC, if it is served.
     @ivar is_urgent: whether a request's target is served on a spare connection.
     @ivar limit_hits: counts the limits that this member's clients hit.
@@ -146,6 +148,7 @@ class Site(server.Site):
         self.turns = turns
         self.limit_hits = limit_hits
         self.unsent = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
+        self.unsent_streams = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
         self.open: dict[Any, None] = {}
         self.is_urgent: Callable[[bytes], bool] = lambda _: False
         self._spare: dict[Any, None] = {}

@@ -50,6 +50,7 @@ from kvdb.http2.stream import (
     REFUSED_STREAM,
     Headers,
     StreamHandler,
+    is_grpc,
 )
 from kvdb.telemetry.limits import Limit
 
@@ -111,6 +112,18 @@ _EXHAUSTED: Final[Headers] = [
 ]
 """gRPC's RESOURCE_EXHAUSTED.  A reset of the stream could not carry a reason."""
 
+_UNAVAILABLE: Final[Headers] = [
+    (b":status", b"503"),
+    (b"content-type", b"application/problem+json"),
+    (b"retry-after", b"5"),
+]
+"""The same for other requests, whose clients would take 200 for a success."""
+
+_UNAVAILABLE_BODY: Final = (
+    b'{"type": "about:blank", "title": "Service Unavailable", "status": 503,'
+    b' "detail": "%b; nothing was done"}\n'
+)
+
 
 class _Closed:
     """The handler of closed streams."""
@@ -142,6 +155,7 @@ class ServedStream:
     is_plain = True
     has_response = False
     is_counted = False
+    has_trailers = False
     _half_closed = False
     _over = False
     _since = 0.0  # when it began, or its message
@@ -181,6 +195,18 @@ class ServedStream:
             return False
         connection.full_streams[self] = None
         return True
+
+    @property
+    def is_congested(self) -> bool:
+        if self._over or not self._connection.is_congested:
+            return False
+        self._connection.full_streams[self] = None
+        return True
+
+    def inform(self, headers: Headers) -> None:
+        if not self._over:
+            self._connection.engine.inform(self.number, headers)
+            self._connection.written(0)
 
     def respond(self, headers: Headers) -> None:
         if not self._over:
@@ -419,6 +445,11 @@ class HTTP2Connection(Protocol):
         return None if name is None else str(name)
 
     @property
+    def is_congested(self) -> bool:
+        """Whether the transport holds more than its bound."""
+        return self._full
+
+    @property
     def busy(self) -> bool:
         """Whether a stream is open, or a response unsent."""
         return bool(self.streams or self.unsent or self._rest)
@@ -494,7 +525,13 @@ class HTTP2Connection(Protocol):
             self.server.counted_streams += 1
             return True
         self.server.limit_hits.hit(Limit.HTTP2_STREAMS)
-        stream.end([*_EXHAUSTED, (b"grpc-message", reason)])
+        if is_grpc(stream.headers):
+            stream.end([*_EXHAUSTED, (b"grpc-message", reason)])
+        else:
+            stream.respond(_UNAVAILABLE)
+            if dict(stream.headers).get(b":method") != b"HEAD":
+                stream.send(_UNAVAILABLE_BODY % reason)
+            stream.end(())
         return False
 
     def data(self, number: int, data: bytes, is_last: bool) -> None:
@@ -506,6 +543,11 @@ class HTTP2Connection(Protocol):
                 stream.handler.received(data)
             else:
                 stream.receive(data)
+
+    def trailers(self, number: int) -> None:
+        stream = self.streams.get(number)
+        if stream is not None:
+            stream.has_trailers = True
 
     def half_closed(self, number: int) -> None:
         stream = self.streams.get(number)

@@ -49,9 +49,10 @@ CONNECTION_WINDOW: Final = 16 << 20
 """How many bytes may be under way on all streams of a connection.  No bound for memory:
 what arrives is acknowledged immediately."""
 
-MAX_HEADER_BYTES: Final = 16 << 10
+MAX_HEADER_BYTES: Final = 60 << 10
 """The headers of a request, decompressed, with 32 bytes for each (RFC 9113, section
-6.5.2).  Longer ones close the connection, as do more than `MAX_HEADERS`."""
+6.5.2).  Longer ones close the connection, as do more than `MAX_HEADERS`.  There is room
+for the longest request line that is accepted over HTTP/1.1, and 8 KiB of headers."""
 
 MAX_HEADERS: Final = 256
 
@@ -105,6 +106,9 @@ class Listener(Protocol):
 
     def data(self, number: int, data: bytes, is_last: bool) -> None:
         """A part of its body, never empty; if `is_last`, `half_closed` follows."""
+
+    def trailers(self, number: int) -> None:
+        """Fields have followed the body; `half_closed` follows."""
 
     def half_closed(self, number: int) -> None:
         """The client has sent all of a request."""
@@ -170,6 +174,7 @@ class Engine:
             elif isinstance(event, StreamClosed):
                 listener.gone(event.stream_id)
             elif isinstance(event, TrailersReceived):
+                listener.trailers(event.stream_id)
                 listener.half_closed(event.stream_id)
             elif isinstance(event, ConnectionClosed):
                 self.is_flooded = event.error_code == ENHANCE_YOUR_CALM
@@ -184,6 +189,13 @@ class Engine:
             return b""
         self._tell()
         return data
+
+    def inform(self, number: int, headers: Headers) -> None:
+        """Send an interim response (1xx)."""
+        try:
+            self._connection.send_informational_response(number, headers)
+        except NGH2Error:
+            pass  # closed
 
     def respond(self, number: int, headers: Headers, is_last: bool) -> None:
         """Begin the response of a stream; if `is_last`, end it as well."""
@@ -202,7 +214,10 @@ class Engine:
     def end(self, number: int, trailers: Headers) -> None:
         """End the response after its body."""
         try:
-            self._connection.send_trailers(number, trailers)
+            if trailers:
+                self._connection.send_trailers(number, trailers)
+            else:
+                self._connection.end_stream(number)
         except NGH2Error:
             pass  # closed
 

@@ -46,6 +46,16 @@ ENHANCE_YOUR_CALM: Final = 0xB
 """Some codes for `Stream.reset` (RFC 9113, section 7)."""
 
 
+def is_grpc(headers: Headers) -> bool:
+    """Whether a request is a call of gRPC, whose errors have the HTTP status 200."""
+    head = dict(headers)
+    kind = head.get(b"content-type", b"")
+    return head.get(b":method") == b"POST" and (
+        kind == b"application/grpc"
+        or kind.startswith((b"application/grpc+", b"application/grpc;"))
+    )
+
+
 class StreamHandler(Protocol):
     """Serves one stream.  Its methods may not raise."""
 
@@ -74,6 +84,7 @@ class Stream(Protocol):
     @ivar address: the client's IP address.
     @ivar certificate_name: the common name in the client's certificate, if one was
         required and verified; else None.
+    @ivar has_trailers: fields have followed the request's body.
     """
 
     @property
@@ -82,6 +93,8 @@ class Stream(Protocol):
     def address(self) -> str: ...
     @property
     def certificate_name(self) -> str | None: ...
+    @property
+    def has_trailers(self) -> bool: ...
 
     @property
     def is_full(self) -> bool:
@@ -91,6 +104,16 @@ class Stream(Protocol):
         `StreamHandler.writable` is called later.
         """
 
+    @property
+    def is_congested(self) -> bool:
+        """
+        Whether the connection's transport is full, so that no stream can send now.  If
+        so, `StreamHandler.writable` is called later.
+        """
+
+    def inform(self, headers: Headers) -> None:
+        """Send an interim response (1xx), before `respond`."""
+
     def respond(self, headers: Headers) -> None:
         """Begin the response; `headers` start with `:status`."""
 
@@ -99,8 +122,8 @@ class Stream(Protocol):
 
     def end(self, trailers: Headers) -> None:
         """
-        End the response with trailers.  Without `respond` before, they are the only
-        headers of the response, and start with `:status`.
+        End the response with trailers, if any.  Without `respond` before, they are the
+        only headers of the response, and start with `:status`.
         """
 
     def respond_whole(self, headers: Headers, body: bytes, trailers: Headers) -> None:
@@ -114,6 +137,9 @@ class Stream(Protocol):
 
     def resume(self) -> None:
         """Take more.  May call `received` and `half_closed` before it returns."""
+
+    def count(self, change: int) -> None:
+        """Count `change` more bytes as held, until the end of the stream."""
 
     def expect(self, length: int, arrived: int = 0) -> None:
         """

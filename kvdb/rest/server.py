@@ -24,6 +24,7 @@ from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import KeyFastPath
+from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.routes import API, RawPathResource, label_of
 from kvdb.telemetry.limits import LimitHits
 
@@ -43,7 +44,7 @@ def make_site(
     @param exposition: returns its metrics; None if it has none.
     @param guard: checks access, by its rules or those in the database; None for no
         access control.
-    @param streams: serves HTTP/2; None for etcd's API.
+    @param streams: serves HTTP/2; None for gRPC and the HTTP API.
     @param rates: returns its rates of the last hour; None if it has none.
     """
     if guard is not None:
@@ -96,7 +97,7 @@ def make_site(
     site.calls = calls = GrpcService(services, clock, turns)
     http2 = HTTP2Server(
         HTTP2Connection,
-        streams or calls.begin,
+        streams or BothAPIs(calls.begin, site),
         clock,
         turns,
         site.intake,

@@ -199,9 +199,9 @@ class Security(Service):
         if self.tls is None or named is None:
             return cast(IProtocolFactory, site)
         what = "the client port"
-        # Only gRPC is served over HTTP/2, and its clients offer nothing else; browsers
-        # offer both.
-        protocols = () if site.http2 is None else (b"http/1.1", b"h2")
+        # Proxies offer both and pass gRPC on with the one selected, which only works
+        # with HTTP/2.  The HTTP API is served over either.
+        protocols = () if site.http2 is None else (b"h2", b"http/1.1")
         return self._server(self.tls, named, site, what, _plain_client, protocols)
 
     @property

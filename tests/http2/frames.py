@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from hpack import Encoder
-from hyperframe.frame import DataFrame, Frame, HeadersFrame, SettingsFrame
+from hyperframe.frame import (
+    ContinuationFrame,
+    DataFrame,
+    Frame,
+    HeadersFrame,
+    SettingsFrame,
+)
 
 from kvdb.http2.stream import Headers
 from tests.http2.memory import REQUEST, Server, Wire
@@ -41,10 +47,16 @@ class Attacker:
             self.talk.say(data[start : start + size])
 
     def request(self, number: int, headers: Headers = (), end: bool = False) -> bytes:
-        """The frame that begins a stream."""
-        frame = HeadersFrame(number, self.encoder.encode([*REQUEST, *headers]))
-        frame.flags |= {"END_HEADERS", "END_STREAM"} if end else {"END_HEADERS"}
-        return frame.serialize()
+        """The frames that begin a stream: one, unless the headers are long."""
+        block, size = self.encoder.encode([*REQUEST, *headers]), 1 << 14
+        frames = [
+            (ContinuationFrame if at else HeadersFrame)(number, block[at : at + size])
+            for at in range(0, len(block), size)
+        ]
+        if end:
+            frames[0].flags.add("END_STREAM")
+        frames[-1].flags.add("END_HEADERS")
+        return b"".join(frame.serialize() for frame in frames)
 
     def body(self, number: int, data: bytes) -> bytes:
         """A frame with a part of a body."""

@@ -32,6 +32,8 @@ class Events:
     def data(self, number: int, data: bytes, is_last: bool) -> None:
         self.all.append(("data", number, data, is_last))
 
+    def trailers(self, number: int) -> None: ...
+
     def half_closed(self, number: int) -> None:
         self.all.append(("half closed", number))
 

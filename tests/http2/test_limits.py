@@ -134,7 +134,7 @@ def test_a_stream_beyond_a_limit_is_refused_alone(
     crowded = client(server)
     for _ in range(served):
         crowded.begin()
-    refused = crowded.begin()
+    refused = crowded.begin((b"content-type", b"application/grpc"))
     headers = dict(crowded.exchange().responses[refused].headers)
     assert (headers[b"grpc-status"], headers[b"grpc-message"]) == (b"8", reason)
     assert not crowded.closed
