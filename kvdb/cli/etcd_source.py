@@ -38,6 +38,7 @@ from kvdb.client.exchange import (
     TooLong,
 )
 from kvdb.client.transport import HTTPTransport
+from kvdb.json_fields import parse_json
 from kvdb.key_range import with_prefix
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")
@@ -233,7 +234,7 @@ class EtcdSource:
                 hint = "Set --source-user and --source-password-file."
             raise kind(why, endpoint=self.endpoint, hint=hint, status=response.status)
         try:
-            content = json.loads(response.body)
+            content = parse_json(response.body)
         except (ValueError, RecursionError):
             content = None
         if not isinstance(content, dict):
@@ -264,7 +265,7 @@ def _page_of(response: dict[str, Any], revision: int) -> SourcePage:
 def _error_in(response: HTTPResponse) -> tuple[int, str]:
     """The code and the text of an error."""
     try:
-        content = json.loads(response.body)
+        content = parse_json(response.body)
     except (ValueError, RecursionError):
         content = None
     if isinstance(content, dict):

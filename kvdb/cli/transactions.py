@@ -14,7 +14,7 @@ from kvdb.cli.keys import entry_json, entry_line, read_input
 from kvdb.cli.options import FILE_NAME, Command, Count
 from kvdb.cli.session import Session, short_job
 from kvdb.client.model import KeyValue, Omitted
-from kvdb.json_fields import text_field
+from kvdb.json_fields import DuplicateName, parse_json, text_field
 from kvdb.saved_text import syntax_hint
 
 
@@ -30,7 +30,11 @@ async def txn(session: Session, file: str, idempotency_key: str | None) -> int:
     exit status is 3 if the compares do not hold; then "else" was carried out.
     """
     try:
-        document = json.loads(read_input(session, file))
+        document = parse_json(read_input(session, file))
+    except DuplicateName as error:
+        raise click.UsageError(
+            f"the transaction is invalid: {error}: merge the two, or remove one"
+        ) from None
     except json.JSONDecodeError as error:
         why = f"{error}{syntax_hint(error.doc, error)}"
         raise click.UsageError(f"the transaction is not a JSON object: {why}") from None

@@ -4,10 +4,15 @@ Messages as JSON, in the mapping of etcd's gateway.
 Bytes are Base64, 64-bit numbers are strings, enums are names, and fields keep the names
 of the .proto files; what has its default value is left out.  Input may also have plain
 numbers, names in camel case (`rangeEnd`), Base64 that is URL-safe, unpadded or in
-lines, and unknown fields and names of enums, which are ignored.
+lines, and unknown fields, which are ignored.
 
-Rules: text that is not Base64 is refused.  protobuf's own `json_format` decodes what it
-can of it, so that a client that forgot to encode its key would write another one.
+Rules:
+
+* text that is not Base64 is refused.  protobuf's own `json_format` decodes what it can
+  of it, so that a client that forgot to encode its key would write another one;
+* an unknown name of an enum is refused.  If it were ignored, as by etcd, the compare
+  `"not_equal"` would have the default result, `EQUAL`;
+* a field that is given in both of its spellings is refused.
 """
 
 from __future__ import annotations
@@ -89,12 +94,17 @@ def _decode(message: Any, value: object, depth: int) -> dict[str, Any]:
         raise ValueError("the request is nested too deeply")
     fields = _by_name(message)
     found: dict[str, Any] = {}
+    spellings: dict[str, str] = {}
     groups = set()
     for name, item in value.items():
         field = fields.get(name)
-        if field is None or item is None:
+        if field is None:
             continue
-        if field.name in found or field.group in groups:
+        if (first := spellings.setdefault(field.name, name)) != name:
+            raise ValueError(f"{name} contradicts {first}: they are the same field")
+        if item is None:
+            continue
+        if field.group in groups:
             raise ValueError(f"{name} contradicts another field of {message.full_name}")
         if field.group is not None:
             groups.add(field.group)
@@ -105,7 +115,7 @@ def _decode(message: Any, value: object, depth: int) -> dict[str, Any]:
             if not field.is_repeated:
                 found[field.name] = decode(item)
             elif isinstance(item, list):
-                found[field.name] = [x for x in map(decode, item) if x is not None]
+                found[field.name] = [decode(one) for one in item]
             else:
                 raise ValueError("must be an array")
         except ValueError as error:
@@ -187,10 +197,13 @@ def _base64_of(value: bytes) -> str:
     return b64encode(value).decode()
 
 
-def _enum_of(enum: EnumDescriptor, value: object) -> int | None:
+def _enum_of(enum: EnumDescriptor, value: object) -> int:
     if isinstance(value, str):
         found = enum.values_by_name.get(value)
-        return None if found is None else found.number
+        if found is None:
+            names = ", ".join(one.name for one in enum.values)
+            raise ValueError(f"must be one of {names}, not {value[:40]!r}")
+        return found.number
     return _int_of(value)
 
 

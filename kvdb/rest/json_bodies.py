@@ -6,13 +6,12 @@ Keys and values have the form of `kvdb.json_fields`.
 
 from __future__ import annotations
 
-import json
 from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any
 
 from kvdb.http.responses import Problem
-from kvdb.json_fields import text_field
+from kvdb.json_fields import DuplicateName, parse_json, text_field
 from kvdb.store.commands import Record
 
 
@@ -59,10 +58,12 @@ def json_object(body: bytes) -> dict[str, Any]:
     """
     The JSON object in a request's body.
 
-    @raise Problem: it is not one.
+    @raise Problem: it is not one, or has a name twice.
     """
     try:
-        value = json.loads(body)
+        value = parse_json(body)
+    except DuplicateName as error:
+        raise Problem(400, str(error), "Merge the two, or remove one.") from None
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, dict):

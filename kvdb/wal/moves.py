@@ -21,6 +21,7 @@ from typing import Final
 
 from attrs import asdict, frozen
 
+from kvdb.json_fields import parse_json
 from kvdb.wal.filesystem import FileSystem, replace_file
 
 MOVES_FILE: Final = "moves"
@@ -92,7 +93,7 @@ class MovesFile:
         try:
             return {
                 int(node): Move(tuple(map(str, move["old"])), str(move["new"]))
-                for node, move in json.loads(data).items()
+                for node, move in parse_json(data).items()
             }
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise InvalidMoves(

@@ -94,6 +94,9 @@ def test_other_spellings() -> None:
         ({"limit": 2**63}, "out of range"),
         ({"serializable": "true"}, "serializable: must be true or false"),
         ({"range_end": "", "rangeEnd": ""}, "contradicts"),
+        ({"range_end": None, "rangeEnd": ""}, "they are the same field"),
+        ({"sort_order": "descend"}, "sort_order: must be one of NONE, ASCEND, DESCEND"),
+        ({"sort_target": "unknown"}, "sort_target: must be one of KEY"),
         ([], "must be a JSON object"),
     ],
 )
@@ -117,5 +120,11 @@ def test_invalid_structures() -> None:
 
 @pytest.mark.parametrize("text", ["/+8=", "/+8", "_-8=", "_-8", "/+\r\n8=\n"])
 def test_what_etcd_takes_too(text):
-    value = {"key": text, "limit": 1e2, "sort_order": "unknown"}
+    value = {"key": text, "limit": 1e2, "no_such_field": "x"}
     assert message_of(RangeRequest, value) == RangeRequest(key=b"\xff\xef", limit=100)
+
+
+@pytest.mark.parametrize("compare", [{"result": "not_equal"}, {"target": "value"}])
+def test_a_misspelled_compare_does_not_become_the_default_one(compare):
+    with pytest.raises(ValueError, match="must be one of"):
+        message_of(TxnRequest, {"compare": [compare]})

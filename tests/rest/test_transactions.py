@@ -37,6 +37,15 @@ class TransactionTests(SynchronousTestCase):
         self.assertEqual(reply.status, 200, reply.body)
         return json.loads(reply.body)
 
+    def test_a_name_that_occurs_twice_is_refused(self) -> None:
+        revision = self.put(b"/lock")
+        body = b"""{"if": [{"key": "/lock", "exists": false}], "if": [],
+                    "then": [{"put": "/lock", "value": "mine"}]}"""
+        reply = self.server.ask("POST", "/_/txn", body)
+        self.assertEqual(reply.status, 400)
+        self.assertIn('"if" occurs twice', json.loads(reply.body)["detail"])
+        self.assertEqual(self.database.store.revision, revision)
+
     def refusal(self, status: int = 400, **document: Any) -> str:
         before = self.database.store.revision
         reply = self.ask(document)
