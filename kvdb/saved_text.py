@@ -13,6 +13,9 @@ import os
 import re
 from typing import Final
 
+MAX_SECRET_FILE_BYTES: Final = 64 << 10
+"""The largest file with a password or token."""
+
 _MARKS: Final = (
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "UTF-32"),  # begins like UTF-16's
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "UTF-16"),
@@ -28,13 +31,35 @@ _LOOKALIKES: Final = (
 _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u2018\u2019", "\u201e\u201c")
 
 
+def marked_encoding(data: bytes) -> str | None:
+    """UTF-16 or UTF-32, if the data begins with that byte order mark."""
+    return next((name for marks, name in _MARKS if data.startswith(marks)), None)
+
+
+def read_secret_file(path: str) -> str:
+    """
+    Read a password or token, without the line ends around it.  The file may be a pipe.
+
+    @raise OSError: it cannot be read.
+    @raise ValueError: it is too large, or is not text.
+    """
+    with open(path, "rb") as file:
+        data = file.read(MAX_SECRET_FILE_BYTES + 1)
+    if len(data) > MAX_SECRET_FILE_BYTES:
+        raise ValueError(
+            f"it has more than {MAX_SECRET_FILE_BYTES} bytes, the limit for a password"
+            " or token"
+        )
+    return decode_text(data).strip("\n")
+
+
 def decode_text(data: bytes) -> str:
     """
     The text of a file in UTF-8, or with a byte order mark; its lines end with LF.
 
     @raise ValueError: it has another encoding; the message begins with `line N:`.
     """
-    name = next((name for marks, name in _MARKS if data.startswith(marks)), "UTF-8")
+    name = marked_encoding(data) or "UTF-8"
     try:
         text = data.decode(name)
     except UnicodeDecodeError as error:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from kvdb.client.arguments import lease_id
-from kvdb.saved_text import decode_text, typed_path
+from kvdb.saved_text import read_secret_file, typed_path
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -294,8 +294,7 @@ def read_secret(option: str, path: str) -> str:
     @raise ValueError: it cannot be read.
     """
     try:
-        with open(path, "rb") as file:
-            text = decode_text(file.read()).strip("\n")
+        text = read_secret_file(path)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else error
         raise ValueError(f"--{option}: {path} cannot be read: {why}") from None

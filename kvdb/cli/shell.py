@@ -15,6 +15,7 @@ Rules:
 from __future__ import annotations
 
 import glob
+import io
 import os
 import shlex
 import signal
@@ -23,15 +24,23 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 
 import click
 from click.shell_completion import ShellComplete
 
 from kvdb.cli.console import DONE, INTERRUPTED, NAME, USAGE, note
 from kvdb.cli.options import Command
+from kvdb.cli.shell_syntax import (
+    InvalidCommand,
+    ReadLine,
+    UnreadableScript,
+    read_command,
+    script_reader,
+)
 
 PROMPT: Final = "kvdb> "
+CONTINUATION_PROMPT: Final = "> "
 
 MAX_HISTORY: Final = 1000
 """Lines of history kept."""
@@ -63,25 +72,47 @@ def shell(context: click.Context) -> int:
     ]
     on_terminal = sys.stdin.isatty() and sys.stdout.isatty()
     root = context.find_root().command
-    lines = _typed(root) if on_terminal else iter(sys.stdin)
+    if on_terminal:
+        with _history(root):
+            return _run_all(context.obj.main, given, _typed_line, on_terminal)
+    script = script_reader(cast(io.BufferedReader, sys.stdin.buffer))
+    return _run_all(context.obj.main, given, script, on_terminal)
+
+
+def _run_all(
+    main: Callable[[], object],
+    given: Sequence[str],
+    read_line: ReadLine,
+    on_terminal: bool,
+) -> int:
+    """Run each command with the options `given`, and return the last exit status."""
     status = DONE
-    for line in lines:
+    while True:
         try:
-            words = shlex.split(line.removeprefix("\ufeff"))
-        except ValueError:
-            note(sys.stderr, f"a quote is missing: {line.strip()}")
+            words = read_command(read_line)
+        except InvalidCommand as error:
+            note(sys.stderr, str(error))
             status = USAGE
             continue
+        except UnreadableScript as error:
+            note(sys.stderr, str(error))
+            return USAGE
+        except KeyboardInterrupt:
+            if not on_terminal:
+                raise
+            click.echo()
+            continue
+        if words is None:
+            return status
         if words[:1] == [NAME]:  # as errors and the documentation show it
             del words[0]
-        if not words or words[0].startswith("#"):
+        if not words:
             continue
         if words[0] in ENDS:
-            break
-        status = _run(context.obj.main, [*given, *words], on_terminal)
+            return status
+        status = _run(main, [*given, *words], on_terminal)
         if status == INTERRUPTED and not on_terminal:
-            break
-    return status
+            return status
 
 
 def _run(main: Callable[[], object], words: Sequence[str], on_terminal: bool) -> int:
@@ -120,17 +151,13 @@ def _become(
         os._exit(status if isinstance(status, int) else DONE)
 
 
-def _typed(root: click.Command) -> Iterator[str]:
-    """The lines typed at the terminal."""
-    with _history(root):
-        while True:
-            try:
-                yield input(PROMPT)
-            except KeyboardInterrupt:
-                click.echo()
-            except EOFError:
-                click.echo()
-                return
+def _typed_line(is_continued: bool) -> str | None:
+    """Read a line from the terminal; None after Ctrl-D."""
+    try:
+        return input(CONTINUATION_PROMPT if is_continued else PROMPT)
+    except EOFError:
+        click.echo()
+        return None
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvdb.client import arguments
 from kvdb.client.addresses import endpoint_urls
 from kvdb.client.tls import TLS
-from kvdb.saved_text import decode_text, typed_path
+from kvdb.saved_text import read_secret_file, typed_path
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
 
@@ -86,8 +86,7 @@ def _secret(variables: Mapping[str, str], name: str) -> str | None:
     if path is None:
         return variables.get(name)
     try:
-        with open(typed_path(path), "rb") as file:
-            return decode_text(file.read()).strip("\n")
+        return read_secret_file(typed_path(path))
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else error
         raise ValueError(f"{name}_FILE: {path} cannot be read: {why}") from None
