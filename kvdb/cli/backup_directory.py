@@ -4,7 +4,8 @@ A directory of backups, each named after the time at which it was taken.
 Rules:
 
 * a backup is verified before it gets its name, so every file with such a name can be
-  restored;
+  restored.  One in the format of a later release is kept if its checksums are valid,
+  because backups must not stop when the members are upgraded first;
 * which one is newest is what the backups say, not their names: clocks can be wrong, and
   set back;
 * only older backups of the same cluster are deleted: nothing tells how those of another
@@ -17,9 +18,11 @@ import os
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
+
+from kvdb.client.backups import EndCheck
 
 PART: Final = "kvdb.backup.part"
 """The name of a backup that is not complete yet."""
@@ -27,26 +30,75 @@ PART: Final = "kvdb.backup.part"
 _NAME: Final = re.compile(r"kvdb-\d{8}T\d{6}Z\.backup")
 
 
-def verified_name(part: Path) -> str:
+class Verified(NamedTuple):
     """
-    Verify a backup, and return the name it should have: `kvdb-20261217T020000Z.backup`,
-    or that of the next second for which there is none.
+    A backup that may be kept.
+
+    @ivar path: where it belongs: `kvdb-20261217T020000Z.backup`, or the name of the
+        next second for which there is none.
+    @ivar is_later: whether it has the format of a later release.
+    """
+
+    path: Path
+    is_later: bool
+
+
+def verify(part: Path) -> Verified:
+    """
+    Verify a backup; of one in the format of a later release, only the checksums.
 
     @raise click.ClickException: it cannot be restored.
     """
     # Imported on demand, like the offline commands.
     from kvdb.offline import archive
-    from kvdb.store.backup import BadBackup
+    from kvdb.store.backup import BadBackup, LaterBackup
     from kvdb.store.store import StoreFormatError
 
     try:
-        contents = archive.verify(str(part), lambda size: None)
-        taken = datetime.fromtimestamp(contents.header.time_ms / 1000, UTC)
-        while os.path.lexists(part.with_name(name := _name_of(taken))):
+        try:
+            contents = archive.verify(str(part), lambda size: None)
+            time_ms, is_later = contents.header.time_ms, False
+        except (LaterBackup, StoreFormatError):
+            time_ms, is_later = _time_if_whole(part), True
+        taken = datetime.fromtimestamp(time_ms / 1000, UTC)
+        while os.path.lexists(path := part.with_name(_name_of(taken))):
             taken += timedelta(seconds=1)
-        return name
-    except (BadBackup, StoreFormatError, OverflowError, ValueError) as error:
+        return Verified(path, is_later)
+    except (BadBackup, OverflowError, ValueError) as error:
         raise click.ClickException(f"the backup is invalid: {error}") from None
+
+
+def _time_if_whole(path: Path) -> int:
+    """
+    Check the checksums of a backup of any format, and return its time in milliseconds.
+
+    @raise BadBackup: it is damaged or truncated.
+    """
+    from kvdb.offline.archive import ARCHIVE_READ_BYTES
+    from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
+
+    end = EndCheck()
+    with path.open("rb") as file:
+        data = file.read(HEADER_BYTES)
+        header = decode_header(data, or_later=True)
+        while data:
+            end.feed(data)
+            data = file.read(ARCHIVE_READ_BYTES)
+    if not end.is_whole():
+        raise BadBackup(f"{path} is damaged or truncated: its checksum does not match")
+    return header.time_ms
+
+
+def has_later_header(path: Path) -> bool:
+    """Whether the header of a backup announces the format of a later release."""
+    from kvdb.store.backup import HEADER_BYTES, BadBackup, LaterBackup, decode_header
+
+    with path.open("rb") as file:
+        try:
+            decode_header(file.read(HEADER_BYTES))
+        except BadBackup as error:
+            return isinstance(error, LaterBackup)
+    return False
 
 
 def _name_of(taken: datetime) -> str:
@@ -61,13 +113,13 @@ def _without_waiting(path: str, flags: int) -> int:
 def _place_of(path: Path) -> tuple[int, int]:
     """
     The cluster of a backup, and the last log entry in it, which orders those of one
-    cluster; zeros if it is not a backup that this release can read.
+    cluster; zeros if it is not a backup.
     """
     from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
 
     with open(path, "rb", opener=_without_waiting) as file:
         try:
-            header = decode_header(file.read(HEADER_BYTES))
+            header = decode_header(file.read(HEADER_BYTES), or_later=True)
         except BadBackup:
             return 0, 0
     return header.cluster_id, header.applied_index

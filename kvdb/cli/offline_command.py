@@ -30,7 +30,6 @@ from rich.progress import (
     DownloadColumn,
     Progress,
     ProgressColumn,
-    TextColumn,
 )
 
 from kvdb.api_limits import MAX_MEMBER_ID
@@ -45,6 +44,7 @@ from kvdb.cli.console import (
     note_json,
     printable,
 )
+from kvdb.cli.progress import label_column
 from kvdb.offline.directory import UnusableDirectory
 from kvdb.server.options import parse_cluster
 from kvdb.store.backup import BadBackup
@@ -235,7 +235,7 @@ def progress_bar(
 ) -> Iterator[Callable[[float], None]]:
     """Show progress on a terminal, in bytes or seconds."""
     console = Console(stderr=True, highlight=False)
-    columns: list[ProgressColumn] = [TextColumn(what, markup=False), BarColumn()]
+    columns: list[ProgressColumn] = [label_column(what), BarColumn()]
     if of_bytes:
         columns.append(DownloadColumn(binary_units=True))
     with Progress(

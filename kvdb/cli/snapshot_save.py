@@ -21,13 +21,19 @@ from rich.progress import (
     DownloadColumn,
     Progress,
     SpinnerColumn,
-    TextColumn,
     TransferSpeedColumn,
 )
 
-from kvdb.cli.backup_directory import PART, delete_oldest, verified_name
+from kvdb.cli.backup_directory import (
+    PART,
+    Verified,
+    delete_oldest,
+    has_later_header,
+    verify,
+)
 from kvdb.cli.console import size_text
 from kvdb.cli.options import FILE_NAME, Command
+from kvdb.cli.progress import label_column
 from kvdb.cli.session import Job, Session
 
 STANDARD_OUTPUT: Final = "-"
@@ -67,6 +73,10 @@ def save(file: str, keep: int | None) -> Job:
         part = path.with_name(path.name + ".part")
         with _whole_or_not_at_all(part, lambda: path) as out:
             size = await _load(session, out, path.name)
+            out.flush()
+            is_later = has_later_header(part)
+        if is_later:
+            _warn_later(session, path)
         session.result({"file": file, "bytes": size}, f"{file}: {size_text(size)}")
 
     return job
@@ -76,15 +86,17 @@ def _save_in(directory: str, keep: int | None) -> Job:
     part = Path(directory) / PART
 
     async def job(session: Session) -> None:
-        made: list[Path] = []
+        made: list[Verified] = []
 
         def name() -> Path:
-            made.append(part.with_name(verified_name(part)))
-            return made[0]
+            made.append(verify(part))
+            return made[0].path
 
         with _whole_or_not_at_all(part, name) as out:
             size = await _load(session, out, "a backup")
-        [path] = made
+        [(path, is_later)] = made
+        if is_later:
+            _warn_later(session, path)
         deleted = [] if keep is None else delete_oldest(path, keep)
         if session.as_json:
             names = [str(one) for one in deleted]
@@ -93,6 +105,13 @@ def _save_in(directory: str, keep: int | None) -> Job:
             session.line(f"{path}: {size_text(size)}")
 
     return job
+
+
+def _warn_later(session: Session, path: Path) -> None:
+    session.note(
+        f"WARNING: {path} has the format of a later release.  Its checksum is valid,"
+        " but this kvdbctl cannot verify its contents or restore it: upgrade kvdbctl"
+    )
 
 
 def _check_place(file: str) -> None:
@@ -112,7 +131,7 @@ async def _load(session: Session, out: Any, name: str) -> int:
     console = session.console
     with Progress(
         SpinnerColumn(),
-        TextColumn(f"saving {name}", markup=False),
+        label_column(f"saving {name}"),
         DownloadColumn(binary_units=True),
         TransferSpeedColumn(),
         console=console,

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
@@ -30,7 +31,12 @@ from kvdb.store.pair_kinds import (
     RECORDS,
     kind_of,
 )
-from kvdb.store.snapshot import BadSnapshot, SnapshotReader
+from kvdb.store.snapshot import (
+    SNAPSHOT_FORMAT,
+    SNAPSHOT_MAGIC,
+    BadSnapshot,
+    SnapshotReader,
+)
 from kvdb.store.store import Store
 
 ARCHIVE_READ_BYTES: Final = 256 << 10
@@ -39,6 +45,7 @@ ARCHIVE_READ_BYTES: Final = 256 << 10
 ARCHIVE_REMEDY: Final = "copy the backup again from its source, or take a new one"
 
 _LENGTHS: Final = struct.Struct(">II")
+_SNAPSHOT_START: Final = re.compile(b"." + SNAPSHOT_MAGIC + b"(..)", re.DOTALL)
 
 
 def is_key(pair: Pair) -> bool:
@@ -217,7 +224,18 @@ def _pairs_of(snapshot: SnapshotReader, chunk: bytes) -> list[Pair]:
     try:
         return snapshot.decode(chunk)
     except BadSnapshot as error:
+        if (version := _snapshot_format(chunk)) > SNAPSHOT_FORMAT:
+            raise LaterBackup(
+                f"the backup has a snapshot of format {version}, this release of kvdb"
+                f" reads {SNAPSHOT_FORMAT}: use a later release"
+            ) from error
         raise BadBackup(f"the snapshot in the backup is invalid: {error}") from error
+
+
+def _snapshot_format(chunk: bytes) -> int:
+    """The format version in the first chunk of a snapshot; 0 for other chunks."""
+    found = _SNAPSHOT_START.match(chunk)
+    return 0 if found is None else int.from_bytes(found[1], "big")
 
 
 def size_of(path: str) -> int:

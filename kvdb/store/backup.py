@@ -17,7 +17,11 @@ The backup format: a store's snapshot as a file, or as a stream.
 
 The bodies are a snapshot's chunks (`kvdb.store.snapshot`).
 
-Rules: every changed bit is detected, and located; a backup without its end is invalid.
+Rules:
+
+* every changed bit is detected, and located; a backup without its end is invalid;
+* later formats must keep the header and the end, with which earlier releases of
+  `kvdbctl` check, name and rotate their backups.
 """
 
 from __future__ import annotations
@@ -90,10 +94,11 @@ def encode_header(header: BackupHeader) -> bytes:
     return fixed + _CRC.pack(crc32c(fixed))
 
 
-def decode_header(data: bytes) -> BackupHeader:
+def decode_header(data: bytes, *, or_later: bool = False) -> BackupHeader:
     """
     Decode the header of a backup.
 
+    @param or_later: also accept the header of a later format.
     @raise BadBackup: the data is not a valid header; `LaterBackup` for a later format,
         `EtcdBackup` for a file of etcd.
     """
@@ -110,12 +115,12 @@ def decode_header(data: bytes) -> BackupHeader:
     if not is_whole and version == BACKUP_FORMAT:
         raise BadBackup("the backup's header (its first 62 bytes) is damaged")
     if not is_whole:
-        # A later format may have its checksum elsewhere.
+        # The version itself may be what is damaged.
         raise BadBackup(
             "the backup's header (its first 62 bytes) is damaged, unless it is of"
             f" format {version}: this release of kvdb reads {BACKUP_FORMAT}"
         )
-    if version != BACKUP_FORMAT:
+    if version != BACKUP_FORMAT and not (or_later and version > BACKUP_FORMAT):
         raise LaterBackup(
             f"the backup has format {version}, this release of kvdb reads"
             f" {BACKUP_FORMAT}: use a later release"

@@ -20,7 +20,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock, deferLater
 
 from kvdb import __version__
-from kvdb.cli import commands
+from kvdb.cli import backup_directory, commands
 from kvdb.cli.bench import RequestLatencies
 from kvdb.cli.console import escaped, size_text, table
 from kvdb.cli.main import Asked, StandardStreams, line_of, perform, read
@@ -39,7 +39,10 @@ from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.health import Condition
 from kvdb.key_range import KeyRange
 from kvdb.store.backup import BackupHeader, encode_header
+from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.store import STATE_KEY, Store
 from tests.client.scripted import answer, backup, put_script, stream, then_cut
+from tests.offline.member import MEMBERS, backup_of
 
 
 class Terminal(io.StringIO):
@@ -545,6 +548,47 @@ def test_snapshots_in_a_directory(shell: Shell, tmp_path: Path) -> None:
     assert found["deleted"] == [str(one) for one in made[:3]]
     left = {one.name for one in (newest, *made[3:])}
     assert {one.name for one in tmp_path.iterdir()} == left | others.keys()
+
+
+def later_backup(part, monkeypatch):
+    """A backup of a release that has raised the format of one part."""
+    header = BackupHeader(9, 1, 1, 1, 0, 0)
+    store = Store.open(MemoryEngines())
+    store.bootstrap(9, MEMBERS)
+    with monkeypatch.context() as patch:
+        if part == "backup":
+            patch.setattr("kvdb.store.backup.BACKUP_FORMAT", 99)
+            return backup(encode_header(header) + b"unknown")
+        if part == "snapshot":
+            patch.setattr("kvdb.store.snapshot.SNAPSHOT_FORMAT", 99)
+        else:
+            store.engine.write({STATE_KEY: b"\xff" * 200})
+        return backup_of(store)
+
+
+@pytest.mark.parametrize("part", ["backup", "snapshot", "store"])
+def test_snapshots_of_a_later_release_are_kept(shell, tmp_path, monkeypatch, part):
+    data = later_backup(part, monkeypatch)
+    for _ in range(3):
+        put_script(shell.cluster, 1, stream(data))
+        assert shell.run("snapshot", "save", str(tmp_path), "--keep", "2")[0] == 0
+        assert "has the format of a later release" in shell.error
+    assert [one.read_bytes() for one in tmp_path.iterdir()] == [data, data]
+
+
+def test_a_damaged_snapshot_of_a_later_release_is_refused(tmp_path, monkeypatch):
+    path = tmp_path / "part"
+    path.write_bytes(
+        later_backup("backup", monkeypatch).replace(b"unknown", b"damaged")
+    )
+    with pytest.raises(click.ClickException, match="checksum does not match"):
+        backup_directory.verify(path)
+
+
+def test_a_transaction_with_a_name_twice_is_refused(shell, tmp_path):
+    (tmp_path / "txn").write_text('{"then": [{"put": "/a", "put": "/b", "value": ""}]}')
+    assert shell.run("txn", str(tmp_path / "txn"))[0] == 2
+    assert '"put" occurs twice' in shell.error
 
 
 def test_an_old_snapshot_that_cannot_be_deleted(shell: Shell, tmp_path: Path) -> None:
