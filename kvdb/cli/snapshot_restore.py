@@ -82,7 +82,7 @@ def _header_fields(header: BackupHeader) -> dict[str, Any]:
     "--data-dir",
     type=FILE_NAME,
     required=True,
-    help="A new directory, or an empty one.",
+    help="A new or empty directory, or the root of an empty volume.",
 )
 @click.option("--id", "node", type=NODE_ID, required=True, help="Id of the member.")
 @cluster_option

@@ -4,9 +4,12 @@ Opens existing data directories for reading, and creates new ones.
 Rules:
 
 * a directory that is in use by a node is refused;
-* nothing here changes an existing directory;
+* nothing here changes an existing data directory;
 * a new directory has a temporary name until it is complete and durable, so an
-  unfinished one is never taken for a data directory.
+  unfinished one is never taken for a data directory;
+* an empty directory may be a mount point, which cannot be replaced.  Its contents are
+  built in a subdirectory and then moved up, the log last: until the log is there, a
+  member refuses to start (`kvdb.wal.data_directory`).
 """
 
 from __future__ import annotations
@@ -37,12 +40,13 @@ from kvdb.offline.files import (
 from kvdb.store.engine.base import Engine, EngineError, Engines
 from kvdb.store.engine.rocks import RocksEngines, RocksReader, current_engine
 from kvdb.store.store import Store
+from kvdb.wal.data_directory import UNFINISHED, etcd_refusal, has_log, why_unusable
 from kvdb.wal.filesystem import DirectoryInUse, FileSystem, hold_lock
 from kvdb.wal.instance import InstanceFile
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 
-UNFINISHED: Final = ".unfinished"
-"""The suffix of the temporary name of a new directory."""
+VOLUME_NAMES: Final = frozenset({"lost+found", ".snapshot", ".zfs"})
+"""What file systems keep in the root of an empty volume."""
 
 OWN_NAMES: Final = frozenset({"log", "store"})
 """The contents of a data directory."""
@@ -134,6 +138,8 @@ def locked(directory: str) -> Iterator[LockedDirectory]:
     @raise OSError: it cannot be accessed.
     @raise UnusableDirectory: it is not a data directory.
     """
+    if why := why_unusable(ReadOnlyFileSystem(), directory):
+        raise UnusableDirectory(why)
     if not is_directory(f"{directory}/log"):
         raise UnusableDirectory(
             f"{directory} is not a kvdb data directory: {directory}/log not found"
@@ -233,43 +239,41 @@ def other_owner(directory: str) -> tuple[int, int] | None:
 @contextmanager
 def new_directory(filesystem: FileSystem, directory: str) -> Iterator[str]:
     """
-    Create a directory under a temporary name, which is yielded.  It is renamed when it
-    is durable; after an error nothing is left.
+    Create a data directory, or fill an empty one.  The caller writes `log` and `store`
+    into the temporary directory that is yielded, and they are moved into place when
+    they are durable.  After an error nothing is left.
 
     @raise DirectoryInUse: a node uses the directory with the temporary name.
     @raise UnusableDirectory: the path cannot be used, for example if it is not empty.
     """
     path = os.path.realpath(directory)
-    above = os.path.dirname(path)
     if os.path.lexists(path) and not os.path.isdir(path):
         raise UnusableDirectory(f"{directory} is not a directory")
-    full = UnusableDirectory(
-        f"{directory} is not empty: name a new directory, or an empty one"
-    )
-    if os.path.isdir(path) and os.listdir(path):
-        raise full
-    if os.path.ismount(path):
-        raise UnusableDirectory(
-            f"{directory} is a mount point, and cannot be replaced: name a directory"
-            " inside it"
-        )
-    made = path + UNFINISHED
+    in_place = os.path.isdir(path)
+    made = f"{path}/{UNFINISHED}" if in_place else path + UNFINISHED
+    if in_place:
+        _check_empty(filesystem, directory)
     if os.path.lexists(made) and (os.path.islink(made) or not os.path.isdir(made)):
         raise UnusableDirectory(f"{made} exists, and is not a directory: remove it")
     try:
         filesystem.make_directory(made)
-        with _working_in(made):
+        with _working_in(made, path):
             try:
                 yield made
                 _sync_tree(filesystem, made)
                 try:
-                    filesystem.rename(made, path)
+                    if in_place:
+                        _move_up(filesystem, made, path)
+                    else:
+                        filesystem.rename(made, path)
                 except OSError as error:
                     if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                         raise
-                    raise full from error  # it was filled meanwhile
-                filesystem.sync_directory(above)
+                    raise _not_empty(directory) from error  # it was filled meanwhile
+                filesystem.sync_directory(os.path.dirname(made))
             except BaseException:
+                with suppress(OSError):
+                    _take_back_store(path)
                 shutil.rmtree(made, ignore_errors=True)
                 raise
     except (KeyboardInterrupt, SystemExit):
@@ -278,9 +282,55 @@ def new_directory(filesystem: FileSystem, directory: str) -> Iterator[str]:
         raise
 
 
+def _not_empty(directory: str) -> UnusableDirectory:
+    return UnusableDirectory(
+        f"{directory} is not empty: name a new directory, or an empty one"
+    )
+
+
+def _check_empty(filesystem: FileSystem, directory: str) -> None:
+    """@raise UnusableDirectory: it has more than a volume or a killed run leaves."""
+    names = set(os.listdir(directory)) - VOLUME_NAMES - {UNFINISHED}
+    if os.path.isdir(f"{directory}/log") and not has_log(filesystem, directory):
+        names.discard("log")
+    if _is_half_moved(directory):
+        names.discard("store")
+    if why := etcd_refusal(filesystem, directory):
+        raise UnusableDirectory(why)
+    if names:
+        raise _not_empty(directory)
+
+
+def _move_up(filesystem: FileSystem, made: str, path: str) -> None:
+    """Move the store and the log from `made` into its parent `path`."""
+    filesystem.rename(f"{made}/store", f"{path}/store")
+    # The log completes the directory, so it must not reach the disk before the store.
+    filesystem.sync_directory(made)
+    filesystem.sync_directory(path)
+    filesystem.rename(f"{made}/log", f"{path}/log")
+    os.rmdir(made)
+
+
+def _is_half_moved(path: str) -> bool:
+    """Whether `_move_up` has moved the store into `path`, but not the log."""
+    made = f"{path}/{UNFINISHED}"
+    return (
+        os.path.isdir(f"{path}/store")
+        and os.path.isdir(made)
+        and os.listdir(made) == ["log"]
+        and not has_log(ReadOnlyFileSystem(), path)
+    )
+
+
+def _take_back_store(path: str) -> None:
+    """Undo a `_move_up` that was not completed, if there is one."""
+    if _is_half_moved(path):
+        os.rename(f"{path}/store", f"{path}/{UNFINISHED}/store")
+
+
 @contextmanager
-def _working_in(made: str) -> Iterator[None]:
-    """Lock the directory `made`, and then empty it."""
+def _working_in(made: str, path: str) -> Iterator[None]:
+    """Lock `made`, the working directory for `path`, and then empty it."""
     taken = UnusableDirectory(f"{made} is in use by another process")
     # Another run may rename or remove it before it is locked here.
     try:
@@ -295,6 +345,7 @@ def _working_in(made: str) -> Iterator[None]:
             is_ours = False
         if not is_ours:
             raise taken
+        _take_back_store(path)
         _remove_unfinished(made)
         yield
     finally:

@@ -27,6 +27,7 @@ from kvdb.server.settings import Settings
 from kvdb.store.commands import Member
 from kvdb.store.engine.rocks import current_engine
 from kvdb.store.store import Store
+from kvdb.wal.data_directory import why_unusable
 from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.journal import start_again
@@ -56,6 +57,8 @@ class LogService(Service):
         """Open the log; on the first start, record the node's identity."""
         super().startService()
         settings, host = self._settings, self._host
+        if why := why_unusable(host.filesystem, settings.data_dir):
+            raise StartupError(f"--data-dir: {why}")
         directory = f"{settings.data_dir}/log"
         self._unsynced = UnsyncedMarker(host.filesystem, directory, host.boot_id())
         self._unsynced.check()

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import os
+import re
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +20,7 @@ from kvdb.offline.directory import (
 )
 from kvdb.offline.files import real_filesystem
 from kvdb.offline.recover import opened, recover
+from kvdb.wal.data_directory import why_unusable
 from kvdb.wal.filesystem import DirectoryInUse, hold_lock
 from kvdb.wal.segment import CorruptLog
 from tests.offline.member import fingerprint, make_member, nothing, some_commands
@@ -160,3 +164,92 @@ def test_a_started_node_is_reported_before_other_errors(tmp_path: Path) -> None:
         hold_lock(str(lock)).release()
         raise wrong
     assert met.value.__context__ is wrong
+
+
+class BeforeEachStep:
+    """A file system that calls a function before each rename and directory sync."""
+
+    def __init__(self, does):
+        self._real = real_filesystem()
+        self._does = does
+
+    def __getattr__(self, name):
+        if name in ("rename", "sync_directory"):
+            self._does()
+        return getattr(self._real, name)
+
+
+def fill(filesystem, volume):
+    with new_directory(filesystem, str(volume)) as made:
+        for part in ("store", "log"):
+            Path(made, part).mkdir()
+            Path(made, part, "data").touch()
+
+
+def names_in(volume):
+    return sorted(str(one.relative_to(volume)) for one in volume.rglob("*"))
+
+
+FILLED = ["log", "log/data", "lost+found", "store", "store/data"]
+
+
+def test_a_volume_is_complete_or_refused_after_a_kill_at_any_step(tmp_path):
+    volume = tmp_path / "volume"
+    (volume / "lost+found").mkdir(parents=True)
+    copies = []
+
+    def copy():
+        copies.append(shutil.copytree(volume, tmp_path / str(len(copies))))
+
+    fill(BeforeEachStep(copy), volume)
+    unfinished = [one for one in copies if names_in(one) != FILLED]
+    assert any((one / "store").exists() for one in unfinished)
+    for one in unfinished:
+        (one / "log").mkdir()  # as the checks before a member's start do
+        assert "unfinished restore" in why_unusable(real_filesystem(), str(one))
+        fill(real_filesystem(), one)
+        assert names_in(one) == FILLED
+        assert why_unusable(real_filesystem(), str(one)) is None
+
+
+@pytest.mark.parametrize("step", range(6))
+def test_an_error_at_any_step_leaves_a_volume_empty(tmp_path, step):
+    (tmp_path / "lost+found").mkdir()
+    steps = itertools.count()
+
+    def fail():
+        if next(steps) == step:
+            raise OSError("the disk failed")
+
+    with pytest.raises(OSError, match="the disk failed"):
+        fill(BeforeEachStep(fail), tmp_path)
+    assert names_in(tmp_path) == ["lost+found"]
+
+
+def test_a_member_next_to_an_unfinished_restore_is_kept(tmp_path):
+    member = make_member(tmp_path / "member", some_commands(5))
+    (member / UNFINISHED / "log").mkdir(parents=True)
+    before = fingerprint(member)
+    with pytest.raises(UnusableDirectory, match="is not empty"):
+        fill(real_filesystem(), member)
+    assert fingerprint(member) == before
+
+
+@pytest.mark.parametrize("named", ["", "member"])
+def test_the_directory_of_etcd_is_refused_with_the_way_to_migrate(tmp_path, named):
+    database = tmp_path / "member" / "snap" / "db"
+    database.parent.mkdir(parents=True)
+    database.touch()
+    advice = re.escape(f"kvdbctl import {database}")
+    with pytest.raises(UnusableDirectory, match=advice), locked(str(tmp_path / named)):
+        pass
+    with pytest.raises(UnusableDirectory, match=advice):
+        fill(real_filesystem(), tmp_path / named)
+    assert names_in(tmp_path) == ["member", "member/snap", "member/snap/db"]
+
+
+def test_a_member_that_already_runs_next_to_the_data_of_etcd_still_opens(tmp_path):
+    member = make_member(tmp_path / "data", some_commands(5))
+    (member / "member" / "snap").mkdir(parents=True)
+    (member / "member" / "snap" / "db").touch()
+    assert why_unusable(real_filesystem(), str(member)) is None

@@ -143,12 +143,16 @@ def test_an_empty_directory_is_accepted(tmp_path: Path, backup: Path) -> None:
     assert sorted(os.listdir(target)) == ["log", "store"]
 
 
-def test_a_mount_point_is_refused(
-    tmp_path: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(os.path, "ismount", lambda path: True)
-    with pytest.raises(UnusableDirectory, match="is a mount point"):
-        restore(real_disk(), str(backup), str(tmp_path / "m"), 1, NEW, nothing)
+def test_the_root_of_a_volume_is_filled_in_place(tmp_path: Path, backup: Path) -> None:
+    """A mount point cannot be replaced, and its parent is on another file system."""
+    volume = tmp_path / "volume"
+    (volume / "lost+found").mkdir(parents=True)
+    before = volume.stat()
+    made = restore(real_disk(), str(backup), str(volume), 1, NEW, nothing)
+    assert os.path.samestat(before, volume.stat())
+    assert sorted(os.listdir(volume)) == ["log", "lost+found", "store"]
+    with read_directory(str(volume)) as (_, store):
+        assert store.cluster_id == made.cluster_id
 
 
 def test_an_id_that_is_not_in_the_cluster(tmp_path: Path, backup: Path) -> None:

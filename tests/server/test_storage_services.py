@@ -15,6 +15,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
 from kvdb.raft.messages import HardState
+from kvdb.server.preflight import StartupError
 from kvdb.server.settings import Settings
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.store.commands import Put
@@ -241,3 +242,15 @@ def test_a_founder_may_restart_without_a_store(tmp_path: Path) -> None:
     member = Member(tmp_path / "data", cluster=THREE)
     assert member.start() == (1, 1)
     assert member.start() == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("found", "advice"),
+    [("member/snap/db", "kvdbctl import"), (".unfinished/log", "run it again")],
+)
+def test_no_empty_store_begins_in_place_of_other_data(tmp_path, found, advice):
+    (tmp_path / found).parent.mkdir(parents=True)
+    (tmp_path / found).touch()
+    with pytest.raises(StartupError, match=advice):
+        Member(tmp_path).start()
+    assert len(list(tmp_path.iterdir())) == 1

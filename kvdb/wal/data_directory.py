@@ -1,0 +1,87 @@
+"""
+Recognizes directories that have no log, but in which no new member may begin.
+
+A member that began there would serve an empty store in place of the expected data.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from typing import Final, Protocol
+
+UNFINISHED: Final = ".unfinished"
+"""Marks a data directory that `restore` or `recover` has not completed.  It is the name
+of their working directory inside an existing directory, or the suffix of a new one."""
+
+
+class DirectoryReader(Protocol):
+    """The part of `kvdb.wal.filesystem.FileSystem` that looks into directories."""
+
+    def exists(self, path: str) -> bool:
+        """Whether there is a file or directory at `path`."""
+
+    def list(self, path: str) -> list[str]:
+        """The names in a directory, sorted."""
+
+
+class RealDirectories:
+    """Implements `DirectoryReader`, for checks before a member has its file system."""
+
+    def exists(self, path: str) -> bool:
+        return os.path.exists(path)
+
+    def list(self, path: str) -> list[str]:
+        return sorted(os.listdir(path))
+
+
+def has_log(filesystem: DirectoryReader, directory: str) -> bool:
+    """Whether a directory has a log.  A refused start can leave an empty `log`."""
+    log = f"{directory}/log"
+    try:
+        return filesystem.exists(log) and bool(filesystem.list(log))
+    except NotADirectoryError:
+        return False
+
+
+def why_unusable(filesystem: DirectoryReader, directory: str) -> str | None:
+    """
+    Why a directory is neither a member's nor free for a new one, and what to do.
+
+    @return: None if it can be used.
+    @raise OSError: its log cannot be accessed.
+    """
+    if has_log(filesystem, directory):
+        return None
+    if filesystem.exists(f"{directory}/{UNFINISHED}"):
+        return (
+            f"{directory} holds an unfinished restore or recovery: wait for it, or run"
+            " it again if it was killed"
+        )
+    return etcd_refusal(filesystem, directory)
+
+
+def etcd_refusal(filesystem: DirectoryReader, directory: str) -> str | None:
+    """How to migrate, if this is etcd's data directory or the `member` in it."""
+    inside = f"{directory}/member"
+    for member in (inside, directory):
+        database = f"{member}/snap/db"
+        # etcd makes its `member` accessible only to its own user.
+        is_private = member == inside and _is_private(filesystem, member)
+        if is_private or filesystem.exists(database):
+            return (
+                f"{directory} holds the data of etcd, which kvdb cannot open: start"
+                " kvdb with another --data-dir, and then copy the keys with: kvdbctl"
+                f" import {shlex.quote(database)}"
+            )
+    return None
+
+
+def _is_private(filesystem: DirectoryReader, directory: str) -> bool:
+    """Whether a directory exists that this user may not read."""
+    if filesystem.exists(directory):
+        try:
+            filesystem.list(directory)
+        except OSError as error:
+            return isinstance(error, PermissionError)
+    return False
