@@ -35,7 +35,7 @@ from ngh2 import (
 )
 
 from kvdb.http2.authority import AuthorityMender
-from kvdb.http2.stream import ENHANCE_YOUR_CALM, Headers
+from kvdb.http2.stream import ENHANCE_YOUR_CALM, INTERNAL_ERROR, Headers
 
 MAX_STREAMS: Final = 32_768
 """Open streams of a connection, as announced to the client; one more closes it.  A
@@ -56,9 +56,9 @@ for the longest request line that is accepted over HTTP/1.1, and 8 KiB of header
 
 MAX_HEADERS: Final = 256
 
-RESETS: Final = (10_000, 1_000)
+RESETS: Final = (MAX_STREAMS, 1_000)
 """How many streams a client may reset: at once, and each second from then on.  Honest
-clients cancel requests whose time is over."""
+clients cancel requests whose time is over, or all their watches together."""
 
 GLITCHES: Final = (10_000, 330)
 """The same for frames without an effect, such as empty ones."""
@@ -177,7 +177,11 @@ class Engine:
                 listener.trailers(event.stream_id)
                 listener.half_closed(event.stream_id)
             elif isinstance(event, ConnectionClosed):
-                self.is_flooded = event.error_code == ENHANCE_YOUR_CALM
+                # libnghttp2 reports too many resets as an internal error.
+                self.is_flooded = event.error_code in (
+                    ENHANCE_YOUR_CALM,
+                    INTERNAL_ERROR,
+                )
                 self.is_closed = True
 
     def to_send(self, most: int) -> bytes:

@@ -173,7 +173,8 @@ def test_rapid_reset(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
         sent += 1
         assert sent <= burst + 1
         assert not attacker.talk.protocol.dataReceived.__self__.streams
-    assert sent == burst + 1
+    assert sent == burst + 1 > MAX_SERVED_STREAMS
+    assert server.http2.limit_hits.counts == {Limit.HTTP2_FRAMES: 1}
     assert {tuple(handler.calls) for handler in handlers(server)} == {("gone",)}
 
 
