@@ -38,6 +38,8 @@ _NUMBER: Final = re.compile(r"([0-9]+|0x[0-9a-f]+)\.?")
 
 _OWN_NAMES: Final = frozenset({b"/health", b"/metrics", b"/version", b"/_", b"/v3"})
 _ELSEWHERE: Final = (b"/_/", b"/v3/", b"/v3beta/", b"/v3alpha/", b"//")
+_PROBES: Final = (b"/livez", b"/readyz")
+"""How the keys begin that a member with `--etcd-probes` may answer as probes."""
 
 
 def key_path(key: Key) -> str:
@@ -55,7 +57,7 @@ def key_path(key: Key) -> str:
     path = quote_from_bytes(raw, safe="/")
     if not raw.startswith(b"/"):
         return "/_/key/" + path
-    if raw in _OWN_NAMES or raw.startswith(_ELSEWHERE) or raw[1:].isdigit():
+    if raw in _OWN_NAMES or raw.startswith(_ELSEWHERE + _PROBES) or raw[1:].isdigit():
         return "/_/kv" + path
     return path
 

@@ -5,7 +5,7 @@ What the handlers of one node share.  A handler is a function of it and a reques
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from attrs import field, frozen
 from twisted.internet.interfaces import IReactorTime
@@ -40,6 +40,8 @@ class RestSettings:
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: other origins whose pages may use the API.
     @ivar strict_version: whether `/version` has only the fields of etcd.
+    @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
+    @ivar restricts_hosts: whether `hosts` applies at a local address.
     """
 
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
@@ -51,6 +53,8 @@ class RestSettings:
     hosts: Hosts | None = None
     origins: Origins = Origins()
     strict_version: bool = False
+    has_probes: bool = False
+    restricts_hosts: Callable[[Any], bool] = lambda _: True
 
 
 @frozen(slots=True, kw_only=True)

@@ -37,6 +37,7 @@ from kvdb.rest import (
     leases,
     listing,
     members,
+    probes,
     transactions,
     watch,
     whoami,
@@ -165,9 +166,9 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("POST", "/_/leader", _ADMIN, "leader", members.lead),
     Endpoint("GET", "/_/status", _ROLE, "status", _in_turn(members.status)),
     Endpoint("GET", "/_/whoami", _ROLE, "whoami", whoami.get),
-    Endpoint("GET", "/_/live", _NOTHING, "live", members.live),
-    Endpoint("GET", "/_/ready", _NOTHING, "ready", members.ready),
-    Endpoint("GET", "/health", _NOTHING, "health", members.health),
+    Endpoint("GET", "/_/live", _NOTHING, "live", probes.live),
+    Endpoint("GET", "/_/ready", _NOTHING, "ready", probes.ready),
+    Endpoint("GET", "/health", _NOTHING, "health", probes.health),
     Endpoint("GET", "/version", _NOTHING, "version", members.version),
     Endpoint("GET", "/metrics", Right.METRICS, "metrics", _in_turn(members.metrics)),
     Endpoint("GET", "/_/rates", Right.METRICS, "rates", _in_turn(members.rates)),
@@ -177,6 +178,10 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     # The services check rights themselves, for JSON and gRPC alike.
     Endpoint("POST", "/v3/CALL", _NOTHING, "etcd", _gateway, heeds=()),
 )
+
+_ETCD_PROBE: Final = Endpoint("GET", "/PROBE", _NOTHING, "health", probes.run_checks)
+"""`/livez`, `/readyz` and their checks.  They are keys, unless the server runs with
+`--etcd-probes`; the functions below take that as `has_probes`."""
 
 STREAMS: Final = frozenset({"watch", "snapshot", "etcd"})
 """Labels of streams: responses that last as long as the client reads."""
@@ -229,12 +234,16 @@ def address_of(path: bytes) -> str:
     return KEY
 
 
-def methods_of(path: bytes) -> Mapping[str, Endpoint]:
+def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
     """The rows of a path, by method; empty if there is no such address."""
+    if has_probes and probes.is_etcd_probe(path):
+        return {"GET": _ETCD_PROBE, "HEAD": _ETCD_PROBE}
     return _PATHS.get(address_of(path), {})
 
 
-def endpoint_of(method: bytes, path: bytes) -> Endpoint | None:
+def endpoint_of(
+    method: bytes, path: bytes, has_probes: bool = False
+) -> Endpoint | None:
     """The row of a request, or None."""
     name = method.decode("latin-1")
     if name == "POST" and path.startswith(ETCD_PREFIXES):
@@ -243,10 +252,10 @@ def endpoint_of(method: bytes, path: bytes) -> Endpoint | None:
         member = _PATHS["/ID"].get(name)
         if member is not None:
             return member
-    return methods_of(path).get(name)
+    return methods_of(path, has_probes).get(name)
 
 
-def allow(path: bytes) -> str:
+def allow(path: bytes, has_probes: bool = False) -> str:
     """The value of `Allow` for a path; empty if there is no such address."""
-    methods = methods_of(path)
+    methods = methods_of(path, has_probes)
     return ", ".join(sorted([*methods, "OPTIONS"])) if methods else ""

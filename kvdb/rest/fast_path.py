@@ -51,6 +51,7 @@ from kvdb.http.responses import (
 from kvdb.http.web_pages import Hosts
 from kvdb.rest.keys import content_type, written
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
+from kvdb.rest.probes import CHECKS_BY_PATH
 from kvdb.store.commands import Outcome, OutcomeStatus, Put
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import LimitHits
@@ -167,6 +168,7 @@ class KeyFastPath:
     @param guard: None without access control.
     @ivar hosts: see `RestSettings`.
     @ivar varies: whether responses have `Vary`, as other origins' pages can read some.
+    @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
     """
 
     database: Database
@@ -177,6 +179,7 @@ class KeyFastPath:
     _guard: Guard | None = None
     hosts: Hosts | None = None
     varies: bool = False
+    has_probes: bool = False
     _lengths: dict[bytes, int] = field(factory=dict, repr=False)
     _principals: dict[bytes, Principal] = field(factory=dict, repr=False)
     _enforced: Guard | None = None  # the guard, while anything is restricted
@@ -249,6 +252,8 @@ class KeyFastPath:
             length = self._learn(section)
         method, key, stale = line.groups()
         if len(key) > self.max_key_bytes:
+            return None
+        if self.has_probes and key in CHECKS_BY_PATH:
             return None
         if self._enforced is not None:
             principal = self._principals.get(section)

@@ -1,32 +1,28 @@
 """
-Handlers for membership, leadership, status, metrics and health.
+Handlers for membership, leadership, status and metrics.
 """
 
 from __future__ import annotations
 
-import json
 from typing import Final
 
 from attrs import asdict
-from twisted.internet.defer import Deferred, TimeoutError, inlineCallbacks
+from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb import __version__
-from kvdb.database import DatabaseError, UnknownMember
+from kvdb.database import UnknownMember
 from kvdb.etcd.version import CLUSTER_VERSION, VERSION
-from kvdb.health import Ability, Unhealthy
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
-from kvdb.http.responses import JSON_TYPE, Problem, Response, json_response
+from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.parsing import idempotency_key_of, member_id_of
+from kvdb.rest.probes import compact_json
 from kvdb.store.peer_urls import url_problem
 
 MEMBERS_PREFIX: Final = b"/_/members/"
-
-HEALTH_SECONDS: Final = 2.0
-"""How long a health check waits for a linearizable read."""
 
 
 # The API of the original kv-db: POST /4 with the URL as body, DELETE /3.
@@ -153,7 +149,7 @@ def lead(context: Context, request: ApiRequest) -> Steps[Response]:
     return json_response(200, {"leader": leader}, _leader_header(leader))
 
 
-# Status and health.
+# Status and metrics.
 
 
 def status(context: Context, request: ApiRequest) -> Response:
@@ -185,43 +181,7 @@ def version(context: Context, request: ApiRequest) -> Response:
     versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
     if not context.settings.strict_version:
         versions["kvdb"] = __version__
-    return _as_etcd(200, versions)
-
-
-def live(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/live`."""
-    return json_response(200, {"live": True})
-
-
-def ready(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/ready`."""
-    if context.database.is_ready():
-        return json_response(200, {"ready": True})
-    # Only their names: the sentences have paths, and anyone may ask.
-    conditions = context.database.health.names()
-    return json_response(503, {"ready": False, "conditions": conditions})
-
-
-@inlineCallbacks
-def health(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`GET /health`."""
-    database = context.database
-    reason = ""
-    # A member with an alarm stays unready whatever a read shows, so it says so at once.
-    if database.health.allows(Ability.READY) or not database.health.alarms():
-        try:
-            yield database.read_barrier().addTimeout(HEALTH_SECONDS, context.clock)
-        except Unhealthy:
-            pass  # its conditions are named below
-        except DatabaseError as error:
-            reason = str(error)
-        except TimeoutError:
-            reason = "timed out waiting for a quorum"
-    if not reason and not database.health.allows(Ability.READY):
-        reason = ", ".join(database.health.names())
-    if reason:
-        return _as_etcd(503, {"health": "false", "reason": reason})
-    return _as_etcd(200, {"health": "true", "reason": ""})
+    return compact_json(200, versions)
 
 
 def _peer_url(body: bytes) -> str:
@@ -238,12 +198,6 @@ def _peer_url(body: bytes) -> str:
             "Example: http://127.0.0.1:24379",
         )
     return url
-
-
-def _as_etcd(status: int, value: dict[str, str]) -> Response:
-    """Without spaces: there are probes that search for `"health":"true"`."""
-    body = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
-    return Response(status, body + b"\n", {b"content-type": JSON_TYPE})
 
 
 def _leader_header(leader: int | None) -> dict[bytes, bytes]:

@@ -51,6 +51,7 @@ from kvdb.rest.endpoints import (
 )
 from kvdb.rest.fast_path import KEY_ROUTE
 from kvdb.rest.parsing import is_reserved, target_path
+from kvdb.rest.probes import is_etcd_probe
 from kvdb.telemetry.limits import LimitHits
 
 
@@ -75,13 +76,15 @@ class API:
         self.context = context
         self.guard = guard
         self.hosts, self.origins = context.settings.hosts, context.settings.origins
+        self.has_probes = context.settings.has_probes
         self.compression = Compression(context.turns)
 
     @app.route("/")
     def respond(self, request: Request) -> Deferred[bytes]:
         """Respond with the result of the request's handler, or with an error."""
         try:
-            endpoint = endpoint_of(request.method, target_path(request.uri))
+            path = target_path(request.uri)
+            endpoint = endpoint_of(request.method, path, self.has_probes)
         except Problem:
             endpoint = None  # `_handle` reports it
         done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
@@ -100,19 +103,21 @@ class API:
         return made
 
     def _handle(self, raw: Request, endpoint: Endpoint | None) -> Any:
-        request = _api_request(raw)
+        request = api_request(raw)
         host = request.header("host")
         check_expect(request.header("expect"))
         check_host(host)
         if endpoint is None or endpoint.label not in PROBES:
             if host is None and raw.clientproto != b"HTTP/1.0":
                 raise Problem(400, "HTTP/1.1 requires a Host header")
-            if self.hosts is not None:
+            restricts_hosts = self.context.settings.restricts_hosts
+            if self.hosts is not None and restricts_hosts(raw.getHost()):
                 self.hosts.check(host)
         self.origins.check(request)
         if request.method == b"OPTIONS":
             return self._options(request)
-        handle = _refuse if endpoint is None else partial(self._call, endpoint)
+        refuse = partial(_refuse, self.has_probes)
+        handle = refuse if endpoint is None else partial(self._call, endpoint)
         guard = self.guard
         if guard is None:
             return handle(request)
@@ -162,20 +167,21 @@ class API:
 
     def _options(self, request: ApiRequest) -> Response:
         """The methods of an address."""
-        methods = allow(request.path).encode()
+        methods = allow(request.path, self.has_probes).encode()
         if not methods:
             raise Problem(404, "address not found")
         more = self.origins.preflight(request, methods)
         return Response(204, headers={b"allow": methods, **more})
 
 
-def _refuse(request: ApiRequest) -> Handled:
+def _refuse(has_probes: bool, request: ApiRequest) -> Handled:
     """Raise the error for a request that is not in the table."""
     path, method = request.path, request.method.decode("latin-1")
-    allowed = allow(path)
+    allowed = allow(path, has_probes)
     is_write = method in ("PUT", "DELETE")
     is_known = bool(allowed) and (method == "DELETE" or path.startswith(b"/_/ui"))
-    if is_reserved(path) and is_write and not is_known:
+    is_own = is_reserved(path) or (has_probes and is_etcd_probe(path))
+    if is_own and is_write and not is_known:
         raise Problem(
             409,
             "this address is reserved by kvdb",
@@ -232,7 +238,8 @@ _ONCE: Final = frozenset(
 """Headers that may be given only once, as two would be ambiguous."""
 
 
-def _api_request(request: Any) -> ApiRequest:
+def api_request(request: Any) -> ApiRequest:
+    """Convert a request of twisted.web."""
     headers = {}
     for raw, values in request.requestHeaders.getAllRawHeaders():
         name = raw.decode("latin-1").lower()
@@ -277,10 +284,10 @@ def _deliver(
     return Sink(request, made.clock).start(made)
 
 
-def label_of(uri: bytes) -> str:
+def label_of(uri: bytes, has_probes: bool = False) -> str:
     """The label of an address in metrics: one of a bounded set."""
     try:
-        rows = methods_of(target_path(uri))
+        rows = methods_of(target_path(uri), has_probes)
     except Problem:
         return "none"
     return next((row.label for row in rows.values()), "none")

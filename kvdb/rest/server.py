@@ -74,12 +74,13 @@ def make_site(
             guard,
             settings.hosts,
             varies=bool(settings.origins.names),
+            has_probes=settings.has_probes,
         )
     site = Site(
         fast_path,
         turns,
         settings.max_connections,
-        label_of,
+        partial(label_of, has_probes=settings.has_probes),
         STREAMS,
         limit_hits,
         RawPathResource(API(context, guard).app),
@@ -93,7 +94,7 @@ def make_site(
         timeout=settings.idle_seconds,
         reactor=clock,
     )
-    site.is_urgent = _is_urgent
+    site.is_urgent = partial(_is_urgent, settings.has_probes)
     site.calls = calls = GrpcService(services, clock, turns)
     http2 = HTTP2Server(
         HTTP2Connection,
@@ -109,5 +110,5 @@ def make_site(
     return site
 
 
-def _is_urgent(target: bytes) -> bool:
-    return target.startswith(URGENT_CALLS) or label_of(target) in URGENT
+def _is_urgent(has_probes: bool, target: bytes) -> bool:
+    return target.startswith(URGENT_CALLS) or label_of(target, has_probes) in URGENT

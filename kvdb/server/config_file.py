@@ -28,7 +28,15 @@ from kvdb.saved_text import decode_text, lookalike_hint, syntax_hint
 MAX_CONFIG_BYTES: Final = 1 << 20
 """The longest configuration file."""
 
-LISTS: Final = frozenset({"allowed-hosts", "allowed-origins", "cluster"})
+LISTS: Final = frozenset(
+    {
+        "allowed-hosts",
+        "allowed-origins",
+        "cluster",
+        "listen-client-urls",
+        "listen-metrics-urls",
+    }
+)
 """Options whose value may be an array, or a table by member id."""
 
 Check = Callable[[str], object]

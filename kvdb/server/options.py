@@ -31,6 +31,7 @@ from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NO_HISTORY, NodeSettings
 from kvdb.peer.report import MAX_REPORTED_BYTES
 from kvdb.saved_text import lookalike_hint, meant_path, typed_path, unquoted
+from kvdb.server import listen_urls
 from kvdb.server.config_file import LISTS, ConfigError, read_config
 from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.preflight import (
@@ -328,6 +329,20 @@ class Options(usage.Options):
             _listen_host,
         ),
         _option(
+            "listen-client-urls",
+            None,
+            "URLs at which to listen for clients, instead of --listen-host and --port:"
+            " http://HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH.",
+            lambda text: listen_urls.client_listeners(_items(text)),
+        ),
+        _option(
+            "listen-metrics-urls",
+            None,
+            "URLs that serve only /livez, /readyz, /health and /metrics, without TLS"
+            " and credentials.",
+            lambda text: listen_urls.metrics_listeners(_items(text)),
+        ),
+        _option(
             "listen-peer-host",
             None,
             "Address at which to listen for members.  [default: host of the peer URL]",
@@ -475,6 +490,7 @@ class Options(usage.Options):
         ["join", None, "Join an existing cluster."],
         ["strict-version", None, "Give only etcd's fields at /version."],
         ["etcd-metrics", None, "Give metrics under the names of etcd too."],
+        ["etcd-probes", None, "Serve /livez and /readyz to clients, instead of keys."],
         ["client-cert-auth", None, "Require certificates from clients."],
         [
             "peer-client-cert-auth",
@@ -539,6 +555,11 @@ class Options(usage.Options):
             pairs = zip(precedence(old), precedence(new), strict=True)
             if next(filter(any, pairs), None) == (True, False):
                 self[new] = self[old]
+        for name in ("port", "listen-host", "host"):
+            if (False,) * 3 < precedence("listen-client-urls") <= precedence(name):
+                raise usage.UsageError(
+                    f"--listen-client-urls replaces --{name}: omit one"
+                )
 
     def notes(self) -> Iterator[str]:
         """What has changed about the options that are given."""
@@ -605,6 +626,8 @@ class Options(usage.Options):
             )
         self._check_tls("")
         self._check_tls("peer-")
+        if listeners := self["listen-client-urls"]:
+            listen_urls.check_certificate(listeners, self["cert-file"] is not None)
         secured = [url for url in cluster.values() if read_url(url)[0] == "https"]
         if secured and self["peer-cert-file"] is None:
             raise usage.UsageError(
@@ -663,6 +686,9 @@ class Options(usage.Options):
             listen_peer_host=self["listen-peer-host"],
             advertise_client_url=self["advertise-client-url"],
             port=self["port"],
+            client_urls=self["listen-client-urls"] or (),
+            metrics_listeners=self["listen-metrics-urls"] or (),
+            etcd_probes=bool(self["etcd-probes"]),
             max_key_bytes=self["max-key-bytes"],
             max_value_bytes=self["max-value-bytes"],
             tls=self._tls(""),

@@ -15,11 +15,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from attrs import evolve
+
 from kvdb.client.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
+from kvdb.server.listen_urls import Listener
 from kvdb.server.logs import is_device
 from kvdb.server.security import load_access, load_tls
 from kvdb.server.settings import Settings
+from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
 from kvdb.wal.filesystem import CannotLock, DirectoryInUse, hold_lock
 
@@ -71,13 +75,13 @@ def all_addresses() -> str:
     return "0.0.0.0"
 
 
-def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> str:
+def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
     """
     Check files, data directory, disk space and ports.
 
     @param owner: the user and group that the node will run as, if they are others
         (`twistd --uid`): new directories are theirs.
-    @return: the address at which to listen for clients.
+    @return: the settings, with the addresses of the listeners resolved.
     @raise StartupError: with the reason.
     """
     _check_files(settings)
@@ -89,13 +93,45 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> str:
         peer_host = settings.listen_peer_host
         what = f"port {peer_port} of --listen-peer-host {peer_host}"
     host, port = settings.listen_host, settings.port
-    if port and (peer_host, peer_port) == (host, port):
+    if not settings.client_urls and port and (peer_host, peer_port) == (host, port):
         raise StartupError(
             f"--port {port} is also the port of this member's peer URL,"
             f" {settings.peer_url}: clients and peers require separate ports"
         )
-    _check_port(peer_host, peer_port, what)
-    return _check_port(host, port, f"--port {port} of --listen-host {host}")
+    address = _check_port(peer_host, peer_port, what)
+    checked = [Listener(origin=what, port=peer_port, address=address)]
+    for configured in (*settings.client_listeners, *settings.metrics_listeners):
+        listener = _check_listener(configured)
+        for other in filter(listener.overlaps, checked):
+            raise StartupError(
+                f"{listener.origin} overlaps with {other.origin}: each requires its own"
+                " port or path"
+            )
+        checked.append(listener)
+    end = 1 + len(settings.client_listeners)
+    return evolve(settings, client_urls=checked[1:end], metrics_listeners=checked[end:])
+
+
+def _check_listener(listener: Listener) -> Listener:
+    if not listener.path:
+        address = _check_port(listener.host, listener.port, listener.origin)
+        return evolve(listener, address=address)
+    try:
+        is_stale(listener.path)
+    except OSError as error:
+        raise listen_error(listener, error) from error
+    return listener
+
+
+def listen_error(listener: Listener, error: OSError) -> StartupError:
+    """The error for a listener that cannot be opened."""
+    if not listener.path:
+        return StartupError(f"{listener.origin}: {cannot_listen(error)}")
+    return StartupError(
+        f"{listener.origin}: cannot listen at {listener.path}"
+        f" ({(error.strerror or str(error)).lower()}).  Use a free path in a directory"
+        " that the member's user can write to"
+    )
 
 
 def check_runner(runner: Mapping[str, Any]) -> str | None:

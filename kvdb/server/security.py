@@ -5,7 +5,6 @@ warnings if they are missing or about to fail.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, cast
@@ -36,6 +35,7 @@ from kvdb.peer.handshake import (
     encode_refusal,
 )
 from kvdb.server.host import Host
+from kvdb.server.listen_urls import Listener, is_loopback, is_unspecified
 from kvdb.server.settings import Settings
 from kvdb.store.peer_urls import read_url
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
@@ -80,23 +80,6 @@ def load_access(files: Files, path: str) -> Access:
         raise InvalidFile(f"--access-file: {path}: {error}") from None
 
 
-def is_loopback(host: str) -> bool:
-    """Whether `host` is reachable only from this machine."""
-    try:
-        address = ipaddress.ip_address(host)
-        return (getattr(address, "ipv4_mapped", None) or address).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
-def is_unspecified(host: str) -> bool:
-    """Whether `host` stands for all addresses of this machine."""
-    try:
-        return ipaddress.ip_address(host).is_unspecified
-    except ValueError:
-        return False
-
-
 @implementer(IStreamClientEndpoint)
 class UnreachableEndpoint:
     """The endpoint of a member that cannot be reached."""
@@ -115,7 +98,7 @@ class Security(Service):
 
     @ivar tls, peer_tls, access: the loaded files; None if not configured.
     @ivar guard: checks requests, also without an access file.
-    @ivar client_address, peer_address: where the node listens for clients and peers:
+    @ivar listeners, peer_address: where the node listens for clients and peers:
         first the configured host, then the resolved address.
     @ivar other_urls: returns the peer URLs of the other members.
     """
@@ -130,7 +113,7 @@ class Security(Service):
         self.access: Reloadable[Access] | None = None
         self.guard = Guard(None, host.reactor, host.in_thread, host.entropy)
         self.peer_url = settings.peer_url
-        self.client_address = settings.client_address or settings.listen_host
+        self.listeners = settings.client_listeners
         self.peer_address = parse_peer_url(settings.peer_url)[0]
         self.other_urls: Callable[[], Iterable[str]] = lambda: ()
 
@@ -204,20 +187,10 @@ class Security(Service):
         protocols = () if site.http2 is None else (b"h2", b"http/1.1")
         return self._server(self.tls, named, site, what, _plain_client, protocols)
 
-    @property
-    def scheme(self) -> str:
-        """The scheme of client URLs."""
-        return "http" if self.tls is None else "https"
-
-    @property
-    def trusts_its_machine(self) -> bool:
-        """Whether the client port is protected only by being on the loopback: then web
+    def trusts_its_machine(self, listener: Listener) -> bool:
+        """Whether a client port is protected only by being on the loopback: then web
         pages could attack it through a browser on this machine."""
-        return (
-            self.access is None
-            and self.tls is None
-            and is_loopback(self.client_address)
-        )
+        return self.access is None and not listener.has_tls and listener.is_on_loopback
 
     # Members.
 
@@ -382,34 +355,43 @@ class Security(Service):
                 f" {self.peer_url} refuse it"
             )
 
+    def _identifies_clients(self, listener: Listener) -> bool:
+        tls = self._settings.tls if listener.has_tls else None
+        return self.guard.access is not None or (
+            tls is not None and tls.client_cert_auth
+        )
+
+    def _exposed(self, listener: Listener) -> Iterator[str]:
+        """What a client listener that other machines can reach lacks."""
+        place = urlsplit(url_of("http", listener.host, listener.port)).netloc
+        if listener.is_everywhere:
+            place = f"port {listener.port} on all addresses of this machine"
+        if not self._identifies_clients(listener):
+            yield (
+                f"no access control: any client that can reach {place} may read and"
+                " change everything; see --access-file, or use --listen-host"
+                " 127.0.0.1"
+            )
+        if not listener.has_tls:
+            secrets = "" if self.guard.access is None else ", including secrets"
+            remedy = "see --cert-file" if self.tls is None else "use https:// for it"
+            yield (
+                f"no encryption: the network can read what clients send to {place}"
+                f"{secrets}; {remedy}"
+            )
+
     def _open_doors(self) -> Iterator[str]:
         settings = self._settings
-        place = urlsplit(url_of("http", settings.listen_host, settings.port)).netloc
-        if is_unspecified(self.client_address):
-            place = f"port {settings.port} on all addresses of this machine"
-        asks = self.guard.access is not None or (
-            settings.tls is not None and settings.tls.client_cert_auth
-        )
+        asks = all(map(self._identifies_clients, self.listeners))
         if ANY in settings.allowed_origins and not asks:
             yield (
                 "--allowed-origins * without access control: any web page that a user"
                 " of this member opens may read and change everything; list the"
                 " origins, or see --access-file"
             )
-        if not is_loopback(self.client_address):
-            if not asks:
-                yield (
-                    f"no access control: any client that can reach {place} may read and"
-                    " change everything; see --access-file, or use --listen-host"
-                    " 127.0.0.1"
-                )
-            if self.tls is None:
-                has_secrets = self.guard.access is not None
-                secrets = ", including secrets" if has_secrets else ""
-                yield (
-                    f"no encryption: the network can read what clients send to {place}"
-                    f"{secrets}; see --cert-file"
-                )
+        for listener in self.listeners:
+            if not listener.is_local:
+                yield from self._exposed(listener)
         if settings.peer_tls is not None and not is_secured(self.peer_url):
             yield (
                 "no peer authentication: --peer-cert-file and the related options"

@@ -8,7 +8,7 @@ The tree of services, which creates and connects all parts of a node.
       LogService         the lock of the data directory, the Raft log
       StoreService       the storage engine, consistent with the log
       NodeService        the Raft node and its peer connections
-      HTTPService        the client port
+      HTTPService        the listeners for clients, probes and metrics
 
 Rules: nothing is opened before `startService`, since twistd forks between creating the
 tree and starting it, and a lock would be lost.  `makeService` runs the checks of
@@ -24,6 +24,7 @@ import signal
 import sys
 import time
 from collections.abc import Generator, Iterator, Mapping
+from functools import partial
 from itertools import chain
 from typing import Any, Final, cast
 
@@ -42,23 +43,26 @@ from twisted.python.failure import Failure
 from kvdb.client.resolver import Resolver
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
-from kvdb.http.web_pages import Hosts, Origins
+from kvdb.http.web_pages import Origins
 from kvdb.node.node import Node
 from kvdb.peer.addresses import parse_peer_url, tcp_dial, url_of
 from kvdb.peer.former_urls import FormerURLs
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.peers import Peers
 from kvdb.rest.context import RestSettings
+from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server import logs
 from kvdb.server.entry import terminate
 from kvdb.server.host import Host, RealHost
+from kvdb.server.listen_urls import advertised_url
+from kvdb.server.listeners import Listeners
 from kvdb.server.log_queue import LogQueue
 from kvdb.server.metrics import Metrics
 from kvdb.server.options import Options
 from kvdb.server.preflight import StartupError, allow_open_files, cannot_listen, check
 from kvdb.server.recent_rates import RecentRates
-from kvdb.server.security import Security, is_unspecified
+from kvdb.server.security import Security
 from kvdb.server.settings import Settings
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.server.systemd import (
@@ -254,10 +258,10 @@ class NodeService(Service):
 
 
 class HTTPService(Service):
-    """The HTTP server on the client port."""
+    """The HTTP servers: one for clients, and one for probes and metrics."""
 
     site: Site | None = None
-    port: IListeningPort | None = None
+    port: IListeningPort | None = None  # the first one for clients
     _rates: RecentRates | None = None
 
     def __init__(
@@ -274,6 +278,7 @@ class HTTPService(Service):
         self._reactor = host.reactor
         self._settings = settings
         self._node_service = node_service
+        self._servers: list[tuple[Listeners, Site]] = []
 
     def startService(self) -> None:
         """Listen for clients."""
@@ -282,18 +287,19 @@ class HTTPService(Service):
         assert node is not None, "the node is started before its clients"
         settings = self._settings
         security = self._security
-        hosts = None
-        if settings.allowed_hosts or security.trusts_its_machine:
-            own = [settings.listen_host, parse_peer_url(security.peer_url)[0]]
-            if settings.advertise_client_url is not None:
-                own.append(read_url(settings.advertise_client_url)[1])
-            hosts = Hosts([*own, *settings.allowed_hosts])
+        listeners = partial(Listeners, self._host, settings, security.peer_url)
+        clients = listeners("clients", security.trusts_its_machine)
+        checks_hosts = settings.allowed_hosts or any(
+            map(security.trusts_its_machine, settings.client_listeners)
+        )
         limits = RestSettings(
             max_key_bytes=settings.max_key_bytes,
             max_value_bytes=settings.max_value_bytes,
             max_connections=settings.connections,
             idle_seconds=settings.idle_seconds,
-            hosts=hosts,
+            hosts=clients.hosts if checks_hosts else None,
+            restricts_hosts=clients.restricts_hosts,
+            has_probes=settings.etcd_probes,
             strict_version=settings.strict_version,
             origins=Origins(settings.allowed_origins),
         )
@@ -314,30 +320,27 @@ class HTTPService(Service):
         metrics.site = self.site
         rates.start(self.site)
         security.guard.revoked = node.watches.end_refused
-        factory = security.for_clients(self.site)
-        try:
-            self.port = self._host.listen(settings.port, factory, settings.listen_host)
-        except CannotListenError as error:
-            # It was free when preflight checked it.
-            raise StartupError(
-                f"--port {settings.port} of --listen-host {settings.listen_host}:"
-                f" {cannot_listen(error.socketError)}"
-            ) from error
-        address: Any = self.port.getHost()
-        security.client_address = address.host
-        everywhere = is_unspecified(security.client_address)
-        host = settings.listen_host
-        if everywhere:  # show the address that the other members know
-            host = parse_peer_url(security.peer_url)[0]
-        found = url_of(security.scheme, host, address.port)
+        self._servers.append((clients, self.site))
+        secured = security.for_clients(self.site)
+        for listener in settings.client_listeners:
+            clients.open(listener, secured if listener.has_tls else self.site)
+        self.port, security.listeners = clients.ports[0], clients.bound
+        found = advertised_url(clients.bound, clients.own_host)
         node.reports.client_url = settings.advertise_client_url or found
-        log.info(
-            "member {node} serves clients at {url}{more}",
-            node=settings.node_id,
-            url=found,
-            port=address.port,
-            more=", and on all other addresses of this machine" if everywhere else "",
-        )
+        if settings.metrics_listeners:
+            probes = listeners("probes and metrics", lambda one: one.is_on_loopback)
+            monitoring = Monitoring(
+                node,
+                self._reactor,
+                metrics.exposition,
+                probes.check_host,
+                self.site.turns,
+                self.site.limit_hits,
+            )
+            site = make_monitoring_site(monitoring)
+            self._servers.append((probes, site))
+            for listener in settings.metrics_listeners:
+                probes.open(listener, site)
         for warning in node.more_warnings():
             log.warn("WARNING: {warning}", warning=warning)
 
@@ -351,10 +354,9 @@ class HTTPService(Service):
         if node is not None:
             yield node.hand_over()
             node.end_watches()
-        if self.port is not None:
-            yield maybeDeferred(self.port.stopListening)
-        if self.site is not None:
-            yield self.site.finish(self._reactor)
+        for listeners, site in self._servers:
+            yield listeners.close()
+            yield site.finish(self._reactor)
 
 
 class Kvdb(MultiService):
@@ -517,7 +519,7 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         room = allow_open_files()
     settings = evolve(options.settings(), room_for_connections=room)
     try:
-        settings = evolve(settings, client_address=check(settings, _owner(options)))
+        settings = check(settings, _owner(options))
     except StartupError as error:
         raise SystemExit(f"kvdb: {error}") from None
     process_log = logs.set_up(

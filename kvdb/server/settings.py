@@ -10,6 +10,7 @@ from attrs import frozen
 
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
+from kvdb.server.listen_urls import Listener
 from kvdb.tls.settings import TLSFiles
 
 
@@ -25,8 +26,10 @@ class Settings:
         host of the peer URL.
     @ivar advertise_client_url: where clients reach this member; None for where it
         listens.
-    @ivar client_address: the address that `listen_host` resolves to; None if not
-        resolved yet.
+    @ivar client_urls: where to listen for clients; if empty, at `listen_host` and
+        `port`.
+    @ivar metrics_listeners: where to serve only probes and metrics.
+    @ivar etcd_probes: whether `/livez` and `/readyz` are probes for clients too.
     @ivar port: at which to listen for clients; 0 for any.
     @ivar tls: for clients; None for plain HTTP.
     @ivar peer_tls: for members whose URL is https.
@@ -59,7 +62,18 @@ class Settings:
     etcd_metrics: bool = False
     strict_version: bool = False
     room_for_connections: int | None = None
-    client_address: str | None = None
+    client_urls: Sequence[Listener] = ()
+    metrics_listeners: Sequence[Listener] = ()
+    etcd_probes: bool = False
+
+    @property
+    def client_listeners(self) -> Sequence[Listener]:
+        """Where to listen for clients, by whichever options that was configured."""
+        host, port = self.listen_host, self.port
+        origin = f"--port {port} of --listen-host {host}"
+        return self.client_urls or [
+            Listener(origin=origin, has_tls=self.tls is not None, host=host, port=port)
+        ]
 
     @property
     def connections(self) -> int:

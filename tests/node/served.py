@@ -42,7 +42,11 @@ class Served:
         self.cluster, self.node = cluster, node
         metrics = Metrics(node, NO_PEERS)
         self.site = metrics.site = make_site(
-            node, cluster.clock, RestSettings(), metrics.exposition, guard
+            node,
+            cluster.clock,
+            RestSettings(has_probes=True),
+            metrics.exposition,
+            guard,
         )
 
     def begin(self, method, target, body=b"", headers=""):

@@ -106,11 +106,25 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     metrics = served.text("GET", "/metrics")
     assert served.status("GET", "/_/live") == 200
     assert served.status("GET", "/_/ready") == (200 if is_ready else 503)
-    assert served.status("GET", "/health") == (200 if is_ready else 503)
+    alarm = row["etcd's alarm"].replace("none", "")
+    passes = {
+        "/livez": True,
+        "/livez/serializable_read": True,
+        "/readyz": is_ready,
+        "/readyz/data_corruption": alarm != "CORRUPT",
+        "/readyz/serializable_read": row["stale reads"] == "yes",
+        "/health": is_ready and not alarm,
+        f"/health?exclude={alarm}": is_ready,
+        "/health?serializable=true": not alarm,
+        f"/health?serializable=true&exclude={alarm}": True,
+    }
+    for probe, is_passed in passes.items():
+        assert served.status("GET", probe) == (200 if is_passed else 503), probe
+    assert not alarm or served.json("/health")["reason"] == f"ALARM {alarm}"
     assert served.is_serving() == is_ready
     assert f"\nkvdb_server_ready {is_ready:.1f}\n" in metrics
     assert is_ready or served.json("/_/ready")["conditions"] == [name]
-    assert is_ready or served.json("/health")["reason"] == name
+    assert is_ready or served.json(f"/health?exclude={alarm}")["reason"] == name
 
     alarms = [f"the reason for {name}"] if row["alarm"] == "yes" else []
     status = served.json("/_/status")

@@ -26,12 +26,11 @@ from twisted.python.usage import UsageError
 from zope.interface import provider
 
 from kvdb.server.host import RealHost
+from kvdb.server.listen_urls import is_loopback, is_unspecified
 from kvdb.server.preflight import StartupError, allow_open_files, check
 from kvdb.server.security import (
     EXPIRY_SECONDS,
     Security,
-    is_loopback,
-    is_unspecified,
     load_tls,
 )
 from kvdb.server.service import Kvdb
@@ -131,7 +130,7 @@ def test_protection_against_foreign_pages(machine: Machine, tmp_path: Path) -> N
         ([], {"tls": tls}, False),
     ):
         found = security(machine, *words, **more)
-        assert found.trusts_its_machine is trusts, (words, more)
+        assert found.trusts_its_machine(*found.listeners) is trusts, (words, more)
         found.stopService()
 
 
@@ -155,13 +154,16 @@ def test_warnings_depend_on_the_listening_address(machine: Machine) -> None:
     named = ["--cluster", "http://box:1", "--port", "2"]
     found = security(machine, *named)
     assert len(list(found.warnings())) == 3
-    assert not found.trusts_its_machine
-    found.client_address = found.peer_address = "127.0.1.1"
-    assert found.trusts_its_machine
+    assert not found.trusts_its_machine(*found.listeners)
+    found.peer_address = "127.0.1.1"
+    [configured] = found.listeners
+    found.listeners = [evolve(configured, address="127.0.1.1")]
+    assert found.trusts_its_machine(*found.listeners)
     assert list(found.warnings()) == []
-    found.client_address = "0.0.0.0"  # "--listen-host 0" is an equivalent of it
+    # "--listen-host 0" is an equivalent of this address.
+    found.listeners = [evolve(configured, address="0.0.0.0")]
     assert "port 2 on all addresses of this machine" in next(iter(found.warnings()))
-    found.client_address = "127.0.1.1"
+    found.listeners = [evolve(configured, address="127.0.1.1")]
     found.other_urls = lambda: ["http://box:3", "http://127.0.0.1:4"]
     assert list(found.warnings()) == []
     found.other_urls = lambda: ["http://box:3", "http://10.0.0.2:1"]

@@ -72,7 +72,7 @@ class Nodes:
                 f"--id={number}",
                 f"--cluster={','.join(self.urls)}",
                 f"--data-dir={self.directory / str(number)}",
-                "--port=0",
+                *([] if "--listen-client-urls" in str(more) else ["--port=0"]),
                 *self.pace,
                 *more,
             ]
@@ -389,7 +389,7 @@ async def test_a_port_taken_after_the_check_is_one_line_of_output(
         taken["cluster"] = {1: f"http://127.0.0.1:{peers}"}
         ends: list[tuple[str, int]] = []
         with (
-            patch("kvdb.server.service.check"),
+            patch("kvdb.server.service.check", lambda settings, owner: settings),
             patch(
                 "kvdb.server.host.RealHost.stop",
                 lambda _, why, end, ends=ends: ends.append((why, end)),
@@ -449,8 +449,9 @@ def test_a_loopback_name_is_detected_before_the_start(
     monkeypatch.setattr(socket, "getaddrinfo", found)
     service = makeService(Nodes(tmp_path, 1).options(1, "--listen-host=box"), Loop())
     security = service.getServiceNamed("security")
-    assert security.client_address == "127.0.1.1"
-    assert security.trusts_its_machine
+    [listener] = security.listeners
+    assert listener.address == "127.0.1.1"
+    assert security.trusts_its_machine(listener)
 
 
 def test_the_reason_and_status_are_set_at_exit(

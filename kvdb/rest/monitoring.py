@@ -1,0 +1,112 @@
+"""
+The HTTP server of `--listen-metrics-urls`: probes and metrics, and nothing else.
+
+It asks for no credentials, because a kubelet has none.  It has its own connections, so
+clients that exhaust `--max-connections` cannot make a probe fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from attrs import frozen
+from klein import Klein
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IReactorTime
+
+from kvdb.database import Database
+from kvdb.http.body_limit import BodyLimit
+from kvdb.http.bounded_request import BoundedRequest
+from kvdb.http.checks import READS
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Problem, Response, response_to, send, uncached
+from kvdb.http.site import Site
+from kvdb.http.turns import Turns
+from kvdb.http.web_pages import Origins
+from kvdb.rest import probes
+from kvdb.rest.context import Exposition
+from kvdb.rest.routes import RawPathResource, api_request
+from kvdb.telemetry.limits import Limit, LimitHits
+
+MAX_MONITORING_CONNECTIONS: Final = 128
+"""Connections that may stay open between requests.  Further ones are spare (see
+`kvdb.http.site`): they are served too, and closed after one response."""
+
+MONITORING_IDLE_SECONDS: Final = 120
+"""After how long an idle connection is closed."""
+
+_NO_BODY: Final = BodyLimit(
+    0, "the body", Limit.BODY_SIZE, "This listener serves only probes and metrics."
+)
+
+
+@frozen
+class Monitoring:
+    """
+    The addresses of the metrics listeners.
+
+    @ivar check_host: is given the local address and the Host of a request for metrics,
+        and raises a `Problem` to refuse it.  Probes may have any Host.
+    """
+
+    database: Database
+    clock: IReactorTime
+    exposition: Exposition
+    check_host: Callable[[Any, str | None], None]
+    turns: Turns
+    limit_hits: LimitHits
+
+    def respond(self, raw: Any) -> Deferred[bytes]:
+        """Respond to a request of twisted.web."""
+        made: Deferred[Any] = maybeDeferred(self._handle, raw)
+        made.addErrback(response_to, self.limit_hits)
+        return made.addCallback(lambda response: send(raw, uncached(response)))
+
+    def _handle(self, raw: Any) -> Any:
+        request = api_request(raw)
+        path = request.path
+        if path not in (b"/health", b"/metrics") and not probes.is_etcd_probe(path):
+            raise Problem(
+                404,
+                "address not found",
+                "This listener serves only /livez, /readyz, /health and /metrics.",
+            )
+        if request.method not in READS:
+            raise Problem(405, "only GET is allowed here", "", {b"allow": b"GET, HEAD"})
+        if path == b"/metrics":
+            self.check_host(raw.getHost(), request.header("host"))
+            return self.turns.turn().addCallback(lambda _: self._metrics(request))
+        handle = probes.health if path == b"/health" else probes.run_checks
+        return handle(self, request)
+
+    def _metrics(self, request: ApiRequest) -> Response:
+        text, content_type = self.exposition(request.header("accept") or "")
+        return Response(200, text, {b"content-type": content_type.encode()})
+
+
+def make_monitoring_site(monitoring: Monitoring) -> Site:
+    """Make the server that all metrics listeners of a member share."""
+    app = Klein()
+    app.route("/")(monitoring.respond)
+    site = Site(
+        None,
+        monitoring.turns,
+        MAX_MONITORING_CONNECTIONS,
+        lambda _: "monitoring",
+        (),
+        monitoring.limit_hits,
+        RawPathResource(app),
+        requestFactory=partial(
+            BoundedRequest,
+            body_limit=lambda method, target: _NO_BODY,
+            clock=monitoring.clock,
+            origins=Origins(),
+        ),
+        parsePOSTFormSubmission=False,
+        timeout=MONITORING_IDLE_SECONDS,
+        reactor=monitoring.clock,
+    )
+    site.is_urgent = lambda _: True
+    return site

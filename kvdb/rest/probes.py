@@ -1,0 +1,189 @@
+"""
+The probes of a member: kvdb's `/_/live` and `/_/ready`, and etcd's `/health`, `/livez`
+and `/readyz`.
+
+Rules:
+
+* Every answer follows from the member's conditions (`kvdb.health`), its alarms, and a
+  read barrier.
+* No condition fails `/_/live` or `/livez`, and only an alarm fails
+  `/health?serializable=true`.  A supervisor kills a member that fails a liveness probe.
+  That ends no outage, begins a replay again, and can lose the last copy of the data.
+* Anyone may ask, so an answer names conditions and omits their sentences, which contain
+  paths.
+* As in etcd, unknown query parameters and unknown names in `exclude` are ignored.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, Protocol
+from urllib.parse import unquote_to_bytes
+
+from twisted.internet.defer import Deferred, TimeoutError, inlineCallbacks
+from twisted.internet.interfaces import IReactorTime
+
+from kvdb.database import Database, DatabaseError
+from kvdb.health import Ability, Condition, Unhealthy
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import JSON_TYPE, Response, json_response
+from kvdb.http.turns import Steps
+
+HEALTH_SECONDS: Final = 2.0
+"""How long a probe waits for a linearizable read."""
+
+
+class Probed(Protocol):
+    """What a probe needs of a member."""
+
+    @property
+    def database(self) -> Database:
+        """The member's database."""
+
+    @property
+    def clock(self) -> IReactorTime:
+        """The clock for timeouts."""
+
+
+# Each check returns why it fails, or an empty string if it passes.
+
+Check = Callable[[Probed], str | Deferred[str]]
+
+
+def _responds(member: Probed) -> str:
+    return ""
+
+
+def _data_corruption(member: Probed) -> str:
+    return "alarm activated: CORRUPT" if "CORRUPT" in _alarms(member.database) else ""
+
+
+def _serializable_read(member: Probed) -> str:
+    return _conditions_against(member.database, Ability.STALE_READ)
+
+
+@inlineCallbacks
+def _linearizable_read(member: Probed) -> Steps[str]:
+    database = member.database
+    # A member with an alarm stays unready whatever a read shows, so it says so at once.
+    if database.health.allows(Ability.READY) or not database.health.alarms():
+        try:
+            yield database.read_barrier().addTimeout(HEALTH_SECONDS, member.clock)
+        except Unhealthy:
+            pass  # its conditions are named below
+        except DatabaseError as error:
+            return str(error)
+        except TimeoutError:
+            return "timed out waiting for a quorum"
+    return _conditions_against(database, Ability.READY)
+
+
+def _non_learner(member: Probed) -> str:
+    database = member.database
+    own = database.members().get(database.position().member_id)
+    return "not supported for learner" if own is not None and own.learner else ""
+
+
+def _conditions_against(database: Database, ability: Ability) -> str:
+    """The names of the member's conditions if it lacks `ability`; otherwise empty."""
+    return "" if database.health.allows(ability) else ", ".join(database.health.names())
+
+
+def _alarms(database: Database) -> Iterator[str]:
+    """The names of etcd's alarms that are active on this member."""
+    conditions = database.health.conditions
+    # During a replay, the store can have an alarm that was deactivated long ago.
+    is_activated = (
+        database.store.alarms.active and Condition.REPLAYING not in conditions
+    )
+    if is_activated or database.is_full():
+        yield "NOSPACE"
+    if Condition.STORE_DAMAGED in conditions:
+        yield "CORRUPT"
+
+
+_CHECKS: Final[Mapping[str, Mapping[str, Check]]] = {
+    "livez": {"serializable_read": _responds},
+    "readyz": {
+        "data_corruption": _data_corruption,
+        "serializable_read": _serializable_read,
+        "linearizable_read": _linearizable_read,
+        "non_learner": _non_learner,
+    },
+}
+
+CHECKS_BY_PATH: Final[Mapping[bytes, Mapping[str, Check]]] = {
+    f"/{probe}".encode(): checks for probe, checks in _CHECKS.items()
+} | {
+    f"/{probe}/{name}".encode(): {name: check}
+    for probe, checks in _CHECKS.items()
+    for name, check in checks.items()
+}
+"""`/livez` and `/readyz` run all of their checks, and a subpath runs one."""
+
+
+def is_etcd_probe(path: bytes) -> bool:
+    """Whether `path` is in `CHECKS_BY_PATH`, in any percent-encoding."""
+    return unquote_to_bytes(path) in CHECKS_BY_PATH
+
+
+@inlineCallbacks
+def run_checks(member: Probed, request: ApiRequest) -> Steps[Response]:
+    """`GET /livez`, `GET /readyz`, and their subpaths."""
+    checks = CHECKS_BY_PATH[unquote_to_bytes(request.path)]
+    # As in etcd, the subpath of a check cannot exclude that check.
+    is_subpath = unquote_to_bytes(request.path).count(b"/") > 1
+    excluded = () if is_subpath else request.args.get(b"exclude", ())
+    report, has_failed = "", False
+    for name, check in checks.items():
+        if name.encode() not in excluded:
+            reason = yield check(member)
+            report += f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
+            has_failed = has_failed or bool(reason)
+    if has_failed:
+        return _text(503, report + "\n")
+    return _text(200, report + "ok\n" if b"verbose" in request.args else "ok\n")
+
+
+@inlineCallbacks
+def health(member: Probed, request: ApiRequest) -> Steps[Response]:
+    """`GET /health`."""
+    excluded = list(request.args.get(b"exclude", ()))
+    # kvdb's released clients require a healthy member before they delete a prefix or
+    # compact the history, which is how space is freed.
+    if (request.header("user-agent") or "").startswith("kvdb-client/"):
+        excluded.append(b"NOSPACE")
+    alarms = [one for one in _alarms(member.database) if one.encode() not in excluded]
+    reason = ""
+    if alarms:
+        reason = f"ALARM {alarms[0]}"
+    elif request.args.get(b"serializable", [b""])[0] != b"true":
+        reason = yield _linearizable_read(member)
+    if reason:
+        return compact_json(503, {"health": "false", "reason": reason})
+    return compact_json(200, {"health": "true", "reason": ""})
+
+
+def live(member: Probed, request: ApiRequest) -> Response:
+    """`GET /_/live`."""
+    return json_response(200, {"live": True})
+
+
+def ready(member: Probed, request: ApiRequest) -> Response:
+    """`GET /_/ready`."""
+    if member.database.is_ready():
+        return json_response(200, {"ready": True})
+    conditions = member.database.health.names()
+    return json_response(503, {"ready": False, "conditions": conditions})
+
+
+def compact_json(status: int, value: Mapping[str, str]) -> Response:
+    """JSON without spaces, like etcd's: some probes search for `"health":"true"`."""
+    body = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+    return Response(status, body + b"\n", {b"content-type": JSON_TYPE})
+
+
+def _text(status: int, text: str) -> Response:
+    headers = {b"content-type": b"text/plain; charset=utf-8"}
+    return Response(status, text.encode(), headers)

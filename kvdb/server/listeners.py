@@ -1,0 +1,105 @@
+"""
+The open ports and Unix sockets of one HTTP server.
+
+All listeners of a server share it, and with it its limits on connections and memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from attrs import evolve
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IProtocolFactory
+from twisted.logger import Logger
+
+from kvdb.http.web_pages import Hosts
+from kvdb.peer.addresses import parse_peer_url
+from kvdb.server.host import Host
+from kvdb.server.listen_urls import Listener
+from kvdb.server.preflight import listen_error
+from kvdb.server.settings import Settings
+from kvdb.server.unix_socket import UnixSocketPort
+from kvdb.store.peer_urls import read_url
+
+log = Logger(namespace="kvdb.server")
+
+
+class Listeners:
+    """
+    The listeners of one server, and the host names that their requests may use.
+
+    @ivar bound: those that are open, with the address and port that they got.
+    @ivar ports: the `IListeningPort` of each.
+    @ivar hosts: the allowed names, where `restricts_hosts` says that they apply.
+    @param serves: what the server is for, in the log.
+    @param is_unprotected: whether a listener relies on being on the loopback.  A web
+        page could then reach it through a browser on this machine, by DNS rebinding.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        settings: Settings,
+        peer_url: str,
+        serves: str,
+        is_unprotected: Callable[[Listener], bool],
+    ) -> None:
+        self._host = host
+        self._settings = settings
+        self._serves = serves
+        self._is_unprotected = is_unprotected
+        self._unprotected: set[tuple[str, int]] = set()
+        self.own_host = parse_peer_url(peer_url)[0]
+        self.bound: list[Listener] = []
+        self.ports: list[Any] = []
+        listeners = (*settings.client_listeners, *settings.metrics_listeners)
+        names = [self.own_host, *(one.host for one in listeners if one.host)]
+        if settings.advertise_client_url is not None:
+            names.append(read_url(settings.advertise_client_url)[1])
+        self.hosts = Hosts([*names, *settings.allowed_hosts])
+
+    def open(self, listener: Listener, factory: IProtocolFactory) -> None:
+        """
+        Begin to listen.
+
+        @raise StartupError: the port or the file cannot be used.
+        """
+        try:
+            if listener.path:
+                port = UnixSocketPort(listener.path, factory, self._host.reactor)
+                port.startListening()
+            else:
+                port = self._host.listen(listener.port, factory, listener.host)
+                local: Any = port.getHost()
+                listener = evolve(listener, address=local.host, port=local.port)
+        except CannotListenError as error:
+            raise listen_error(listener, error.socketError) from error
+        self.ports.append(port)
+        self.bound.append(listener)
+        if self._is_unprotected(listener):
+            self._unprotected.add((listener.address, listener.port))
+        log.info(
+            f"member {{node}} serves {self._serves} at {{url}}{{more}}",
+            node=self._settings.node_id,
+            url=listener.url(self.own_host),
+            port=listener.port,
+            more=", and on all other addresses of this machine"
+            * listener.is_everywhere,
+        )
+
+    def restricts_hosts(self, local: Any) -> bool:
+        """Whether `hosts` applies to requests that arrive at the address `local`."""
+        place = getattr(local, "host", ""), getattr(local, "port", 0)
+        return bool(self._settings.allowed_hosts) or place in self._unprotected
+
+    def check_host(self, local: Any, host: str | None) -> None:
+        """@raise Problem: a request at the address `local` may not have this Host."""
+        if self.restricts_hosts(local):
+            self.hosts.check(host)
+
+    def close(self) -> Deferred[Any]:
+        """Stop listening.  Connections stay open."""
+        return gatherResults([maybeDeferred(port.stopListening) for port in self.ports])
