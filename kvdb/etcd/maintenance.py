@@ -42,7 +42,7 @@ from kvdb.etcd.messages import (
     StatusResponse,
 )
 from kvdb.etcd.paced import Messages, PacedCall
-from kvdb.etcd.version import CLUSTER_VERSION, VERSION
+from kvdb.etcd.version import VERSION, cluster_version
 from kvdb.health import EFFECTS, Condition
 from kvdb.http.turns import Steps
 from kvdb.queries.checksum import checksum
@@ -57,9 +57,14 @@ _ETCD_ALARMS: Final = (Condition.NO_SPACE, Condition.DISK_FULL, Condition.STORE_
 
 @define(slots=True, eq=False)
 class Maintenance:
-    """See the head of this module."""
+    """
+    The methods of the service `Maintenance`.
+
+    @ivar version: the release of etcd that `Status` reports.
+    """
 
     backend: Backend
+    version: str = VERSION
 
     def services(self) -> Services:
         """Its methods."""
@@ -92,7 +97,7 @@ class Maintenance:
             faults.append(f"memberID:{alarm.memberID} alarm:{name} ")
         return StatusResponse(
             header=self.backend.header(),
-            version=VERSION,
+            version=self.version,
             dbSize=status.store_bytes,
             dbSizeInUse=status.store_bytes,
             leader=self.backend.shown_id(status.leader) if status.leader else 0,
@@ -101,7 +106,7 @@ class Maintenance:
             raftAppliedIndex=status.applied_index,
             isLearner=status.role == "learner",
             errors=faults,
-            storageVersion=CLUSTER_VERSION,
+            storageVersion=cluster_version(self.version),
             dbSizeQuota=self.backend.database.quota_bytes(),
         )
 

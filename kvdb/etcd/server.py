@@ -21,6 +21,7 @@ from kvdb.etcd.maintenance import Maintenance
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.range_stream import RangeStream
 from kvdb.etcd.txn import Txn
+from kvdb.etcd.version import VERSION
 from kvdb.etcd.watch import Watches
 from kvdb.http.turns import Turns
 
@@ -31,12 +32,15 @@ def make_services(
     turns: Turns,
     guard: Guard | None,
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES,
+    *,
+    version: str = VERSION,
 ) -> Services:
     """
     All methods that this node serves, by gRPC and JSON.
 
     @param guard: checks credentials; None without access control.
     @param max_key_bytes: the longest new key.
+    @param version: the release of etcd that is reported.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(database, clock, turns, permissions, max_key_bytes=max_key_bytes)
@@ -51,6 +55,6 @@ def make_services(
         **Elections(backend).services(),
         **Auth(backend).services(),
         **Cluster(backend).services(),
-        **Maintenance(backend).services(),
+        **Maintenance(backend, version).services(),
         **Health(database, clock).services(),
     }

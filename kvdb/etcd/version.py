@@ -1,14 +1,33 @@
 """
-The release of etcd whose API is served.
+The release of etcd that a member reports.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
-VERSION: Final = "3.5.30"
-"""Clients choose by it what they use: Kubernetes, for example, requests progress of
-watches from 3.5.13 on."""
+VERSION: Final = "3.6.16"
+"""The newest release whose API is served, apart from the documented differences.
+Programs decide by it: the Go client with `RejectOldCluster` accepts only its own minor
+release and the one before, Kubernetes requests the progress of watches from 3.5.13 on,
+and kubeadm has a minimum that rises with its releases."""
 
-CLUSTER_VERSION: Final = VERSION.rpartition(".")[0] + ".0"
-"""What all members have in common: etcd gives it without the patch."""
+
+def cluster_version(version: str) -> str:
+    """The version that etcd gives for a whole cluster: that without the patch."""
+    return version.rpartition(".")[0] + ".0"
+
+
+CLUSTER_VERSION: Final = cluster_version(VERSION)
+
+
+def parse_version(text: str) -> str:
+    """
+    Validate a version to report.  Some clients accept nothing but three numbers.
+
+    @raise ValueError: it is not a release of etcd v3.
+    """
+    if not re.fullmatch(r"3(\.(0|[1-9][0-9]{0,2})){2}", text):
+        raise ValueError(f"{text!r} is not a release of etcd v3, such as {VERSION}")
+    return text

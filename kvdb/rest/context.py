@@ -14,6 +14,7 @@ from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
 from kvdb.etcd.gateway import Gateway
+from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Hosts, Origins
@@ -40,6 +41,7 @@ class RestSettings:
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: other origins whose pages may use the API.
     @ivar strict_version: whether `/version` has only the fields of etcd.
+    @ivar etcd_version: the release of etcd that is reported.
     @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
     @ivar restricts_hosts: whether `hosts` applies at a local address.
     """
@@ -53,6 +55,7 @@ class RestSettings:
     hosts: Hosts | None = None
     origins: Origins = Origins()
     strict_version: bool = False
+    etcd_version: str = VERSION
     has_probes: bool = False
     restricts_hosts: Callable[[Any], bool] = lambda _: True
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb import __version__
 from kvdb.database import UnknownMember
-from kvdb.etcd.version import CLUSTER_VERSION, VERSION
+from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
@@ -178,7 +178,8 @@ def rates(context: Context, request: ApiRequest) -> Response:
 
 def version(context: Context, request: ApiRequest) -> Response:
     """`GET /version`: etcd's fields, and the release of kvdb."""
-    versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
+    reported = context.settings.etcd_version
+    versions = {"etcdserver": reported, "etcdcluster": cluster_version(reported)}
     if not context.settings.strict_version:
         versions["kvdb"] = __version__
     return compact_json(200, versions)

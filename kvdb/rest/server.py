@@ -52,7 +52,9 @@ def make_site(
     longest_key, longest_value = settings.max_key_bytes, settings.max_value_bytes
     turns = Turns(clock)
     limit_hits = LimitHits(clock)
-    services = make_services(database, clock, turns, guard, longest_key)
+    services = make_services(
+        database, clock, turns, guard, longest_key, version=settings.etcd_version
+    )
     context = Context(
         database=database,
         clock=clock,

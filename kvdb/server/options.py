@@ -17,6 +17,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from fractions import Fraction
 from functools import partial
 from pathlib import Path
@@ -26,6 +27,7 @@ from twisted.python import usage
 
 from kvdb import __version__
 from kvdb.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
+from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NO_HISTORY, NodeSettings
@@ -119,8 +121,22 @@ def _amount(low: int, high: int, unit: str) -> Callable[[str], int]:
     return parse
 
 
-def _history(text: str) -> int:
-    return NO_HISTORY if text.lower() == "none" else _number(0, 10**12)(text)
+def _history(text: str) -> int | timedelta:
+    """Parse a number of revisions, or a time such as `12h`, `7d` or `1h30m`."""
+    if text.lower() == "none":
+        return NO_HISTORY
+    if text.isdigit():
+        return _number(0, 10**12)(text)
+    parts = re.split(r"(?<=[a-z])\s*(?=[0-9])", text.lower())
+    seconds = [
+        _in_unit(part, {**_MILLISECONDS, "d": 86_400_000}, "s") for part in parts
+    ]
+    if None in seconds or not 1 <= sum(filter(None, seconds)) <= 10**9:
+        raise ValueError(
+            f"{text!r} is neither a number of revisions, nor a time of at least a"
+            " second such as 30m, 12h or 7d, nor none"
+        )
+    return timedelta(seconds=float(sum(filter(None, seconds))))
 
 
 def _seconds(text: str) -> float:
@@ -405,8 +421,8 @@ class Options(usage.Options):
         _option(
             "history",
             "100000",
-            "Number of past revisions to keep; 0: all, until they are compacted on"
-            " request; none: only current values.",
+            "Number of past revisions to keep, or a time such as 1h; 0: all, until they"
+            " are compacted on request; none: only current values.",
             _history,
         ),
         _option(
@@ -414,6 +430,12 @@ class Options(usage.Options):
             str(1 << 30),
             "Limit of the history in bytes, if --history allows more and is not 0.",
             _amount(0, 10**15, "B"),
+        ),
+        _option(
+            "etcd-version",
+            VERSION,
+            "Release of etcd that this member reports to its clients.",
+            parse_version,
         ),
         _option(
             "low-space",
@@ -677,6 +699,8 @@ class Options(usage.Options):
         data_dir = self["data-dir"] or f"data/kvdb-{node_id}"
         listen_host = self["listen-host"] or read_url(self["cluster"][node_id])[1]
         access_file = self["access-file"]
+        history = self["history"]
+        is_by_time = isinstance(history, timedelta)
         return Settings(
             node_id=node_id,
             cluster=self["cluster"],
@@ -699,6 +723,7 @@ class Options(usage.Options):
             idle_seconds=self["idle-timeout"],
             max_connections=self["max-connections"],
             etcd_metrics=bool(self["etcd-metrics"]),
+            etcd_version=self["etcd-version"],
             strict_version=bool(self["strict-version"]),
             node=NodeSettings(
                 name=self["name"] or "",
@@ -710,7 +735,8 @@ class Options(usage.Options):
                 progress_seconds=self["watch-progress-interval"],
                 snapshot_count=self["snapshot-count"],
                 low_space_bytes=self["low-space"] << 20,
-                history_revisions=self["history"],
+                history_revisions=0 if is_by_time else history,
+                history_seconds=history.total_seconds() if is_by_time else 0.0,
                 history_bytes=self["history-bytes"],
             ),
         )

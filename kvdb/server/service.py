@@ -300,6 +300,7 @@ class HTTPService(Service):
             hosts=clients.hosts if checks_hosts else None,
             restricts_hosts=clients.restricts_hosts,
             has_probes=settings.etcd_probes,
+            etcd_version=settings.etcd_version,
             strict_version=settings.strict_version,
             origins=Origins(settings.allowed_origins),
         )

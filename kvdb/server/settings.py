@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
+from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
 from kvdb.server.listen_urls import Listener
@@ -61,6 +62,7 @@ class Settings:
     max_connections: int = MAX_CONNECTIONS
     etcd_metrics: bool = False
     strict_version: bool = False
+    etcd_version: str = VERSION
     room_for_connections: int | None = None
     client_urls: Sequence[Listener] = ()
     metrics_listeners: Sequence[Listener] = ()

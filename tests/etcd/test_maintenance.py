@@ -82,7 +82,7 @@ def test_status(api: Api, database: LocalDatabase) -> None:
         "raftIndex": "3",
         "raftTerm": "2",
         "raftAppliedIndex": "3",
-        "storageVersion": "3.5.0",
+        "storageVersion": "3.6.0",
         "dbSizeQuota": str(1 << 30),
     }
     assert [int(part) >= 0 for part in VERSION.split(".")] == [True] * 3

@@ -401,9 +401,17 @@ class Members(SynchronousTestCase):
         self.assertEqual(self.ask("GET", "/health").status, 503)
 
     def test_the_version_is_as_etcd_gives_it(self) -> None:
-        body = b'{"etcdserver":"3.5.30","etcdcluster":"3.5.0"}\n'
+        body = b'{"etcdserver":"3.6.16","etcdcluster":"3.6.0"}\n'
         strict = Server(RestSettings(strict_version=True))
         self.assertEqual(strict.ask("GET", "/version").body, body)
+
+    def test_another_version_can_be_reported(self) -> None:
+        server = Server(RestSettings(etcd_version="3.5.21"))
+        reported = json.loads(server.ask("GET", "/version").body)
+        status = json.loads(server.ask("POST", "/v3/maintenance/status", b"{}").body)
+        self.assertEqual([reported["etcdserver"], status["version"]], ["3.5.21"] * 2)
+        clusters = [reported["etcdcluster"], status["storageVersion"]]
+        self.assertEqual(clusters, ["3.5.0"] * 2)
 
     def test_health_checks_time_out_quickly(self) -> None:
         self.server.database.hold = True
