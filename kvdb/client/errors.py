@@ -8,10 +8,11 @@ out.  After any other error, nothing was done.
 from __future__ import annotations
 
 import enum
-import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final
+
+from kvdb.json_fields import parse_json
 
 
 class ClientError(Exception):
@@ -221,7 +222,7 @@ def _plain_text(headers: Mapping[str, str], body: bytes) -> str:
 
 def _problem(body: bytes) -> tuple[str, str]:
     try:
-        value = json.loads(body)
+        value = parse_json(body)
     except (ValueError, RecursionError):
         return "", ""
     if not isinstance(value, dict):

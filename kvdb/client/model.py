@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from attrs import frozen
 
 from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.client.errors import UnexpectedResponse
+from kvdb.json_fields import parse_json
 
 MAX_ID = MAX_MEMBER_ID
 """Its former name."""
@@ -331,7 +331,7 @@ class _Fields:
 def json_of(body: bytes, what: str, endpoint: str) -> Any:
     """@raise UnexpectedResponse: `body` is not valid JSON."""
     try:
-        return json.loads(body)
+        return parse_json(body)
     except (ValueError, RecursionError):
         raise UnexpectedResponse(
             f"invalid response for {what}: not valid JSON",

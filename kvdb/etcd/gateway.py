@@ -39,6 +39,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
 from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps, Turns
+from kvdb.json_fields import JSON_DECODER
 from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.etcd")
@@ -232,17 +233,16 @@ def values_of(body: bytes) -> Iterator[Any]:
     """
     The JSON values in a body, one after another.
 
-    @raise ValueError: it is not JSON, or has too many objects or values.
+    @raise ValueError: it is not JSON, has a name twice, or has too many values.
     """
     if body.count(b"{") > MAX_OBJECTS:
         raise TooManyValues(f"there are more than {MAX_OBJECTS} objects")
     if body.count(b",") > MAX_VALUES:
         raise TooManyValues(f"there are more than {MAX_VALUES} values")
     text = body.decode().strip()
-    decoder = json.JSONDecoder()
     at = 0
     while at < len(text):
-        value, at = decoder.raw_decode(text, at)
+        value, at = JSON_DECODER.raw_decode(text, at)
         yield value
         space = _SPACE.match(text, at)
         assert space is not None, "it may be empty"

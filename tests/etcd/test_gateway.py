@@ -375,3 +375,8 @@ def test_many_elements_become_json_in_several_turns(client: Client) -> None:
         turn.callback(None)
     assert len(turns) >= 3
     assert found[0].body == encode(json_of(answer))
+
+
+def test_a_name_that_occurs_twice_is_refused():
+    with pytest.raises(ValueError, match='"compare" occurs twice'):
+        list(values_of(b'{} {"compare": [{}], "compare": []}'))
