@@ -25,6 +25,7 @@ from kvdb.server.security import load_access, load_tls
 from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
+from kvdb.wal.data_directory import RealDirectories, why_unusable
 from kvdb.wal.filesystem import CannotLock, DirectoryInUse, hold_lock
 
 NO_OWNER: Final = (-1, -1)
@@ -225,6 +226,8 @@ def _check_directory(path: str, owner: tuple[int, int]) -> None:
     directory = Path(path) / "log"
     missing = [one for one in (directory, *directory.parents) if not one.exists()]
     try:
+        if why := why_unusable(RealDirectories(), path):
+            raise StartupError(f"--data-dir: {why}")
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if owner != NO_OWNER:
             for made in missing:
