@@ -129,7 +129,7 @@ class HTTP2Server(Generic[C]):
         """Close a connection that has exceeded `limit`, and log whose it was."""
         self.limit_hits.hit(limit)
         text = f"closed a connection from {connection.address}: see the limit {limit}"
-        self._warnings.warn(limit, text)
+        self._warnings.warn(limit.name, text)
         connection.cut()
 
     def accept(self) -> C:
