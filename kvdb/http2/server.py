@@ -128,8 +128,8 @@ class HTTP2Server(Generic[C]):
     def cut(self, connection: Connection, limit: Limit) -> None:
         """Close a connection that has exceeded `limit`, and log whose it was."""
         self.limit_hits.hit(limit)
-        text = f"closed a connection from {connection.address}: see the limit {limit}"
-        self._warnings.warn(limit.name, text)
+        text = f"closed a connection from {connection.address} (limit {limit.label})"
+        self._warnings.warn(limit.label, text)
         connection.cut()
 
     def accept(self) -> C:
