@@ -51,6 +51,11 @@ class Caller:
     certificate_name: str | None = None
     deadline: float | None = None
 
+    @property
+    def requires_leader(self) -> bool:
+        """Whether the call is to fail without a leader: `kvdb.etcd.required_leader`."""
+        return self.metadata.get("hasleader") == "true"
+
 
 @frozen(slots=True, eq=False)
 class LongResponse:

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.python.failure import Failure
 
@@ -164,6 +164,7 @@ class Observer:
             selection = self._backend.permissions.selection(
                 self._caller, self._queue.keys
             )
+            selection = evolve(selection, ends_in_outage=False)
             self._watch = self._backend.database.watch(selection, None, self)
             self._look()
 

@@ -2,7 +2,8 @@
 Errors of etcd's API: a code of gRPC, and a text.
 
 Clients recognize an error by its text, so the texts here are those of etcd, letter for
-letter.  A service raises `EtcdError`, mostly by one of the names below::
+letter.  A cause that etcd does not have gets a text of its own.  A service raises
+`EtcdError`, mostly by one of the names below::
 
     raise errors.key_not_found()
 
@@ -30,14 +31,12 @@ from kvdb.database import (
     QuorumAtRisk,
     Revoked,
     Stopping,
+    TimedOut,
     TooLong,
     Unavailable,
-    UnknownCredentials,
     UnknownMember,
 )
-from kvdb.health import Unhealthy
 from kvdb.http.responses import drop_tracebacks
-from kvdb.store.engine.base import EngineDamaged
 from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.etcd")
@@ -206,13 +205,21 @@ not_leader: Final = _named(Code.FAILED_PRECONDITION, "not leader")
 leader_changed: Final = _named(Code.UNAVAILABLE, "leader changed")
 stopped: Final = _named(Code.UNAVAILABLE, "server stopped")
 timed_out: Final = _named(Code.UNAVAILABLE, "request timed out")
-unhealthy: Final = _named(Code.UNAVAILABLE, "unhealthy cluster")
 
 
 def key_too_long(length: int, limit: int) -> EtcdError:
     """Etcd has no such limit."""
     text = f"etcdserver: the key has {length} bytes, the limit is {limit}"
     return EtcdError(Code.INVALID_ARGUMENT, text, limit=Limit.KEY_SIZE)
+
+
+def after_changes(reason: str) -> EtcdError:
+    """
+    A call has failed after it proposed a write.  The text does not begin with `reason`,
+    which by itself would tell the client that nothing was done.
+    """
+    text = f"etcdserver: changes may have been made, and then: {reason}"
+    return EtcdError(Code.UNAVAILABLE, text)
 
 
 def error_of(failure: Failure) -> EtcdError:
@@ -244,17 +251,22 @@ def _map(failure: Failure) -> EtcdError:
             return permission_denied()
         case TooLong():
             return request_too_large()
-        case OutcomeUnknown():
+        case OutcomeUnknown(__cause__=NoLeader()):
+            return after_changes("no leader")
+        case OutcomeUnknown(__cause__=Unavailable(limit=Limit() as limit) as cause):
+            refusal = after_changes(str(cause))
+            refusal.limit = limit
+            return refusal
+        case OutcomeUnknown() | TimedOut():
             return timed_out()
-        # Nothing was done in any of the next cases, so clients may retry.
+        # Nothing was done in any of the next cases, so clients may retry.  Go's
+        # client retries reads and watches by the code alone, and writes never.
         case Stopping():
             return stopped()
         case NoLeader():
             return no_leader()
-        case UnknownCredentials() | Unhealthy() | EngineDamaged():
-            return EtcdError(Code.UNAVAILABLE, f"etcdserver: {error}")
         case Unavailable():
-            return timed_out()
+            return EtcdError(Code.UNAVAILABLE, f"etcdserver: {error}")
         case CancelledError():
             return cancelled()
     log.failure("a call failed unexpectedly", failure)

@@ -165,6 +165,11 @@ class KeepAlive:
     _waiting: int = 0
     _is_closed: bool = False
 
+    @property
+    def has_writes_in_flight(self) -> bool:
+        """Whether a renewal has no outcome yet."""
+        return bool(self._waiting)
+
     def received(self, message: LeaseKeepAliveRequest) -> None:
         self._waiting += 1
         lease = unsigned(message.ID)

@@ -8,7 +8,7 @@ same from outside: its locks and elections and these exclude each other.
 
 Rules: a contender that gives up deletes its key; one whose lease ended while it waited
 has lost its place.  Once its key exists, no error says that nothing was done: deleting
-the key can fail too.
+the key can fail too.  It waits through an outage, unless its call requires a leader.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.logger import Logger
 
@@ -180,6 +180,7 @@ class Queue:
             if before is None:
                 break
             key = backend.permissions.selection(caller, one_key(before[0]))
+            key = evolve(key, ends_in_outage=caller.requires_leader)
             try:
                 yield deletion_of(backend.database, key, revision)
             except CompactedRevision:

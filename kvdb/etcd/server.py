@@ -20,10 +20,12 @@ from kvdb.etcd.locks import Locks
 from kvdb.etcd.maintenance import Maintenance
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.range_stream import RangeStream
+from kvdb.etcd.required_leader import RequiredLeader
 from kvdb.etcd.txn import Txn
 from kvdb.etcd.version import VERSION
 from kvdb.etcd.watch import Watches
 from kvdb.http.turns import Turns
+from kvdb.telemetry.limits import LimitHits
 
 
 def make_services(
@@ -34,6 +36,7 @@ def make_services(
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES,
     *,
     version: str = VERSION,
+    limit_hits: LimitHits | None = None,
 ) -> Services:
     """
     All methods that this node serves, by gRPC and JSON.
@@ -41,15 +44,16 @@ def make_services(
     @param guard: checks credentials; None without access control.
     @param max_key_bytes: the longest new key.
     @param version: the release of etcd that is reported.
+    @param limit_hits: counts the watches that a limit refuses; by default, a new one.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(database, clock, turns, permissions, max_key_bytes=max_key_bytes)
     keys = KV(backend)
-    return {
+    services = {
         **keys.services(),
         **RangeStream(keys).services(),
         **Txn(keys).services(),
-        **Watches(backend).services(),
+        **Watches(backend, limit_hits or LimitHits(clock)).services(),
         **Leases(backend).services(),
         **Locks(backend).services(),
         **Elections(backend).services(),
@@ -58,3 +62,4 @@ def make_services(
         **Maintenance(backend, version).services(),
         **Health(database, clock).services(),
     }
+    return RequiredLeader(database, clock).wrap(services)

@@ -13,16 +13,23 @@ Rules:
 * A client that does not read has its watches paused: they continue from the history.
 * A progress response is sent only when all watches of the stream have everything up to
   its revision, and none begins later: its client would resume it from there.
-* If this member cannot continue, the stream ends with an error after which clients
-  watch another member, except for those that asked to be told that there is no leader.
+* Requests take effect in the order in which they arrived.
+* A watch beyond a limit is refused alone.
+* An outage ends no stream, because many clients do not watch again (but see
+  `kvdb.etcd.required_leader`).  A watch that is created during one begins at this
+  member's revision, like a stale read.
+* If this member cannot follow the cluster, the stream ends with an error after which
+  clients watch another member.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import Factory, define, evolve, field, frozen
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
@@ -33,13 +40,13 @@ from kvdb.database import (
     DatabaseError,
     NoLeader,
     Revoked,
-    Selection,
+    TimedOut,
 )
 from kvdb.database import Watch as DatabaseWatch
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.calls import Caller, Responses, Services
-from kvdb.etcd.errors import error_of
+from kvdb.etcd.errors import EtcdError, error_of
 from kvdb.etcd.kv import key_value_of
 from kvdb.etcd.messages import (
     Event,
@@ -48,12 +55,22 @@ from kvdb.etcd.messages import (
     WatchRequest,
     WatchResponse,
 )
+from kvdb.health import Ability
+from kvdb.key_range import KeyRange
+from kvdb.telemetry.limits import Limit, LimitHits
 
 FRAGMENT_BYTES: Final = 3 << 19
 """Events in one response, if the client accepts fragments."""
 
 MAX_STREAM_WATCHES: Final = 10_000
 """Watches on one stream."""
+
+MAX_QUEUED_REQUESTS: Final = 20_000
+"""Requests of one stream that wait for a read barrier, or behind one that does.  One
+more ends the stream, since even a refusal would have to wait for its turn."""
+
+RETRY_SECONDS: Final = 0.1
+"""The pause before a new watch repeats a read barrier that has timed out."""
 
 PROGRESS_POLL_SECONDS: Final = 0.05
 """How often it is checked whether a requested progress response can be sent."""
@@ -63,6 +80,11 @@ NO_ID: Final = -1
 
 Kept = tuple[bool, bool, bool]
 """Which events a watch gets, and how: puts, deletions, with previous values."""
+
+
+def keys_of(request: WatchCreateRequest) -> KeyRange:
+    """The keys that a request selects; an empty key stands for the lowest one."""
+    return range_of(request.key or b"\0", request.range_end)
 
 
 def encode_events(changes: Sequence[Change], kept: Kept) -> list[bytes]:
@@ -107,6 +129,9 @@ class Watches:
     """See the head of this module."""
 
     backend: Backend
+    limit_hits: LimitHits = Factory(
+        lambda self: LimitHits(self.backend.clock), takes_self=True
+    )
     _last: dict[Kept, Encoded] = field(factory=dict)
 
     def services(self) -> Services:
@@ -149,6 +174,20 @@ class PastEvents:
 
 
 @define(slots=True, eq=False)
+class QueuedRequest:
+    """
+    A request that has not taken effect yet.
+
+    @ivar is_ready: it waits only for the requests before it.
+    @ivar refusal: why the watch that it asks for cannot be created.
+    """
+
+    message: WatchRequest
+    is_ready: bool = False
+    refusal: EtcdError | None = None
+
+
+@define(slots=True, eq=False)
 class WatchStream:
     """The `Requests` of one stream."""
 
@@ -158,7 +197,7 @@ class WatchStream:
     _by_id: dict[int, OneWatch] = field(factory=dict)
     _next_id: int = 0
     _progress: IDelayedCall | None = None
-    _creating: int = 0  # watches that wait for the barrier
+    _queue: deque[QueuedRequest] = field(factory=deque)
     _past: dict[OneWatch, PastEvents] = field(factory=dict)  # of this turn
     _sending: IDelayedCall | None = None
     _has_ended: bool = False
@@ -171,18 +210,33 @@ class WatchStream:
     # Requests.
 
     def received(self, message: WatchRequest) -> None:
+        if len(self._queue) >= MAX_QUEUED_REQUESTS:
+            raise errors.too_many_requests(limit=Limit.STREAM_WATCHES)
+        queued = QueuedRequest(message)
+        self._queue.append(queued)
         if message.HasField("create_request"):
-            self._create(message.create_request)
-        elif not self._creating:
-            self._control(message)
+            self._prepare(queued)
         else:
-            # Barriers end in the order in which they began.
-            barrier = self.backend.database.read_barrier()
-            barrier.addBoth(lambda _: self._control(message))
+            self._prepared(None, queued)
+
+    def _prepared(self, result: Failure | None, queued: QueuedRequest) -> None:
+        """Carry out the requests that are ready, in the order of their arrival."""
+        if isinstance(result, Failure):
+            if result.check(NoLeader, TimedOut):
+                self.backend.clock.callLater(RETRY_SECONDS, self._prepare, queued)
+                return
+            queued.refusal = error_of(result)
+        queued.is_ready = True
+        while self._queue and self._queue[0].is_ready:
+            first = self._queue.popleft()
+            if first.refusal is not None:
+                self._refuse(first.refusal)
+            elif first.message.HasField("create_request"):
+                self._begin(first.message.create_request)
+            else:
+                self._control(first.message)
 
     def _control(self, message: WatchRequest) -> None:
-        if self._has_ended:
-            return
         if message.HasField("cancel_request"):
             self._cancel(message.cancel_request.watch_id)
         elif message.HasField("progress_request") and self._progress is None:
@@ -198,6 +252,7 @@ class WatchStream:
         if self._sending is not None:
             self._sending.cancel()
             self._sending = None
+        self._queue.clear()
         self._past.clear()
         for watch in self._by_id.values():
             watch.cancel()
@@ -213,29 +268,30 @@ class WatchStream:
 
     # Creating and cancelling.
 
-    def _create(self, request: WatchCreateRequest) -> None:
-        keys = range_of(request.key or b"\0", request.range_end)
-        if not request.key and not request.range_end:
-            keys = range_of(b"\0", b"")
-        # The barrier lets a watch begin after everything that the client knows of.
-        barrier = self.backend.linearize(self._caller, [reads(keys)])
-        self._creating += 1
-        barrier.addBoth(self._created)
-        permissions = self.backend.permissions
-        selection = permissions.selection(self._caller, keys, request.prev_kv)
-        barrier.addCallbacks(lambda _: self._begin(request, selection), self._refuse)
-
-    def _created(self, result: Any) -> Any:
-        self._creating -= 1
-        return result
-
-    def _refuse(self, failure: Failure) -> None:
+    def _prepare(self, queued: QueuedRequest) -> None:
+        """Wait until a watch can begin, and check the client's right to it."""
         if self._has_ended:
             return
-        error = error_of(failure)
-        if error.code is errors.Code.UNAVAILABLE:
-            self._fail(failure)
+        backend, database = self.backend, self.backend.database
+        needs = [reads(keys_of(queued.message.create_request))]
+        ready: Deferred[Any]
+        if (
+            database.is_in_outage()
+            and database.health.allows(Ability.STALE_READ)
+            and database.members()  # a member that has yet to join has no accounts
+        ):
+            ready = maybeDeferred(backend.allow_stale, self._caller, needs)
+        else:
+            # The barrier lets a watch begin after everything that the client knows of.
+            ready = backend.linearize(self._caller, needs)
+        ready.addBoth(self._prepared, queued)
+
+    def _refuse(self, error: EtcdError) -> None:
+        """Refuse one watch, or end the stream if this member can serve none."""
+        if error.code is errors.Code.UNAVAILABLE and error.limit is None:
+            self._responses.fail(error)
             return
+        self._watches.limit_hits.hit(error.limit)
         # Go's client compares the whole, and begins anew if a token is invalid.
         self._send_refusal(error.status)
 
@@ -250,13 +306,11 @@ class WatchStream:
             )
         )
 
-    def _begin(self, request: WatchCreateRequest, selection: Selection) -> None:
-        if self._has_ended:
-            return
+    def _begin(self, request: WatchCreateRequest) -> None:
         if request.start_revision < 0:
             self._send_refusal(errors.compacted().text)
             return
-        keys = selection.keys
+        keys = keys_of(request)
         if keys.high is not None and keys.high <= keys.low:
             self._send_refusal("mvcc: watcher range is empty")
             return
@@ -264,6 +318,7 @@ class WatchStream:
             self._send_refusal("mvcc: duplicate watch ID provided on the WatchStream")
             return
         if len(self._by_id) >= MAX_STREAM_WATCHES:
+            self._watches.limit_hits.hit(Limit.STREAM_WATCHES)
             self._send_refusal(
                 f"a stream can have at most {MAX_STREAM_WATCHES} watches"
             )
@@ -280,6 +335,10 @@ class WatchStream:
         created = WatchResponse(header=header, watch_id=number, created=True)
         since = request.start_revision - 1 if request.start_revision > 0 else None
         watch.since = since or 0
+        selection = self.backend.permissions.selection(
+            self._caller, keys, request.prev_kv
+        )
+        selection = evolve(selection, ends_in_outage=False)
         try:
             watch.watch = database.watch(selection, since, watch)
         except CompactedRevision:
@@ -287,7 +346,7 @@ class WatchStream:
             self._responses.send(self._compacted(number))
             return
         except DatabaseError as error:
-            self._fail(Failure(error))
+            self._refuse(error_of(Failure(error)))
             return
         self._by_id[number] = watch
         self._responses.send(created)
@@ -325,8 +384,7 @@ class WatchStream:
     def _tell_progress(self) -> None:
         self._progress = None
         self._send_past()
-        # Barriers that fail may end in another order: a watch may yet be created.
-        if not self._creating and all(
+        if not self._queue and all(
             watch.watch.is_current for watch in self._by_id.values()
         ):
             header = self.backend.header()
@@ -340,11 +398,17 @@ class WatchStream:
 
     def tell(self, watch: OneWatch, changes: Sequence[Change]) -> None:
         """Send the events of one revision."""
-        encoded = self._watches.encoded(changes, watch.kept)
+        revision = changes[-1].revision
+        if self._responses.is_full:
+            # Other streams have filled the connection.  If each of thousands sent one
+            # more event, the connection would exceed its bound and be closed.
+            watch.pause()
+            watch.watch.position = revision - 1
+            return
+        encoded = self._watches.encoded(changes, self._kept(watch, revision))
         events = encoded.events
         if not events:
             return
-        revision = changes[-1].revision
         if watch.watch.is_current:
             if self._past:
                 self._send_past()
@@ -359,6 +423,19 @@ class WatchStream:
             self._send_past()
         elif self._sending is None:
             self._sending = self.backend.clock.callLater(0, self._send_past)
+
+    def _kept(self, watch: OneWatch, revision: int) -> Kept:
+        """
+        Past events at the compacted revision have no previous values, as in etcd, which
+        reads them from the revision before.
+        """
+        if (
+            watch.watch.is_current
+            or revision > self.backend.database.store.compacted_revision
+        ):
+            return watch.kept
+        puts, deletions, _ = watch.kept
+        return puts, deletions, False
 
     def _send_past(self) -> None:
         if self._sending is not None:
@@ -405,15 +482,7 @@ class WatchStream:
         elif isinstance(error, Revoked):
             self._cancel(watch.id, errors.permission_denied().status)
         elif not self._has_ended:
-            self._fail(Failure(error))
-
-    def _fail(self, failure: Failure) -> None:
-        wants_leader = self._caller.metadata.get("hasleader") == "true"
-        if failure.check(NoLeader) and not wants_leader:
-            # A client would not retry after the other.
-            self._responses.fail(errors.unhealthy())
-        else:
-            self._responses.fail(error_of(failure))
+            self._responses.fail(error_of(Failure(error)))
 
 
 @define(slots=True, eq=False)

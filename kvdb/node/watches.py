@@ -21,7 +21,9 @@ Rules:
   the newest at their start: no watch waits for readers that never catch up;
 * the changes delivered in one turn are bounded in number and in bytes; watches that
   did not get a change in that turn get it in the next;
-* a node that knows no leader ends its watches, since they would wait for nothing.
+* a paused watch waits for its reader indefinitely.  If its history was compacted in the
+  meantime, it ends when the reader returns;
+* in an outage, the watches that have asked for it end, since they wait for nothing.
 """
 
 from __future__ import annotations
@@ -47,6 +49,7 @@ from kvdb.store.command_codec import CommandType
 from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.record_codec import Event
 from kvdb.store.store import Store
+from kvdb.telemetry.limits import Limit
 
 MAX_WATCHES: Final = 20_000
 """Watches on one node."""
@@ -69,9 +72,6 @@ PROGRESS_SECONDS: Final = 10.0
 
 MAX_PROGRESS_PER_TICK: Final = 200
 """Progress notifications sent at one tick."""
-
-STALL_SECONDS: Final = 30.0
-"""Seconds that a reader may take for the data in its connection's buffers."""
 
 
 _Kind = TypeVar("_Kind", bytes, KeyRange)
@@ -122,7 +122,6 @@ class StoreWatch:
 
     @ivar position: everything that it selects was delivered up to this revision; while
         it is live, up to the newest.
-    @ivar since: when it was paused.
     """
 
     _watches: Watches
@@ -130,7 +129,6 @@ class StoreWatch:
     listener: WatchListener
     position: int
     state: WatchState = WatchState.BEHIND
-    since: float = 0.0
 
     @property
     def is_current(self) -> bool:
@@ -221,7 +219,8 @@ class Watches:
     See the head of this module.
 
     @ivar told_events: number of changes delivered, to all watches together.
-    @ivar ended_slow: number of watches ended because their reader was slow.
+    @ivar ended_slow: number of watches ended because they fell behind a compaction.
+    @ivar is_in_outage: whether the node has known no leader for too long; see `ticked`.
     """
 
     store: Store
@@ -229,6 +228,7 @@ class Watches:
     progress_seconds: float = PROGRESS_SECONDS
     told_events: int = 0
     ended_slow: int = 0
+    is_in_outage: bool = False
     _live: WatchIndex = field(factory=WatchIndex)
     _told: int = 0
     _behind: dict[StoreWatch, None] = field(factory=dict)
@@ -238,6 +238,7 @@ class Watches:
     _goal: int = 0
     _call: IDelayedCall | None = None
     _due: dict[StoreWatch, float] = field(factory=dict)
+    _ending_in_outage: dict[StoreWatch, None] = field(factory=dict)
     _leaderless_since: float | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -258,11 +259,14 @@ class Watches:
             raise Unavailable(
                 f"there are {MAX_WATCHES} watches on this member, which is the maximum",
                 "Ask another member, or watch a prefix instead of many keys.",
+                limit=Limit.WATCHES,
             )
         position = self.store.revision if since is None else since
         if position < self.store.history_start:
             raise CompactedRevision(self._forgotten(position))
         watch = StoreWatch(self, selection, listener, position)
+        if selection.ends_in_outage:
+            self._ending_in_outage[watch] = None
         self._place(watch)
         return watch
 
@@ -281,7 +285,6 @@ class Watches:
                 watch.position = max(watch.position, self._told)
             self._remove(watch)
             watch.state = WatchState.PAUSED
-            watch.since = self.clock.seconds()
             self._paused[watch] = None
 
     def resume(self, watch: StoreWatch) -> None:
@@ -294,6 +297,7 @@ class Watches:
         """Its reader is gone: deliver nothing more."""
         if watch.state is not WatchState.ENDED:
             self._remove(watch)
+            self._ending_in_outage.pop(watch, None)
             watch.state = WatchState.ENDED
 
     def _place(self, watch: StoreWatch) -> None:
@@ -420,30 +424,22 @@ class Watches:
         """
         Time has passed.
 
-        @param patience: seconds without a leader after which watches end.
+        @param patience: seconds without a leader after which the node is in an outage.
         """
         self.applied()  # a snapshot may have brought some
         now = self.clock.seconds()
         if has_leader:
             self._leaderless_since = None
+            self.is_in_outage = False
         elif self._leaderless_since is None:
             self._leaderless_since = now
         elif now - self._leaderless_since >= patience:
-            self.end_all(
-                NoLeader("this member knows no leader", "Watch another member.")
-            )
+            self.is_in_outage = True
+            error = NoLeader("this member knows no leader", "Watch another member.")
+            for watch in list(self._ending_in_outage):
+                if watch.state is not WatchState.ENDED:  # by another one's listener
+                    self._end(watch, error)
         self._tell_progress(now)
-        for watch in list(self._paused):
-            if now - watch.since < STALL_SECONDS:
-                break  # those behind it were paused later
-            self.ended_slow += 1
-            self._end(
-                watch,
-                Unavailable(
-                    f"the client has not read this stream for {STALL_SECONDS:.0f} s",
-                    "Read faster, or watch fewer keys.",
-                ),
-            )
 
     def _tell_progress(self, now: float) -> None:
         for _ in range(min(MAX_PROGRESS_PER_TICK, len(self._due))):

@@ -13,6 +13,7 @@ from kvdb.database import (
     NoSpace,
     OutcomeUnknown,
     Stopping,
+    TimedOut,
     TooLong,
     Unavailable,
 )
@@ -136,11 +137,8 @@ def test_a_serialized_response(server: Server) -> None:
         (NoSpace("x"), 8, b"etcdserver: mvcc: database space exceeded"),
         (TooLong("x"), 3, b"etcdserver: request is too large"),
         (OutcomeUnknown("x"), 14, b"etcdserver: request timed out"),
-        (
-            Unavailable("the leader did not respond"),
-            14,
-            b"etcdserver: request timed out",
-        ),
+        (TimedOut("the leader did not respond"), 14, b"etcdserver: request timed out"),
+        (Unavailable("9 writes are waiting"), 14, b"etcdserver: 9 writes are waiting"),
         (NoLeader("..."), 14, b"etcdserver: no leader"),
         (Stopping(), 14, b"etcdserver: server stopped"),
     ],

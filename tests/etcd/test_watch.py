@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.database import NoLeader, Selection, Stopping
+from kvdb.database import NoLeader, Selection, Stopping, TimedOut
 from kvdb.etcd import watch as watches
 from kvdb.etcd.calls import Caller
+from kvdb.etcd.errors import EtcdError
 from kvdb.etcd.messages import (
     Event,
     WatchCancelRequest,
@@ -20,8 +21,10 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.watch import PROGRESS_POLL_SECONDS, Watches
 from kvdb.key_range import ALL_KEYS
+from kvdb.node.watches import MAX_WATCHES
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
+from kvdb.telemetry.limits import Limit
 from tests.etcd.calling import Stream, backend_of
 from tests.support.local_database import LocalDatabase
 
@@ -248,8 +251,7 @@ def test_requested_progress_waits_for_a_watch_that_is_created(client: Client) ->
     client.create(b"a", start_revision=2)
     request = WatchRequest(progress_request=WatchProgressRequest())
     client.requests.received(request)
-    creating, waiting = client.database.held
-    waiting.errback(Stopping())
+    [creating] = client.database.held
     assert not client.responses()
     creating.callback(None)
     told = [one for one in client.responses() if not one.created]
@@ -268,16 +270,70 @@ def test_progress_of_single_watches(client: Client) -> None:
     assert client.events() == [(0, 1, [])]
 
 
-@pytest.mark.parametrize(
-    ("metadata", "text"),
-    [({}, "unhealthy cluster"), ({"hasleader": "true"}, "no leader")],
-)
-def test_without_a_leader(metadata: dict[str, str], text: str) -> None:
-    client = Client(**metadata)
+@pytest.mark.parametrize("error", [NoLeader("none"), TimedOut("late")])
+def test_a_barrier_that_times_out_is_repeated(client: Client, error: Exception) -> None:
+    client.database.failure = error
+    client.create(b"a", watch_id=5)
+    client.database.failure = None
+    client.create(b"b", watch_id=6)
+    client.cancel(5)
+    assert not client.responses()
+    client.clock.advance(watches.RETRY_SECONDS)
+    told = [(one.watch_id, one.created, one.canceled) for one in client.responses()]
+    assert told == [(5, True, False), (6, True, False), (5, False, True)]
+    assert client.stream.error is None
+
+
+def test_queued_requests_are_bounded(client: Client, monkeypatch) -> None:
+    monkeypatch.setattr(watches, "MAX_QUEUED_REQUESTS", 2)
+    client.database.hold = True
     client.create(b"a")
-    client.database.watches.end_all(NoLeader("this member knows no leader"))
-    assert client.stream.error is not None
-    assert client.stream.error.text == f"etcdserver: {text}"
+    client.cancel(0)
+    with pytest.raises(EtcdError, match="too many requests"):
+        client.cancel(0)
+
+
+def test_a_member_that_cannot_serve_watches_ends_the_stream(client: Client) -> None:
+    client.database.failure = Stopping()
+    client.create(b"a")
+    assert client.stream.error.text == "etcdserver: server stopped"
+
+
+def test_the_watch_beyond_the_limit_is_refused_alone(client, monkeypatch) -> None:
+    monkeypatch.setattr("kvdb.node.watches.MAX_WATCHES", 1)
+    client.create(b"a")
+    client.create(b"b")
+    _, refused = client.responses()
+    assert refused.created and refused.canceled and refused.watch_id == -1
+    assert "1 watches on this member" in refused.cancel_reason
+    assert client.service.limit_hits.counts == {Limit.WATCHES: 1}
+    client.database.write(Put(b"a", b"1"))
+    assert client.events() == [(0, 2, [(b"a", b"1")])]
+    assert client.stream.error is None
+
+
+def test_nothing_is_sent_or_lost_while_others_fill_the_connection(client) -> None:
+    client.create(b"a")
+    client.responses()
+    client.stream.is_full = True  # without a call of `pause`
+    client.database.write(Put(b"a", b"1"))
+    client.database.write(Put(b"a", b"2"))
+    assert not client.responses()
+    client.requests.resume()  # and it is full again before the history is read
+    assert not client.responses()
+    client.stream.is_full = False
+    client.requests.resume()
+    assert client.events() == [(0, 3, [(b"a", b"1"), (b"a", b"2")])]
+
+
+def test_no_previous_value_at_the_compacted_revision(client: Client) -> None:
+    for value in (b"1", b"2", b"3"):
+        client.database.write(Put(b"a", value))
+    client.database.write(Compact(3))
+    client.create(b"a", start_revision=3, prev_kv=True)
+    at, after = (event for one in client.responses() for event in one.events)
+    assert not at.HasField("prev_kv")
+    assert after.prev_kv.value == b"2"
 
 
 def test_a_cancellation_follows_its_creation(client: Client) -> None:
@@ -289,3 +345,7 @@ def test_a_cancellation_follows_its_creation(client: Client) -> None:
     created, cancelled = client.responses()
     assert created.created and cancelled.canceled
     assert not len(client.database.watches)
+
+
+def test_the_log_names_the_number_of_watches() -> None:
+    assert str(MAX_WATCHES) in Limit.WATCHES.value

@@ -204,20 +204,17 @@ class WatchesTests(SynchronousTestCase):
         self.assertEqual(slow.revisions, [2])
         self.assertEqual(fast.revisions, [2, 3, 4])
 
-    def test_a_stalled_watch_is_ended_with_a_reason(self) -> None:
+    def test_a_stalled_watch_waits_for_its_reader(self) -> None:
         world = self.world
         heard = world.listen()
         heard.capacity = 1
-        world.put(b"/a")
-        world.clock.advance(module.STALL_SECONDS - 1)
+        world.put(b"/a", b"/b")
+        world.clock.advance(3600)
         world.watches.ticked(True, 3)
-        self.assertIsNone(heard.end)
-        world.clock.advance(1)
-        world.watches.ticked(True, 3)
-        self.assertIsInstance(heard.end, Unavailable)
-        self.assertIn("has not read this stream", str(heard.end))
-        self.assertEqual(len(world.watches), 0)
-        self.assertEqual(world.watches.ended_slow, 1)
+        heard.capacity = 10
+        heard.watch.resume()
+        world.clock.advance(0)
+        self.assertEqual((heard.revisions, heard.end), ([2, 3], None))
 
     def test_a_watch_behind_compaction_is_ended(self) -> None:
         world = self.world

@@ -194,11 +194,23 @@ class WatchingTests(SynchronousTestCase):
         self.assertTrue(viewer.ended)
         self.assertTrue(viewer.talk.transport.disconnecting)
 
-    def test_a_stalled_reader_is_disconnected(self) -> None:
+    def test_a_stalled_reader_stays_connected(self) -> None:
         viewer = self.watch()
         viewer.talk.protocol.pauseProducing()
-        self.server.clock.advance(watches.STALL_SECONDS)
-        self.database.watches.ticked(True, 3)
+        self.put(b"/a")
+        for _ in range(200):
+            self.server.clock.advance(10)
+            self.database.watches.ticked(True, 3)
+        transport = viewer.talk.transport
+        self.assertFalse(transport.disconnecting or transport.disconnected)
+        viewer.talk.protocol.resumeProducing()
+        self.server.clock.advance(0)
+        self.assertEqual([name for name, _, _ in viewer.read()], ["ready", "put"])
+
+    def test_a_stalled_reader_is_disconnected_after_the_end(self) -> None:
+        viewer = self.watch()
+        viewer.talk.protocol.pauseProducing()
+        self.database.watches.end_all(Unavailable("this member is behind"))
         self.assertEqual(viewer.read()[-1][0], "end")
         self.assertFalse(viewer.talk.transport.disconnected)
         self.server.clock.advance(streaming.STREAM_LINGER_SECONDS)
