@@ -31,6 +31,10 @@ class NoLeader(Unavailable):
     """Nothing was done: this member knows no leader."""
 
 
+class TimedOut(Unavailable):
+    """Nothing was done: the leader did not respond in time."""
+
+
 class Stopping(Unavailable):
     """Nothing was done: this member is stopping."""
 
@@ -187,11 +191,14 @@ class Selection:
     @ivar replaced: whether changes include the record that they replaced.
     @ivar refusal: called with the reason when clients may have lost rights; returns the
         error that ends the watch, or None if it goes on.
+    @ivar ends_in_outage: whether the watch ends during an outage, so that its client
+        can move to another member; see `Database.is_in_outage`.
     """
 
     keys: KeyRange = ALL_KEYS
     replaced: bool = False
     refusal: Callable[[str], DatabaseError | None] = UnknownCredentials
+    ends_in_outage: bool = True
 
 
 class Position(NamedTuple):
@@ -421,6 +428,9 @@ class Database(Protocol):
 
     def status(self) -> NodeStatus:
         """This node's view; does not contact other members."""
+
+    def is_in_outage(self) -> bool:
+        """Whether this member has known no leader for longer than an election takes."""
 
     def is_ready(self) -> bool:
         """Whether clients should be sent to this member: see `Ability.READY`."""

@@ -63,7 +63,7 @@ from kvdb.wal.moves import Move
 log = Logger(namespace="kvdb.node")
 
 WATCH_PATIENCE: Final = 3
-"""Election timeouts without a leader until watches end."""
+"""Election timeouts without a leader after which a member is in an outage."""
 
 
 class NodeNetwork(Protocol):
@@ -402,6 +402,9 @@ class Node(PumpObserver):
             self.more_warnings(),
         )
         return node_status(self.pump, self.reports, warnings)
+
+    def is_in_outage(self) -> bool:
+        return self.watches.is_in_outage
 
     def is_ready(self) -> bool:
         return self.health.allows(Ability.READY)

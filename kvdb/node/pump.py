@@ -42,6 +42,7 @@ from kvdb.database import (
     NoLeader,
     NoSpace,
     Stopping,
+    TimedOut,
     TooLong,
     Unavailable,
 )
@@ -413,8 +414,10 @@ class Pump:
             return Unavailable(NOT_ADDED, RETRY)
         if self.leader == NO_NODE:
             return NoLeader(NO_LEADER, RETRY)
+        if self.gate.why_slow:
+            return Unavailable(self.gate.why_slow, RETRY)
         why = f"the leader, member {self.leader}, did not respond in time"
-        return Unavailable(self.gate.why_slow or why, RETRY)
+        return TimedOut(why, RETRY)
 
     # Inputs.
 

@@ -67,6 +67,9 @@ class Unreplicated(Database):
     def begin_stale_read(self) -> None:
         self.health.require(Ability.STALE_READ)
 
+    def is_in_outage(self) -> bool:
+        return self.watches.is_in_outage
+
     def new_lease_id(self) -> int:
         return self.random.getrandbits(63) or 1
 

@@ -53,7 +53,13 @@ def make_site(
     turns = Turns(clock)
     limit_hits = LimitHits(clock)
     services = make_services(
-        database, clock, turns, guard, longest_key, version=settings.etcd_version
+        database,
+        clock,
+        turns,
+        guard,
+        longest_key,
+        version=settings.etcd_version,
+        limit_hits=limit_hits,
     )
     context = Context(
         database=database,
@@ -61,7 +67,7 @@ def make_site(
         turns=turns,
         settings=settings,
         limit_hits=limit_hits,
-        gateway=Gateway(services, clock, turns),
+        gateway=Gateway(services, clock, turns, limit_hits),
         exposition=exposition,
         rates=rates,
     )
@@ -97,7 +103,7 @@ def make_site(
         reactor=clock,
     )
     site.is_urgent = partial(_is_urgent, settings.has_probes)
-    site.calls = calls = GrpcService(services, clock, turns)
+    site.calls = calls = GrpcService(services, clock, turns, limit_hits)
     http2 = HTTP2Server(
         HTTP2Connection,
         streams or BothAPIs(calls.begin, site),
@@ -106,6 +112,7 @@ def make_site(
         site.intake,
         site.unsent,
         settings.idle_seconds,
+        limit_hits,
     )
     database.add_batch_listener(http2)
     site.http2 = http2

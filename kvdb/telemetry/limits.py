@@ -58,9 +58,8 @@ class Limit(Enum):
     IDEMPOTENCY_KEY_SIZE = "refused an idempotency key that is too long"
 
     # Watches and backups.
-    WATCHES = "refused a watch: this member has too many"
+    WATCHES = "refused a watch: this member has 20000, which is the maximum"
     STREAM_WATCHES = "refused a watch: its stream has too many"
-    WATCH_STALL = "ended a watch whose client reads nothing"
     BACKUPS = "refused a backup: too many are in progress"
     BACKUP_STALL = "ended a backup whose client reads nothing"
 
@@ -86,7 +85,7 @@ class Limit(Enum):
     TLS_HANDSHAKE_TIME = "closed a connection whose TLS handshake is too slow"
 
     # HTTP/2.
-    HTTP2_STREAMS = "refused a stream: its connection has too many"
+    HTTP2_STREAMS = "refused a stream: its connection or this member has too many"
     HTTP2_FRAMES = "closed a connection for too many resets or control frames"
     HTTP2_REQUEST_MEMORY = "closed a connection: too many incomplete requests"
 

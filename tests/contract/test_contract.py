@@ -16,7 +16,8 @@ from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
 ACCESS = ("open", "file", "accounts")
 
 FAILURES = {
-    database.Unavailable: (503, Code.UNAVAILABLE, "request timed out"),
+    database.Unavailable: (503, Code.UNAVAILABLE, "the reason"),
+    database.TimedOut: (503, Code.UNAVAILABLE, "request timed out"),
     database.NoLeader: (503, Code.UNAVAILABLE, "no leader"),
     database.Stopping: (503, Code.UNAVAILABLE, "server stopped"),
     database.OutcomeUnknown: (504, Code.UNAVAILABLE, "request timed out"),

@@ -165,7 +165,7 @@ def test_slow_readers_are_limited(monkeypatch):
     assert isinstance(member.call(member.kv.range, request), Unavailable)
     stream = member.stream(request)
     member.finish()
-    assert stream.error.text == "etcdserver: request timed out"
+    assert f"{MAX_HELD_VIEWS} long reads are in progress" in stream.error.text
     assert len(member.store.open_ranges) == MAX_HELD_VIEWS
 
 

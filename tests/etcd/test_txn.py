@@ -122,7 +122,7 @@ def test_reads_share_one_long_read() -> None:
     assert counts == ["1", "2"]
     assert len(world.database.store.open_ranges) == len(others)
     world.database.store.open_ranges.add(object())  # type: ignore[arg-type]
-    assert world.txn(get(b"a", b"z")) == "etcdserver: request timed out"
+    assert f"{MAX_OPEN_RANGES} ranges are being read" in world.txn(get(b"a", b"z"))
     # A read of one key is none.
     done = world.txn(get(b"a"), put(b"a", b"2"), get(b"a"), get(b"a", revision=2))
     found = [one["response_range"]["kvs"][0] for one in done["responses"][::2]]
