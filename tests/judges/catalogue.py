@@ -275,7 +275,7 @@ JUDGES: Final = (
         "clientv3",
         partial(go, package="clientv3/integration", pattern=".", seconds=120),
         159,
-        148,
+        149,
     ),
     Judge(
         "e2e",
