@@ -49,6 +49,7 @@ from kvdb.access.secrets import (
     Hashed,
     hash_secret,
 )
+from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.access")
@@ -89,6 +90,8 @@ class TooManyFailures(AccessDenied):
     @ivar seconds: for how long.
     """
 
+    limit = Limit.WRONG_SECRETS
+
     def __init__(self, seconds: int) -> None:
         super().__init__("too many wrong secrets from this address")
         self.seconds = seconds
@@ -96,6 +99,10 @@ class TooManyFailures(AccessDenied):
 
 class TooBusy(Exception):
     """Too many secrets are waiting to be checked."""
+
+    def __init__(self, detail: str, limit: Limit | None = Limit.SECRET_CHECKS) -> None:
+        super().__init__(detail)
+        self.limit = limit
 
 
 @frozen(slots=True, eq=False)
@@ -310,7 +317,7 @@ class Guard:
         if isinstance(matches, Failure):
             error = matches
         elif generation != self._generation:
-            error = TooBusy("users or roles have just changed")
+            error = TooBusy("users or roles have just changed", limit=None)
         elif check.user is None or not matches:
             error = self._failed(digest, check.place, check.name)
         else:

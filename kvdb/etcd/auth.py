@@ -21,7 +21,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import ADMIN
 from kvdb.access.secrets import MAX_SECRET_BYTES
-from kvdb.etcd import errors
+from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.calls import Caller, Services
 from kvdb.etcd.errors import Code, EtcdError
@@ -250,7 +250,7 @@ class Auth:
         try:
             hashed = yield guard.hash(secret)
         except TooBusy as error:
-            raise errors.too_many_requests() from error
+            raise limit_errors.exhausted(error.limit, str(error)) from error
         return str(hashed).encode()
 
     # Tokens.
@@ -265,7 +265,7 @@ class Auth:
         try:
             yield guard.authenticate(request.name, request.password, caller.address)
         except (TooBusy, TooManyFailures) as error:
-            raise errors.too_many_requests() from error
+            raise limit_errors.exhausted(error.limit, str(error)) from error
         except AccessDenied as error:
             raise errors.authentication_failed() from error
         while not guard.token_key:

@@ -47,9 +47,6 @@ log = Logger(namespace="kvdb.etcd")
 ETCD_PREFIXES: Final = (b"/v3/", b"/v3beta/", b"/v3alpha/")
 """Addresses of the API; the last two are those of earlier releases of etcd."""
 
-MAX_BODY_BYTES: Final = 3 << 20
-"""The longest body: a message of the greatest length (`framing`) in Base64."""
-
 MAX_OBJECTS: Final = 10_000
 """How many JSON objects a body may have: each takes a few microseconds."""
 

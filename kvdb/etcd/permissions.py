@@ -24,7 +24,7 @@ from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.database import Selection
-from kvdb.etcd import errors
+from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.calls import Caller
 from kvdb.health import Ability, Health
 from kvdb.key_range import KeyRange
@@ -114,8 +114,8 @@ class Permissions:
 
 
 def _denied(failure: Failure) -> Failure:
-    if failure.check(TooBusy, TooManyFailures):
-        raise errors.too_many_requests()
+    if isinstance(error := failure.value, TooBusy | TooManyFailures):
+        raise limit_errors.exhausted(error.limit, str(error))
     if failure.check(AccessDenied):
         raise errors.invalid_auth_token()
     return failure

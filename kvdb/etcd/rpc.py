@@ -48,7 +48,14 @@ from kvdb.etcd.errors import (
     stopped,
     too_much_unsent,
 )
-from kvdb.etcd.framing import PREFIX, MessageReader, encode_text, frame, timeout_of
+from kvdb.etcd.framing import (
+    MAX_MESSAGE_BYTES,
+    PREFIX,
+    MessageReader,
+    encode_text,
+    frame,
+    timeout_of,
+)
 from kvdb.etcd.messages import METHODS, Method
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
@@ -133,6 +140,7 @@ class GrpcService:
     @ivar received_bytes, sent_bytes: of all messages.
     @param turns: shares the time for long responses between calls.
     @param limit_hits: counts the calls that a limit ends; by default, a new counter.
+    @param max_message_bytes: the longest accepted message, inflated.
     """
 
     def __init__(
@@ -141,7 +149,9 @@ class GrpcService:
         clock: IReactorTime,
         turns: Turns,
         limit_hits: LimitHits | None = None,
+        max_message_bytes: int = MAX_MESSAGE_BYTES,
     ) -> None:
+        self._max_message_bytes = max_message_bytes
         self.limit_hits = limit_hits or LimitHits(clock)
         self.clock = clock
         self.turns = turns
@@ -186,7 +196,7 @@ class GrpcService:
         caller = Caller(
             Metadata(head), stream.address, stream.certificate_name, deadline
         )
-        reader = MessageReader(encoding)
+        reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method
         if method.client_streaming or method.server_streaming:
             streaming = StreamingCall(self, stream, service, caller, reader, now)

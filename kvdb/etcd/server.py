@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.access.guard import Guard
 from kvdb.database import Database
 from kvdb.etcd.auth import Auth
-from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, Backend
+from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES, Backend
 from kvdb.etcd.calls import Services
 from kvdb.etcd.cluster import Cluster
 from kvdb.etcd.elections import Elections
@@ -35,6 +35,7 @@ def make_services(
     guard: Guard | None,
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES,
     *,
+    max_request_bytes: int = MAX_REQUEST_BYTES,
     version: str = VERSION,
     limit_hits: LimitHits | None = None,
 ) -> Services:
@@ -43,11 +44,19 @@ def make_services(
 
     @param guard: checks credentials; None without access control.
     @param max_key_bytes: the longest new key.
+    @param max_request_bytes: keys and values in one request.
     @param version: the release of etcd that is reported.
     @param limit_hits: counts the watches that a limit refuses; by default, a new one.
     """
     permissions = Permissions(guard, database.health)
-    backend = Backend(database, clock, turns, permissions, max_key_bytes=max_key_bytes)
+    backend = Backend(
+        database,
+        clock,
+        turns,
+        permissions,
+        max_request_bytes=max_request_bytes,
+        max_key_bytes=max_key_bytes,
+    )
     keys = KV(backend)
     services = {
         **keys.services(),

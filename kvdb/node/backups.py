@@ -16,6 +16,7 @@ from kvdb.store.backup import BackupHeader, backup_pieces
 from kvdb.store.etcd_snapshot import EtcdSnapshot
 from kvdb.store.snapshot import StoreSnapshot
 from kvdb.store.store import Store
+from kvdb.telemetry.limits import Limit
 from kvdb.wal.filesystem import DiskFull
 
 MAX_BACKUPS: Final = 2
@@ -110,6 +111,7 @@ class Backups:
             raise Unavailable(
                 f"{MAX_BACKUPS} backups of this member are open, which is the maximum",
                 "Retry when one has ended, or ask another member.",
+                limit=Limit.BACKUPS,
             )
         self.open += 1
 

@@ -44,6 +44,7 @@ from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.command_codec import join_commands
 from kvdb.store.commands import Outcome
 from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import Limit
 
 _QUEUED: Final = 0
 _UNKNOWN: Final = 2**64
@@ -147,6 +148,7 @@ class Proposals:
             raise Unavailable(
                 f"{len(self._queue)} writes are already waiting",
                 "Slow down, and retry.",
+                limit=Limit.WAITING_WRITES,
             )
         self._sequence += 1
         return self._sequence

@@ -85,6 +85,7 @@ from kvdb.store.engine.base import EngineError
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
 from kvdb.store.store_state import STORE_FORMAT
+from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.wal.log import WriteAheadLog
 
@@ -434,7 +435,7 @@ class Pump:
         if len(data) > NEVER_TOO_LONG:  # most are not: save a call
             excess = excess_of(command, data)
             if excess is not None:
-                caller.errback(TooLong(excess))
+                caller.errback(TooLong(excess, limit=Limit.COMMAND_SIZE))
                 return
         now = self.clock.seconds()
         is_long = type(command) is not Put and may_be_long(command)

@@ -27,6 +27,7 @@ from attrs import define, field
 
 from kvdb.database import Completion, Unavailable
 from kvdb.raft.messages import ReadState
+from kvdb.telemetry.limits import Limit
 
 MAX_WAITING: Final = 65_536
 """Waiting readers."""
@@ -75,6 +76,7 @@ class Reads:
             raise Unavailable(
                 f"{self._waiting} reads are already waiting",
                 "Slow down, or read with consistency=stale.",
+                limit=Limit.WAITING_READS,
             )
         self._waiting += 1
         self._gathering.append((now + self.timeout, caller))

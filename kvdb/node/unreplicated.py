@@ -26,6 +26,7 @@ from kvdb.store.command_codec import encode_command, join_commands
 from kvdb.store.commands import Command, Outcome
 from kvdb.store.limits import excess_of
 from kvdb.store.store import Store
+from kvdb.telemetry.limits import Limit
 
 
 def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcome:
@@ -33,7 +34,7 @@ def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcom
     index = store.applied_index + 1
     encoded = encode_command(1, index, time_ms, command)
     if excess := excess_of(command, encoded):
-        raise TooLong(excess)
+        raise TooLong(excess, limit=Limit.COMMAND_SIZE)
     [(_, _, outcome)] = store.apply([Entry(term, index, data=join_commands([encoded]))])
     return outcome
 

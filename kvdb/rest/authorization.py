@@ -53,11 +53,14 @@ def check_access(
             str(error),
             "Check the name and the secret before you retry.",
             {b"retry-after": b"%d" % error.seconds},
+            limit=error.limit,
         ) from error
     except AccessDenied as error:
         raise unauthorized(str(error)) from error
     except TooBusy as error:
-        raise Problem(503, str(error), "", {b"retry-after": b"1"}) from error
+        raise Problem(
+            503, str(error), "", {b"retry-after": b"1"}, limit=error.limit
+        ) from error
     check_right(principal, need)
     return principal  # type: ignore[no-any-return]
 

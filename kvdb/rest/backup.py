@@ -26,6 +26,7 @@ from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import consistency_of
 from kvdb.store.engine.base import EngineDamaged
+from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.rest")
 
@@ -50,7 +51,7 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         b"x-kvdb-revision": b"%d" % backup.revision,
         b"x-kvdb-cluster-id": b"%016x" % backup.cluster_id,
     }
-    begin = Sending(context.clock, backup).begin
+    begin = Sending(context.clock, backup, context.limit_hits).begin
     return StreamingResponse(headers, context.clock, begin, backup.close)
 
 
@@ -60,6 +61,7 @@ class Sending:
 
     _clock: IReactorTime
     _backup: Backup
+    _limit_hits: LimitHits
     _sink: Sink | None = None
     _call: IDelayedCall | None = None
     _stall: IDelayedCall | None = None
@@ -109,6 +111,7 @@ class Sending:
 
     def _abort(self) -> None:
         self._stall = None
+        self._limit_hits.hit(Limit.BACKUP_STALL)
         log.info(
             "a backup was aborted: its client read nothing for {s:g} s",
             s=BACKUP_STALL_SECONDS,

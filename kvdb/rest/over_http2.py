@@ -42,6 +42,7 @@ from kvdb.http2.stream import (
     StreamService,
     is_grpc,
 )
+from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.rest")
 
@@ -256,7 +257,11 @@ class StreamChannel:
             stream.end(())
         elif self._unread is None:
             clock = self.site.turns.clock
-            self._unread = clock.callLater(HTTP_UNREAD_SECONDS, self.abortConnection)
+            self._unread = clock.callLater(HTTP_UNREAD_SECONDS, self._end_unread)
+
+    def _end_unread(self) -> None:
+        self.site.limit_hits.hit(Limit.UNREAD_TIME)
+        self.abortConnection()
 
     def _regulate(self) -> None:
         if self._producer is None or self._paused == self._stream.is_full:

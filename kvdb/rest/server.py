@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.access.guard import Guard
 from kvdb.database import Database
 from kvdb.etcd.accounts import EnforcedAccounts
+from kvdb.etcd.framing import max_message_bytes
 from kvdb.etcd.gateway import Gateway
 from kvdb.etcd.rpc import GrpcService
 from kvdb.etcd.server import make_services
@@ -58,6 +59,7 @@ def make_site(
         turns,
         guard,
         longest_key,
+        max_request_bytes=settings.max_request_bytes,
         version=settings.etcd_version,
         limit_hits=limit_hits,
     )
@@ -103,7 +105,13 @@ def make_site(
         reactor=clock,
     )
     site.is_urgent = partial(_is_urgent, settings.has_probes)
-    site.calls = calls = GrpcService(services, clock, turns, limit_hits)
+    site.calls = calls = GrpcService(
+        services,
+        clock,
+        turns,
+        limit_hits,
+        max_message_bytes(settings.max_request_bytes),
+    )
     http2 = HTTP2Server(
         HTTP2Connection,
         streams or BothAPIs(calls.begin, site),

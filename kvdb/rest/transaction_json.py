@@ -20,11 +20,13 @@ from attrs import frozen
 
 from kvdb.access.rights import Need, Right
 from kvdb.api_limits import MAX_REVISION
+from kvdb.http.body_limit import value_limit
 from kvdb.http.responses import Problem
 from kvdb.key_range import KeyRange, one_key, with_prefix
 from kvdb.rest.json_bodies import bytes_field
-from kvdb.rest.parsing import lease_id_of
+from kvdb.rest.parsing import key_too_long, lease_id_of
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
+from kvdb.telemetry.limits import Limit
 
 MAX_OPERATIONS: Final = 128
 """Compares, and operations in each branch, as in etcd."""
@@ -85,7 +87,11 @@ def _each(
     if not isinstance(items, list):
         raise Problem(400, f"{name} must be a list")
     if len(items) > MAX_OPERATIONS:
-        raise Problem(400, f"{name} has more than {MAX_OPERATIONS} items")
+        raise Problem(
+            400,
+            f"{name} has more than {MAX_OPERATIONS} items",
+            limit=Limit.TRANSACTION_OPERATIONS,
+        )
     for number, item in enumerate(items):
         try:
             if not isinstance(item, dict):
@@ -93,7 +99,9 @@ def _each(
             yield parse(item)
         except Problem as problem:
             detail = f"{name}, item {number + 1}: {problem}"
-            raise Problem(problem.status, detail, problem.hint) from None
+            raise Problem(
+                problem.status, detail, problem.hint, limit=problem.limit
+            ) from None
 
 
 def _check_fields(fields: Mapping[str, Any], known: Sequence[str]) -> None:
@@ -161,12 +169,7 @@ class _Reader:
             if value is None:
                 raise Problem(400, "a put requires a value")
             if len(value) > self.max_value_bytes:
-                raise Problem(
-                    413,
-                    f"the value has {len(value)} bytes, the limit is"
-                    f" {self.max_value_bytes}",
-                    "The limit is the server's --max-value-bytes.",
-                )
+                raise value_limit(self.max_value_bytes).exceeded(len(value))
             lease = _lease_of(item["lease"]) if "lease" in item else 0
             return PutKey(keys.low, value, lease)
         _check_fields(item, (kind,))
@@ -190,9 +193,7 @@ class _Reader:
         if not given and (key is not None or right is Right.WRITE):
             raise Problem(400, f"{name} is empty")
         if len(given) > self.max_key_bytes:
-            raise Problem(
-                414, f"{name} has {len(given)} bytes, the limit is {self.max_key_bytes}"
-            )
+            raise key_too_long(name, given, self.max_key_bytes)
         keys = with_prefix(given) if key is None else one_key(given)
         self.needs.append(Need(right, keys))
         return keys

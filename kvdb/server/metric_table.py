@@ -28,6 +28,7 @@ from kvdb.node.status import alarms
 from kvdb.peer.peers import Peers, PeerStatus
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
+from kvdb.telemetry.limits import Limit
 from kvdb.wal.filesystem import Space
 
 COUNTER, GAUGE, HISTOGRAM = "counter", "gauge", "histogram"
@@ -369,6 +370,13 @@ METRICS: Final = (
         GAUGE,
         lambda s: len(s.site.open),
         "Number of open client connections.",
+    ),
+    Row(
+        "kvdb_limits_hit",
+        COUNTER,
+        lambda s: {limit.label: s.site.limit_hits.counts[limit] for limit in Limit},
+        "Number of requests refused, and streams or connections closed, by a limit.",
+        ["limit"],
     ),
     Row(
         "kvdb_log_lines_dropped",

@@ -27,6 +27,7 @@ from twisted.python import usage
 
 from kvdb import __version__
 from kvdb.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
+from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
@@ -43,7 +44,7 @@ from kvdb.server.preflight import (
     check_runner,
 )
 from kvdb.server.settings import Settings
-from kvdb.store.limits import MAX_KEY_BYTES
+from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 from kvdb.store.peer_urls import read_url, url_problem
 from kvdb.tls.settings import TLSFiles
 
@@ -419,6 +420,12 @@ class Options(usage.Options):
             _amount(1, MAX_VALUE_BYTES, "B"),
         ),
         _option(
+            "max-request-bytes",
+            str(MAX_REQUEST_BYTES),
+            "Largest request to etcd's API, in bytes of keys and values.",
+            _amount(1, MAX_STORED_BYTES, "B"),
+        ),
+        _option(
             "history",
             "100000",
             "Number of past revisions to keep, or a time such as 1h; 0: all, until they"
@@ -715,6 +722,7 @@ class Options(usage.Options):
             etcd_probes=bool(self["etcd-probes"]),
             max_key_bytes=self["max-key-bytes"],
             max_value_bytes=self["max-value-bytes"],
+            max_request_bytes=self["max-request-bytes"],
             tls=self._tls(""),
             peer_tls=self._tls("peer-"),
             access_file=access_file and str(Path(access_file).absolute()),

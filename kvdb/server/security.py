@@ -38,6 +38,7 @@ from kvdb.server.host import Host
 from kvdb.server.listen_urls import Listener, is_loopback, is_unspecified
 from kvdb.server.settings import Settings
 from kvdb.store.peer_urls import read_url
+from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls.reload import (
     MAX_ACCESS_FILE_BYTES,
@@ -185,7 +186,9 @@ class Security(Service):
         # Proxies offer both and pass gRPC on with the one selected, which only works
         # with HTTP/2.  The HTTP API is served over either.
         protocols = () if site.http2 is None else (b"h2", b"http/1.1")
-        return self._server(self.tls, named, site, what, _plain_client, protocols)
+        return self._server(
+            self.tls, named, site, what, _plain_client, protocols, site.limit_hits
+        )
 
     def trusts_its_machine(self, listener: Listener) -> bool:
         """Whether a client port is protected only by being on the loopback: then web
@@ -246,6 +249,7 @@ class Security(Service):
         what: str,
         plain_response: Callable[[bytes], bytes],
         protocols: Sequence[bytes] = (),
+        limit_hits: LimitHits | None = None,
     ) -> IProtocolFactory:
         from kvdb.tls.transport import Server
 
@@ -258,6 +262,7 @@ class Security(Service):
             what,
             plain_response,
             protocols,
+            limit_hits,
         )
 
     def expiries(self) -> Iterator[tuple[str, float]]:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
+from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
@@ -58,6 +59,7 @@ class Settings:
     access_file: str | None = None
     allowed_hosts: Sequence[str] = ()
     allowed_origins: Sequence[str] = ()
+    max_request_bytes: int = MAX_REQUEST_BYTES
     idle_seconds: int = SERVER_IDLE_SECONDS
     max_connections: int = MAX_CONNECTIONS
     etcd_metrics: bool = False

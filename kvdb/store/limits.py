@@ -52,7 +52,8 @@ key.  `--max-key-bytes` is at most this."""
 MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
 """The longest value, and the most that `--max-request-bytes` may allow in one request.
 The rest of an entry is for the encoding of a transaction with the most operations.
-Every release can carry such an entry, and the pair that it stores."""
+Every release can carry such an entry, and the pair that it stores; but a leader of an
+earlier release may drop a forwarded write with a value over 8 MiB."""
 
 MAX_NAME_BYTES: Final = 256
 """The longest name of a user or role: a user has up to 10,000 roles in one pair."""

@@ -20,6 +20,7 @@ from attrs import define, field
 
 from kvdb.store.engine.base import Engine, Pair, View
 from kvdb.store.errors import Unavailable
+from kvdb.telemetry.limits import Limit
 
 MAX_HELD_VIEWS: Final = 256
 """Views that slow readers may hold.  Readers that share a view count once."""
@@ -118,6 +119,7 @@ class SharedViews:
             raise Unavailable(
                 f"{MAX_HELD_VIEWS} long reads are in progress, which is the maximum",
                 "Retry, or ask another member.",
+                limit=Limit.HELD_VIEWS,
             )
         self._held.add(view)
 

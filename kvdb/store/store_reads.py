@@ -30,6 +30,7 @@ from kvdb.store.releases import STORE_FORMATS
 from kvdb.store.shared_views import SharedViews
 from kvdb.store.transaction import Transaction
 from kvdb.store.transactor import transact
+from kvdb.telemetry.limits import Limit
 
 MAX_OPEN_RANGES: Final = 65_536
 """Reads of ranges in flight, from which on further ones are refused.  They share the
@@ -238,6 +239,7 @@ class StoreReads:
             raise Unavailable(
                 f"{MAX_OPEN_RANGES} ranges are being read, which is the maximum",
                 "Retry, or ask another member.",
+                limit=Limit.OPEN_RANGES,
             )
 
     def open_range_before(self, revision: int) -> RangeView:

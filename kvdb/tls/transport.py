@@ -38,6 +38,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvdb.certificates import connection_to, shown_names, valid_for
+from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls import reasons
 from kvdb.tls.files import Material
@@ -251,6 +252,8 @@ class AcceptedTLS(Secured):
     def _late(self) -> None:
         if not self.established:
             self.fault = self.fault or f"not complete after {HANDSHAKE_SECONDS:g} s"
+            if self.factory.limit_hits is not None:
+                self.factory.limit_hits.hit(Limit.TLS_HANDSHAKE_TIME)
             self.abortConnection()
 
     def _plain(self, data: bytes) -> None:
@@ -268,6 +271,7 @@ class Server(SecuredFactory):
     @ivar what: what listens, for the log.
     @ivar plain_response: makes the response to a client that begins with these bytes,
         which are not TLS.
+    @ivar limit_hits: counts handshakes that take too long; None on the peer port.
     @param protocols: what is spoken over TLS, the preferred one first (ALPN, RFC 7301);
         clients that offer none of them are accepted.
     """
@@ -284,9 +288,11 @@ class Server(SecuredFactory):
         what: str,
         plain_response: Callable[[bytes], bytes],
         protocols: Sequence[bytes] = (),
+        limit_hits: LimitHits | None = None,
     ) -> None:
         super().__init__(self, False, wrapped, clock)
         self.what = what
+        self.limit_hits = limit_hits
         self.plain_response = plain_response
         self._material = material
         self._client_cert_auth = client_cert_auth

@@ -156,6 +156,7 @@ class OptionsTests(SynchronousTestCase):
             (["--request-timeout", "soon"], "--request-timeout: 'soon'"),
             (["--request-timeout", "0"], "--request-timeout: '0'"),
             (["--max-value-bytes", "999999999"], "--max-value-bytes"),
+            (["--max-request-bytes", "16MiB"], "--max-request-bytes"),
             (["--data-dir", ""], "--data-dir: must not be empty"),
             (["--listen-host="], "--listen-host: must not be empty"),
             (["--name="], "--name: '' is not a name"),

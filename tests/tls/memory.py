@@ -13,6 +13,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls.files import Material, load
 from kvdb.tls.reload import RealFiles, Reloadable
@@ -103,6 +104,7 @@ class Listening:
             "the port",
             plain_response,
             protocols,
+            LimitHits(self.clock),
         )
 
     @property

@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.certificates import valid_for
+from kvdb.telemetry.limits import Limit
 from kvdb.tls import reasons
 from kvdb.tls.transport import HANDSHAKE_SECONDS, TLS_CLOSE_SECONDS, names_of
 from tests.support.certificates import CLIENT, DAY, SERVER, Authority
@@ -226,6 +227,7 @@ def test_unfinished_handshake(authority: Authority) -> None:
         assert wire.aborted
         drop((protocol, wire))
         assert within(protocol).lost is not None
+    assert listening.factory.limit_hits.counts == {Limit.TLS_HANDSHAKE_TIME: 2}
     assert listening.said.endswith(
         "handshake with 192.168.1.1 failed: not complete after 10 s"
     )

@@ -1,0 +1,61 @@
+"""`--max-request-bytes` moves every limit on the size of a request to etcd's API."""
+
+import json
+from base64 import b64encode
+
+import pytest
+
+from kvdb.etcd.errors import Code
+from kvdb.etcd.framing import PREFIX, max_message_bytes
+from kvdb.etcd.messages import PutRequest, TxnRequest
+from kvdb.rest.context import RestSettings
+from kvdb.store.limits import MAX_STORED_BYTES
+from kvdb.telemetry.limits import Limit
+from tests.etcd.streams import call
+from tests.support.local_database import Server
+
+SIZES = [20_000, MAX_STORED_BYTES]
+PUT = "etcdserverpb.KV/Put"
+
+
+def status_of(server, site, method, request):
+    made = call(site.calls.begin, method).say(request)
+    made.handler.half_closed()
+    server.clock.advance(0)
+    return made.stream.status
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_put_over_grpc(size):
+    server = Server(RestSettings(max_request_bytes=size))
+    site, value = server.site(), bytes(size - 1)
+    assert status_of(server, site, PUT, PutRequest(key=b"k", value=value)) == Code.OK
+    assert server.database.store.get(b"k").value == value
+    longer = PutRequest(key=b"kk", value=value)
+    assert status_of(server, site, PUT, longer) == Code.INVALID_ARGUMENT
+    made = call(site.calls.begin, PUT)
+    made.handler.received(PREFIX.pack(0, max_message_bytes(size) + 1))
+    assert made.stream.status == Code.RESOURCE_EXHAUSTED
+    assert site.limit_hits.counts == {Limit.REQUEST_SIZE: 2}
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_put_in_json(size):
+    server = Server(RestSettings(max_request_bytes=size))
+    for length, status in ((size - 1, 200), (size, 400)):
+        body = {"key": "aw==", "value": b64encode(bytes(length)).decode()}
+        reply = server.ask("POST", "/v3/kv/put", json.dumps(body).encode())
+        assert reply.status == status
+
+
+def test_the_largest_transaction_fits_an_entry():
+    server = Server(RestSettings(max_request_bytes=MAX_STORED_BYTES))
+    compares = [{"key": b"c%d" % n} for n in range(64)]
+    nested = [{"request_txn": {"compare": compares}}] * 61
+    request = TxnRequest(success=[*nested, {"request_put": {"key": b"k"}}])
+    put = request.success[-1].request_put
+    put.value = bytes(MAX_STORED_BYTES - 100_000)
+    put.value += bytes(MAX_STORED_BYTES - request.ByteSize())
+    assert request.ByteSize() == MAX_STORED_BYTES
+    assert status_of(server, server.site(), "etcdserverpb.KV/Txn", request) == Code.OK
+    assert server.database.store.get(b"k").value == put.value
