@@ -39,7 +39,10 @@ def client(cluster: FakeCluster) -> Iterator[Client]:
 
 @pytest.mark.slow
 def test_the_types_are_correct(tmp_path: Path) -> None:
-    programs = ["\n".join(python_blocks("recipes.md")), *python_blocks("frameworks.md")]
+    programs = [
+        "\n".join(python_blocks("recipes.md")),
+        *python_blocks("python-client.md")[-5:],
+    ]
     paths = [tmp_path / f"program_{number}.py" for number in range(len(programs))]
     for path, program in zip(paths, programs, strict=True):
         path.write_text(program)

@@ -1,5 +1,5 @@
 """
-The programs in docs/using/frameworks.md with real members: each continues when the
+The programs in docs/using/python-client.md with real members: each continues when the
 member that it talks to, the leader, is killed.
 """
 
@@ -19,7 +19,7 @@ from tests.support import ROOT
 from tests.support.pages import python_blocks
 from tests.support.processes import LocalCluster, Process, local_cluster
 
-ASYNCIO, FASTAPI, FLASK, *_ = python_blocks("frameworks.md")
+ASYNCIO, FASTAPI, FLASK, *_ = python_blocks("python-client.md")[-5:]
 
 FORKS: Final = """
 import os
@@ -67,7 +67,7 @@ def leader(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[P
 
 def app_of(program: str) -> Any:
     names: dict[str, Any] = {"__name__": "program"}
-    exec(compile(program, "frameworks.md", "exec", dont_inherit=True), names)
+    exec(compile(program, "python-client.md", "exec", dont_inherit=True), names)
     return names["app"]
 
 
