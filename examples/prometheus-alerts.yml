@@ -1,4 +1,4 @@
-# Alerts for a cluster with the job name "kvdb"; see docs/operating/metrics.md.
+# Alerts for a cluster with the job name "kvdb"; see docs/operating/monitoring.md.
 #
 #   rule_files: [prometheus-alerts.yml]
 groups:

@@ -1,11 +1,11 @@
-"""The commands of docs/operating/operations.md, from the backup to the recovery."""
+"""The commands of docs/operating/backup-and-recovery.md, from the backup to the recovery."""
 
 from __future__ import annotations
 
 from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, steps_of
 
-PAGE = "docs/operating/operations.md"
+PAGE = "docs/operating/backup-and-recovery.md"
 
 SECTIONS = (
     "Backups",
@@ -16,7 +16,7 @@ SECTIONS = (
 
 
 def test_each_procedure_does_what_the_page_says(shell: Shell) -> None:
-    exports = steps_of("docs/operating/procedures.md", "Starting a cluster")
+    exports = steps_of("docs/operating/cluster.md", "Starting a cluster")
     exports = [step for step in exports if step.command.startswith("export")]
     shell.type(exports)
     start = [

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/procedures.md, on one cluster, from start to end."""
+"""The commands of docs/operating/cluster.md, on one cluster, from start to end."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.etcd.real_etcd import etcd_member
 from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, matches, steps_of
 
-PAGE = "docs/operating/procedures.md"
+PAGE = "docs/operating/cluster.md"
 TEN_MINUTES = "docs/operating/secured-cluster.md"
 
 SECTIONS = (
