@@ -179,6 +179,10 @@ class ServedStream:
         self._since = connection.server.now
 
     @property
+    def connection(self) -> HTTP2Connection:
+        return self._connection
+
+    @property
     def address(self) -> str:
         return self._connection.address
 

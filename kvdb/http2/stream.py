@@ -26,7 +26,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Final, Protocol
 
 Headers = Sequence[tuple[bytes, bytes]]
@@ -103,6 +103,10 @@ class Stream(Protocol):
         unsent, or `CONNECTION_FULL_BYTES` of all on the connection.  If so,
         `StreamHandler.writable` is called later.
         """
+
+    @property
+    def connection(self) -> Hashable:
+        """A value that is equal for the streams of one connection."""
 
     @property
     def is_congested(self) -> bool:

@@ -13,6 +13,7 @@ Rules:
 * Where HTTP/1.1 closes or aborts the connection, only the stream ends: a proxy carries
   the requests of many clients on one connection.
 * A complete request waits while the reactor's turn is over or the connection is full.
+* A long response to a read needs a reservation (`kvdb.http.response_room`).
 * The head of a request counts as held until its stream ends, and a long body is
   admitted like a long message of gRPC.
 * What the stream has no room for waits here and counts in `Site.unsent_streams`.
@@ -26,13 +27,16 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import field, frozen
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.http.body_quota import SHORT_BODY_BYTES
+from kvdb.http.response_room import Reservation, ResponseRoom
 from kvdb.http.site import HTTP_UNREAD_SECONDS, Site
 from kvdb.http2.stream import (
     FULL_BYTES,
@@ -53,6 +57,9 @@ Otherwise a client that asks for many long values at once would exhaust the quot
 _SHORT_HEAD_BYTES: Final = 2 << 10
 """The longest head that does not count as held: the limits on streams bound these."""
 
+_SHORT_RESPONSE_BYTES: Final = 1 << 10
+"""The longest response that needs no reservation even on a full connection."""
+
 
 @frozen(slots=True)
 class BothAPIs:
@@ -60,11 +67,12 @@ class BothAPIs:
 
     _calls: StreamService
     _site: Site
+    _room: ResponseRoom = field(factory=ResponseRoom)
 
     def __call__(self, stream: Stream) -> StreamHandler:
         if is_grpc(stream.headers):
             return self._calls(stream)
-        channel = StreamChannel(self._site, stream)
+        channel = StreamChannel(self._site, stream, self._room)
         channel.begin()
         return channel
 
@@ -107,13 +115,15 @@ class StreamChannel:
     _request: Any = None  # until it is answered or the client is gone
     _producer: Any = None
     _unread: IDelayedCall | None = None
+    _reservation: Reservation | None = None
     _announced = False  # the stream knows how long the body may be
     _due = False  # the request is complete, and waits to be handled
     _paused = False  # the producer
     _over = False  # the stream has ended
     _unsent_bytes = 0
 
-    def __init__(self, site: Site, stream: Stream) -> None:
+    def __init__(self, site: Site, stream: Stream, room: ResponseRoom) -> None:
+        self._room = room
         self.site = self.factory = site
         self.transport: Any = self
         self._stream = stream
@@ -207,6 +217,25 @@ class StreamChannel:
         return False
 
     # The response.
+
+    def wait_for_room(self, length: int) -> Deferred[None] | None:
+        """
+        Reserve room for a response of `length` bytes; to be called at most once.
+
+        @return: None if the response can be written now, else what fires when it can.
+        """
+        longest = _SHORT_RESPONSE_BYTES if self._stream.is_full else FULL_BYTES
+        if self._over or length <= longest:
+            return None
+        self._reservation = self._room.reserve(self._stream.connection, length)
+        granted = self._reservation.granted
+        if granted.called:
+            return None
+        # Room is granted while another stream is sending, which must finish first.
+        return granted.addCallback(self._in_next_turn)
+
+    def _in_next_turn(self, _: None) -> Deferred[None]:
+        return deferLater(self.site.turns.clock, 0)
 
     def writeHeaders(
         self, version: bytes, code: bytes, reason: bytes, headers: Any
@@ -303,6 +332,9 @@ class StreamChannel:
         self._over = True
         self.transport = None  # a cycle would be left to the garbage collector
         self._unsent.clear()
+        reservation, self._reservation = self._reservation, None
+        if reservation is not None:
+            self._room.release(reservation)
         self.site.unsent_streams.release(self)
         if self._due:
             self._due = False

@@ -23,6 +23,7 @@ from twisted.web.server import Request
 from kvdb.access.guard import Guard
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.etcd.gateway import ETCD_PREFIXES
 from kvdb.http.checks import (
     READS,
     check_expect,
@@ -50,6 +51,7 @@ from kvdb.rest.endpoints import (
     methods_of,
 )
 from kvdb.rest.fast_path import KEY_ROUTE
+from kvdb.rest.over_http2 import StreamChannel
 from kvdb.rest.parsing import is_reserved, target_path
 from kvdb.rest.probes import is_etcd_probe
 from kvdb.telemetry.limits import LimitHits
@@ -87,13 +89,34 @@ class API:
             endpoint = endpoint_of(request.method, path, self.has_probes)
         except Problem:
             endpoint = None  # `_handle` reports it
-        done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
-        if endpoint is not None and endpoint.label != KEY_ROUTE:
-            done.addCallback(self._compress, request)
+        done = self._make(request, endpoint)
+        channel: Any = request.channel
+        if isinstance(channel, StreamChannel) and _is_repeatable(request):
+            done.addCallback(self._when_there_is_room, channel, request, endpoint)
         if request.uri == b"/" and request.method in READS:
             done.addErrback(_to_dashboard, request, self.context.limit_hits)
         done.addErrback(response_to, self.context.limit_hits)
         return done.addCallback(partial(_deliver, request))
+
+    def _make(self, request: Request, endpoint: Endpoint | None) -> Deferred[Any]:
+        done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
+        if endpoint is not None and endpoint.label != KEY_ROUTE:
+            done.addCallback(self._compress, request)
+        return done
+
+    def _when_there_is_room(
+        self, made: Any, channel: StreamChannel, request: Any, endpoint: Endpoint | None
+    ) -> Any:
+        """
+        Drop a response that has no room, and make it again once it has.  Its length is
+        not known earlier.
+        """
+        if not isinstance(made, Response):
+            return made
+        room = channel.wait_for_room(len(made.body))
+        if room is None:
+            return made
+        return room.addCallback(lambda _: self._make(request, endpoint))
 
     def _compress(self, made: Any, request: Any) -> Any:
         """Compress the response if that pays."""
@@ -172,6 +195,14 @@ class API:
             raise Problem(404, "address not found")
         more = self.origins.preflight(request, methods)
         return Response(204, headers={b"allow": methods, **more})
+
+
+_RANGES: Final = frozenset(prefix + b"kv/range" for prefix in ETCD_PREFIXES)
+
+
+def _is_repeatable(request: Request) -> bool:
+    """Whether a request only reads, so that it may be handled twice."""
+    return request.method == b"GET" or request.uri in _RANGES
 
 
 def _refuse(has_probes: bool, request: ApiRequest) -> Handled:

@@ -80,7 +80,7 @@ class Limit(Enum):
     BODY_SIZE = "refused a body that is too long"
     BODY_MEMORY = "refused a request: the memory for bodies is exhausted"
     ARRIVAL_TIME = "refused a request that arrived too slowly"
-    UNSENT_MEMORY = "closed a connection: too many responses are unsent"
+    UNSENT_MEMORY = "closed a connection or stream: too many responses are unsent"
     UNREAD_TIME = "closed a connection or stream whose client reads nothing"
     TLS_HANDSHAKE_TIME = "closed a connection whose TLS handshake is too slow"
 

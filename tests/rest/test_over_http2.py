@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvdb.http import unsent
+from kvdb.http import response_room, unsent
 from kvdb.http.site import HTTP_UNREAD_SECONDS
 from kvdb.http2 import connection
 from kvdb.http2.stream import CANCEL, FULL_BYTES, INTERNAL_ERROR
@@ -222,6 +222,53 @@ def test_a_congested_connection_waits_instead_of_exhausting_the_quota(server, cl
     client.protocol.resumeProducing()
     client.exchange()
     assert client.responses[3].body == bytes(MIB)
+
+
+@pytest.mark.parametrize("length", [MIB // 8, MIB // 32])
+def test_reads_that_one_barrier_releases_all_arrive(
+    server, client, monkeypatch, length
+):
+    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", MIB // 2)
+    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB // 4)
+    monkeypatch.setattr(connection, "CONNECTION_FULL_BYTES", MIB // 8)
+    ask(client, "PUT", "/a", bytes(length))
+    server.database.hold = True
+    responses = [ask(client, "GET", "/a") for _ in range(40)]
+    server.database.hold = False
+    for barrier in server.database.held:
+        barrier.callback(None)
+    client.exchange()
+    assert [(one.code, len(one.body)) for one in responses] == [(None, length)] * 40
+    assert not server.site.limit_hits.counts
+
+
+def test_ranges_of_the_gateway_wait_for_room_too(server, client, monkeypatch):
+    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", MIB // 2)
+    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB // 4)
+    ask(client, "PUT", "/a", bytes(MIB // 8))
+    client.reads = False
+    body = b'{"key": "L2E="}'
+    responses = [ask(client, "POST", "/v3/kv/range", body) for _ in range(20)]
+    client.reads = True
+    client.read()
+    client.exchange()
+    assert [one.code for one in responses] == [None] * 20
+    assert all(json.loads(one.body)["count"] == "1" for one in responses)
+
+
+def test_reads_that_wait_for_room_hold_back_nobody_else(server, client, monkeypatch):
+    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB)
+    ask(client, "PUT", "/a", bytes(MIB))
+    client.reads = False
+    first, second, third = (begin(client, "GET", "/a") for _ in range(3))
+    assert not client.responses[second].headers
+    assert status(ask(client, "GET", "/b")) == 404
+    assert ask(Client(server).exchange(), "GET", "/a").body == bytes(MIB)
+    client.h2.reset_stream(second, CANCEL)
+    client.h2.reset_stream(first, CANCEL)
+    client.reads = True
+    client.read()
+    assert client.exchange().responses[third].body == bytes(MIB)
 
 
 def test_a_request_beyond_the_limit_on_streams_is_no_success(client, monkeypatch):

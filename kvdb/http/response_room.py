@@ -1,0 +1,82 @@
+"""
+Lets long responses on HTTP/2 take turns, so that they stay within `kvdb.http.unsent`.
+
+One connection can ask for thousands of long values at once.  Each response reserves its
+length here until it has been passed to its stream, and waits if there is no room.
+
+Rules:
+
+* Responses of one connection get room in the order in which they asked.
+* A connection without a reservation always gets one, so that a client that reads
+  nothing cannot stop those on other connections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Final
+
+from attrs import define, field
+from twisted.internet.defer import Deferred
+
+MAX_RESERVED_BYTES: Final = 32 << 20
+"""Room for long responses of all connections together.  It is half of
+`kvdb.http.unsent.MAX_UNSENT_BYTES`, which they share with the events of watches."""
+
+
+@define(slots=True, eq=False)
+class Reservation:
+    """
+    @ivar granted: fires when the response has room.
+    """
+
+    connection: Hashable
+    length: int
+    granted: Deferred[None] = field(factory=Deferred)
+
+
+@define(slots=True, eq=False)
+class ResponseRoom:
+    """The reservations of one site.  The limits on streams bound those that wait."""
+
+    reserved_bytes: int = 0
+    _granted: dict[Hashable, set[Reservation]] = field(factory=dict)
+    _waiting: dict[Hashable, dict[Reservation, None]] = field(factory=dict)
+
+    def reserve(self, connection: Hashable, length: int) -> Reservation:
+        """Ask for room, which may be granted immediately."""
+        reservation = Reservation(connection, length)
+        self._waiting.setdefault(connection, {})[reservation] = None
+        self._grant(connection)
+        return reservation
+
+    def release(self, reservation: Reservation) -> None:
+        """Give up room, or the wait for it."""
+        connection = reservation.connection
+        granted = self._granted.get(connection, set())
+        if reservation in granted:
+            self.reserved_bytes -= reservation.length
+            granted.remove(reservation)
+            if not granted:
+                del self._granted[connection]
+        else:
+            self._stop_waiting(reservation)
+        # Other connections that wait have a reservation, whose release wakes them.
+        self._grant(connection)
+
+    def _grant(self, connection: Hashable) -> None:
+        while connection in self._waiting:
+            first = next(iter(self._waiting[connection]))
+            fits = self.reserved_bytes + first.length <= MAX_RESERVED_BYTES
+            if not fits and connection in self._granted:
+                return
+            self._stop_waiting(first)
+            self._granted.setdefault(connection, set()).add(first)
+            self.reserved_bytes += first.length
+            first.granted.callback(None)
+
+    def _stop_waiting(self, reservation: Reservation) -> None:
+        waiting = self._waiting[reservation.connection]
+        del waiting[reservation]
+        if not waiting:
+            del self._waiting[reservation.connection]
