@@ -183,6 +183,10 @@ class ServedStream:
         return self._connection
 
     @property
+    def local_address(self) -> Any:
+        return self._connection.local_address
+
+    @property
     def address(self) -> str:
         return self._connection.address
 
@@ -412,6 +416,7 @@ class HTTP2Connection(Protocol):
 
     transport: Any
     address = ""
+    local_address: Any = None
     unsent = 0
     held_bytes = 0
     closing = False
@@ -439,6 +444,7 @@ class HTTP2Connection(Protocol):
         """Send the settings."""
         self._since = self.server.now
         self.address = str(getattr(self.transport.getPeer(), "host", ""))
+        self.local_address = self.transport.getHost()
         self.transport.registerProducer(self, True)
         self.written(0)
 

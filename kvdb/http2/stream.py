@@ -27,7 +27,7 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 Headers = Sequence[tuple[bytes, bytes]]
 """Names, in lower case, and values."""
@@ -103,6 +103,10 @@ class Stream(Protocol):
         unsent, or `CONNECTION_FULL_BYTES` of all on the connection.  If so,
         `StreamHandler.writable` is called later.
         """
+
+    @property
+    def local_address(self) -> Any:
+        """The address at which the client connected, as `getHost` returns it."""
 
     @property
     def connection(self) -> Hashable:

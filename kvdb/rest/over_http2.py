@@ -208,9 +208,9 @@ class StreamChannel:
     def getPeer(self) -> _Address:
         return _Address(self._stream.address)
 
-    def getHost(self) -> _Address:
-        """A constant: the router requires a host, and nothing depends on it."""
-        return _Address("kvdb")
+    def getHost(self) -> Any:
+        """The listener's address, which decides whether the Host is checked."""
+        return self._stream.local_address
 
     def isSecure(self) -> bool:
         """Only the router asks, and nothing depends on it."""

@@ -6,8 +6,10 @@ import pytest
 
 from kvdb.http import response_room, unsent
 from kvdb.http.site import HTTP_UNREAD_SECONDS
+from kvdb.http.web_pages import Hosts
 from kvdb.http2 import connection
 from kvdb.http2.stream import CANCEL, FULL_BYTES, INTERNAL_ERROR
+from kvdb.rest.context import RestSettings
 from tests.http2.memory import Client, Response, Server, Wire
 from tests.support.local_database import Conversation
 
@@ -100,6 +102,16 @@ def test_responses_are_those_of_http_1(client):
             if name not in (b":status", b"date")
         } == {one for one in fields if not one.startswith((b"date", b"connection"))}
     assert dict(client.server.site.counted()) == dict(other.site.counted())
+
+
+@pytest.mark.parametrize(("is_restricted", "expected"), [(True, 421), (False, 404)])
+def test_the_listener_decides_whether_the_host_is_checked(is_restricted, expected):
+    settings = RestSettings(
+        hosts=Hosts(frozenset()),
+        restricts_hosts=lambda local: is_restricted and local == Wire().getHost(),
+    )
+    client = Client(Server(None, settings)).exchange()
+    assert status(ask(client, "GET", "/a")) == expected
 
 
 def test_grpc_shares_the_connection(client):
