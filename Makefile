@@ -1,4 +1,4 @@
-# make run starts a three-node cluster on this machine; make test runs all checks.
+# make run starts a cluster of three members on this machine; make test runs all checks.
 
 # Chosen when it is first needed.
 PYTHON ?= $(eval PYTHON := $(shell python3 scripts/choose_python.py))$(PYTHON)
@@ -14,6 +14,7 @@ SECONDS ?= 60
 MINUTES ?= 30
 BENCH ?=
 PKG ?= tests
+TRIAL ?= tests.peer
 COVERAGE ?=
 RAFT ?=
 ONLY ?=
@@ -21,7 +22,7 @@ ONLY ?=
 # Tests start hundreds of processes: without compiled files each start takes twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help env run stop start status test slow lowest lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
+.PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
 	etcd-judges bench screenshots release format clean
 
 help:  ## List the targets.
@@ -96,6 +97,9 @@ lowest: $(TESTS)  ## Test with the lowest versions that are allowed: make lowest
 	@rm -rf $(ENV)/lowest
 	@$(INSTALL) --no-warn-conflicts --target $(ENV)/lowest $$($(BIN)/python scripts/lowest.py)
 	@PYTHONPATH=$(abspath $(ENV))/lowest $(PYTEST) -n 2 $(LOWEST)
+
+trial: $(TESTS)  ## Run the TestCase classes of a package with trial: make trial TRIAL=tests.wal.
+	@$(BIN)/python -m twisted.trial --reporter=summary --temp-directory=$(ENV)/trial $(TRIAL)
 
 lint: $(TESTS)  ## Check style and the layering of packages.
 	@$(BIN)/ruff check .
