@@ -1,5 +1,5 @@
 """
-The README's tour, typed as it stands there, with real processes.
+The tours of the README and of the manual, typed as they stand there.
 """
 
 import os
@@ -17,7 +17,7 @@ from tests.support.console_docs import Shell, Step, matches, steps_of
 from tests.support.grpc_methods import method
 from tests.support.processes import until
 
-PAGE = "README.md"
+PAGE = "docs/using/tour.md"
 
 
 def any_figures(text: str) -> str:
@@ -70,8 +70,13 @@ def type_watch(shell: Shell, watch: Step) -> None:
     assert matches(expected, [any_figures(line) for line in printed]), printed
 
 
+def test_short_tour(checkout: Shell) -> None:
+    checkout.type(steps_of("README.md", "A short tour"))
+    assert not list((checkout.directory / "run").glob("*.pid"))
+
+
 def test_tour(checkout: Shell) -> None:
-    checkout.type(steps_of(PAGE, "Tour"))
+    checkout.type(steps_of(PAGE, "Start a cluster"))
     checkout.type(steps_of(PAGE, "Failure of a member"))
     *steps, status = steps_of(PAGE, "Membership changes")
     checkout.type(steps)
