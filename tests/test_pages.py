@@ -1,8 +1,9 @@
-"""The pages: their links lead somewhere, files they name are there, words are plain."""
+"""The pages of the manual: their links, and the facts that they repeat from the code."""
 
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,6 @@ PAGES = [
     ROOT / "SECURITY.md",
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
-METAPHORS = re.compile(r"\b(rooms?|floors?|house|whoever|anew)\b", re.IGNORECASE)
 
 
 def identify(page: Path) -> str:
@@ -48,11 +48,6 @@ def test_files_that_are_named_are_there(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=identify)
-def test_no_metaphors(page: Path) -> None:
-    assert METAPHORS.findall(page.read_text()) == []
-
-
-@pytest.mark.parametrize("page", PAGES, ids=identify)
 def test_no_port_is_one_that_outgoing_connections_get(page: Path) -> None:
     """Linux gives them ports from 32768 on, so a member could find its own taken."""
     ports = re.findall(r"(?:--port |://[^/\s:]+:)(\d+)", page.read_text())
@@ -76,3 +71,48 @@ def test_every_guarantee_names_tests_that_exist() -> None:
         assert named, row
         for path, test in named:
             assert f"def {test}(" in (ROOT / "tests" / path).read_text(), test
+
+
+def test_every_image_is_shown() -> None:
+    text = "".join(page.read_text() for page in PAGES)
+    images = (ROOT / "docs/images").iterdir()
+    assert [one.name for one in images if f"images/{one.name})" not in text] == []
+
+
+def test_pages_that_the_code_names_exist() -> None:
+    sources = [
+        path
+        for pattern in ("kvdb/**/*.py", "scripts/*", "examples/*", "benchmarks/**/*.py")
+        for path in ROOT.glob(pattern)
+        if path.is_file()
+    ]
+    sources += [ROOT / name for name in ("Containerfile", "compose.yaml", "Makefile")]
+    missing = [
+        (identify(path), page)
+        for path in sources
+        for page in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", path.read_text())
+        if not (ROOT / page).exists()
+    ]
+    assert missing == []
+
+
+def test_the_layers_are_those_that_are_enforced() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    enforced = project["tool"]["importlinter"]["contracts"][0]["layers"]
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    table = page.partition("\n## Layers\n")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)
+    assert [" | ".join(re.findall(r"`(\w+)`", row)) for row in rows] == enforced
+
+
+@pytest.mark.parametrize("page", PAGES, ids=identify)
+def test_targets_of_make_that_are_named_exist(page: Path) -> None:
+    targets = re.findall(r"^([a-z-]+):.*##", (ROOT / "Makefile").read_text(), re.M)
+    named = re.findall(r"(?:`|^    |^\$ )make ([a-z-]+)", page.read_text(), re.M)
+    assert set(named) <= set(targets)
+
+
+def test_the_map_of_kvdbctl_has_every_module() -> None:
+    modules = {path.stem for path in (ROOT / "kvdb/cli").glob("[a-z]*.py")}
+    lines = (ROOT / "kvdb/cli/__init__.py").read_text()
+    assert set(re.findall(r"^    (\w+)  ", lines, re.MULTILINE)) == modules

@@ -3,19 +3,43 @@
 
 ::
 
-    entry       the installed entry point: imports and runs main
-    main        runs a command: arguments, exit status, streams
-    reactor_run, blocking, signals               runs a job, with a reactor or without
-    commands    the tree of commands
-    options     common options of the cluster commands: endpoints, credentials
-    command_client                               its timeouts, and when it gives up
-    session     the client and the streams of a cluster command
-    console     text formatting, exit statuses
+    entry              the installed entry point, which imports and runs main
+    main               runs a command, and returns its exit status
+    commands           the tree of commands
+    options            options of all cluster commands: endpoints, credentials, output
+    session            the client and the output streams of a cluster command
+    command_client     the timeouts of that client, and when it gives up
+    reactor_run        runs a job in a reactor
+    blocking           runs a job without a reactor
+    blocking_http      HTTP over blocking sockets, for those jobs
+    signals            the signals that end a command
+    processes          the processes that a command starts
+    console            exit statuses, and text that is safe for a terminal
+    progress           progress bars
 
-    keys, cluster, snapshot_save, bench          cluster commands
-    offline_command                              shared by the offline commands
-    snapshot_restore, recover, inspect, check    offline commands, which work on files
-    user, completion                             commands that need neither
+    keys               get, put, delete, list, watch
+    transactions       txn, compact
+    leases             lease
+    locks              lock, elect
+    cluster            member, leader, status, health
+    snapshot_save      snapshot save
+    backup_directory   a directory of backups, for snapshot save
+    import_keys        import
+    etcd_source        reads the keys of a running etcd, for import
+    etcd_file          reads the keys in a file of etcd, for import
+    bench              bench
+    shell              shell
+    shell_syntax       the syntax of the scripts that shell reads
+
+    offline_command    shared by the commands that work on files, not on a cluster
+    snapshot_restore   snapshot verify, snapshot restore
+    recover            recover
+    readdress          readdress
+    inspect            fsck, dump
+    check              check disk
+
+    user               user hash
+    completion         completion
 
 A cluster command is a Click function that validates its arguments and returns a job: a
 coroutine function that takes a `Session`.  So arguments are validated before a reactor
