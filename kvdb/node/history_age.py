@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 
-from kvdb.store.store import Store
+from kvdb.store.store import FIRST_REVISION, Store
 
 
 def revision_at(store: Store, time_ms: int) -> int:
@@ -18,6 +18,8 @@ def revision_at(store: Store, time_ms: int) -> int:
     The newest revision that was made at or before `time_ms`; the compacted revision if
     there is no such revision after it.
     """
-    revisions = range(store.compacted_revision + 1, store.revision + 1)
+    # A new cluster begins at `FIRST_REVISION`, which has no change and thus no time.
+    first = max(store.compacted_revision, FIRST_REVISION) + 1
+    revisions = range(first, store.revision + 1)
     older = bisect_right(revisions, time_ms, key=lambda one: store.time_of(one) or 0)
-    return store.compacted_revision + older
+    return revisions[older - 1] if older else store.compacted_revision

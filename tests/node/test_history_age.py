@@ -36,3 +36,11 @@ def test_the_limit_in_bytes_still_holds():
         cluster.put(cluster.leader(), b"k", bytes(1 << 20))
     cluster.run(0.5)
     assert cluster.leader().store.history_bytes() <= 3 << 20
+
+
+def test_a_new_cluster_runs_before_its_first_write():
+    cluster = Cluster(1, history_seconds=5)
+    cluster.run(12)
+    assert not cluster.machines[1].stopped
+    assert cluster.leader().store.compacted_revision == 0
+    assert cluster.put(cluster.leader(), b"k", b"v").revision == 2
