@@ -1,4 +1,4 @@
-"""The pages of the manual: their links, and the facts that they repeat from the code."""
+"""The pages of the manual: their links, and the facts that they share with the code."""
 
 from __future__ import annotations
 
