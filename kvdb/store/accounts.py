@@ -142,7 +142,7 @@ class AccountTable:
 
     def change(self, batch: WriteBatch, command: ChangeAccounts) -> Outcome:
         """
-        Carry out a command.
+        Apply a command.
 
         @return: the outcome; its revision is that of the accounts.
         """

@@ -40,8 +40,10 @@ BACKUP_MAGIC: Final = b"kvdbbkup"
 BACKUP_FORMAT: Final = 1
 
 MAX_BACKUP_BODY_BYTES: Final = 1 << 30
-"""The longest body that is read.  Those written have little more than a chunk and
-`kvdb.store.snapshot.MAX_PAIR_BYTES`; earlier releases wrote longer pairs whole."""
+"""
+The longest body that is read.  Those written have little more than a chunk and
+`kvdb.store.snapshot.MAX_PAIR_BYTES`; earlier releases wrote longer records whole.
+"""
 
 _HEADER: Final = struct.Struct(">8sHQQQQQQ")
 _CRC: Final = struct.Struct(">I")

@@ -326,7 +326,7 @@ def _decode_write(data: bytes) -> tuple[Envelope, Command]:
 class Judged:
     """
     The facts on which a membership change was accepted by its proposer, so that it can
-    be judged again when it is applied.
+    be validated again when it is applied.
 
     @ivar reached: ids of the reachable members, including the proposer.
     @ivar match: the index up to which a learner that becomes a voter was known to have

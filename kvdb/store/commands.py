@@ -179,7 +179,7 @@ class SetMember:
     Change what is recorded of a member; what is empty here stays as it is.  None of the
     texts contains a NUL character.
 
-    @ivar url: its new peer URL, judged as that of a new member is.
+    @ivar url: its new peer URL, validated as that of a new member is.
     @ivar client_urls: where it serves clients.
     """
 
@@ -339,8 +339,8 @@ class Outcome:
     @ivar reason: only with REFUSED.
     @ivar number: a detail of the reason, if it has one.
     @ivar results: of a transaction: 1 or 0, whether its compares held; the same for
-        each nested one in the branches carried out; then for each deletion the number
-        of keys deleted.
+        each nested one in the branches executed; then for each deletion the number of
+        keys deleted.
     """
 
     status: OutcomeStatus

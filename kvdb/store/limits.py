@@ -1,11 +1,11 @@
 """
 What one command may store.
 
-Each command becomes an entry of the log, and what it stores becomes pairs of the
+Each command becomes an entry of the log, and what it stores becomes records of the
 engine.  Both must fit what carries them: an entry a record of the log and a frame
-between members, a pair a chunk of a snapshot and of a backup.  The limits here are
-chosen so that they do; tests/store/test_limits.py carries the largest allowed form of
-each command through all of these formats.
+between members, an engine record a chunk of a snapshot and of a backup.  The limits
+here are chosen so that they do; tests/store/test_limits.py carries the largest allowed
+form of each command through all of these formats.
 
 Rules:
 
@@ -45,18 +45,22 @@ from kvdb.telemetry.limits import Limit
 from kvdb.wal.records import MAX_ENTRY_BYTES
 
 MAX_KEY_BYTES: Final = 8 << 10
-"""The longest key, and the longest bound of a role's range: a role has up to 1000
-ranges in one pair, and a request line of 16 KiB must have space for the percent-encoded
-key.  `--max-key-bytes` is at most this."""
+"""
+The longest key, and the longest bound of a role's range: a role has up to 1000 ranges
+in one record, and a request line of 16 KiB must have space for the percent-encoded key.
+`--max-key-bytes` is at most this.
+"""
 
 MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
-"""The longest value, and the most that `--max-request-bytes` may allow in one request.
+"""
+The longest value, and the most that `--max-request-bytes` may allow in one request.
 The rest of an entry is for the encoding of a transaction with the most operations.
-Every release can carry such an entry, and the pair that it stores; but a leader of an
-earlier release may drop a forwarded write with a value over 8 MiB."""
+Every release can carry such an entry, and the record that it stores; but a leader of an
+earlier release may drop a forwarded write with a value over 8 MiB.
+"""
 
 MAX_NAME_BYTES: Final = 256
-"""The longest name of a user or role: a user has up to 10,000 roles in one pair."""
+"""The longest name of a user or role: a user has up to 10,000 roles in one record."""
 
 MAX_HASH_BYTES: Final = 1024
 """The longest hashed secret, or key for tokens."""

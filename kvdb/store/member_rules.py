@@ -6,12 +6,12 @@ only on the entry and on the membership at its index.
 
 Rules:
 
-* a change is judged against the membership at its own index, whatever was in effect
-  when it was proposed; everything else it is judged by is in the entry (`Judged`):
+* a change is validated against the membership at its own index, whatever was in effect
+  when it was proposed; everything else it is validated by is in the entry (`Judged`):
   which members were reachable, and how far the learner had caught up;
 * the membership after such a change must be able to commit: more than half of its
   voters were reachable;
-* an entry without `Judged`, from an earlier release, is judged as that release did,
+* an entry without `Judged`, from an earlier release, is validated as that release did,
   except for the form of its URL: that was checked by Python's parser, whose results
   differ between releases.  The proposer has checked it, so it is accepted.
 """
@@ -31,8 +31,10 @@ CAUGHT_UP_ENTRIES: Final = 100
 member: changing it requires a new form of entry."""
 
 TRANSIENT: Final = frozenset({Reason.TOO_FEW_REACHED, Reason.NOT_CAUGHT_UP})
-"""Reasons that may pass: when the same change is requested again, it is judged again,
-even with the same idempotency key."""
+"""
+Reasons that may pass: when the same change is requested again, it is validated again,
+even with the same idempotency key.
+"""
 
 
 def refusal(

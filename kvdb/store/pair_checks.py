@@ -1,9 +1,9 @@
 """
-Whether the pairs of an engine agree with each other.  `kvdb.store.pair_kinds` says
+Whether the records of an engine agree with each other.  `kvdb.store.pair_kinds` says
 which check belongs to which kind.
 
-Rules: a check raises `WrongPair` if a release of kvdb has left the pair so, which says
-how to mend it; any other `ValueError` means damage.
+Rules: a check raises `WrongPair` if a release of kvdb has left the record so, which
+says how to mend it; any other `ValueError` means damage.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MADE_ANEW: Final = (
 @frozen(slots=True)
 class Beside:
     """
-    What a pair is compared with.
+    What an engine record is compared with.
 
     @ivar get: the value at another key of the engine, or None.
     @ivar newest: the revision of the newest change.
@@ -43,7 +43,7 @@ class Beside:
 
 class WrongPair(ValueError):
     """
-    A release of kvdb has left a pair so.
+    A release of kvdb has left an engine record so.
 
     @ivar remedy: what to do.
     @ivar is_error: whether the data is wrong; otherwise it may be meant so.

@@ -1,5 +1,5 @@
 """
-Every kind of pair in the engine, in one table.
+Every kind of engine record in the engine, in one table.
 
 What reads or copies a whole store asks the table, and has no list of its own::
 
@@ -8,15 +8,16 @@ What reads or copies a whole store asks the table, and has no list of its own::
     dump             --> decode, show     --> lines
     open, install    --> check_kinds      --> "start a later release"
 
-A snapshot, a backup and the digest of a store have all pairs.
+A snapshot, a backup and the digest of a store have all records.
 
 Rules:
 
-* each pair is of one kind: no prefix begins with another one;
-* a store with a pair of no kind is of a later release, and is refused: nothing drops
-  what it does not know;
-* what a new cluster takes over is a function of the pairs alone, so all of its members
-  begin alike.  It names no member, no index, no clock and no secret of the old cluster.
+* each record is of one kind: no prefix begins with another one;
+* a store with an engine record of no kind is of a later release, and is refused:
+  nothing drops what it does not know;
+* what a new cluster takes over is a function of the records alone, so all of its
+  members begin alike.  It names no member, no index, no clock and no secret of the old
+  cluster.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ _U64: Final = struct.Struct(">Q")
 T = TypeVar("T")
 
 Fields = dict[str, Any]
-"""What a dump shows of a pair.  Bytes are names that clients chose."""
+"""What a dump shows of an engine record.  Bytes are names that clients chose."""
 
 
 def _is_right(found: object, beside: Beside) -> None:
@@ -65,16 +66,15 @@ def _is_right(found: object, beside: Beside) -> None:
 @frozen(slots=True, eq=False)
 class PairKind(Generic[T]):
     """
-    One kind of pair.
+    One kind of engine record.
 
     @ivar prefix: with which its engine keys begin.
-    @ivar name: what a pair is.
+    @ivar name: what an engine record is.
     @ivar owner: the module that writes it.
-    @ivar decode: decodes a pair, without the prefix.
-        @raise ValueError, struct.error: it is damaged.
-    @ivar taken_over: the pairs that a new cluster gets for one; None: it gets none.
-    @ivar check: compares it with other pairs.
-        @raise ValueError: it contradicts them.
+    @ivar decode: decodes an engine record, without the prefix. @raise ValueError,
+        struct.error: it is damaged.
+    @ivar taken_over: the records that a new cluster gets for one; None: it gets none.
+    @ivar check: compares it with other records. @raise ValueError: it contradicts them.
     @ivar show: what a dump has of it; None: how many there are, and their bytes.
     """
 
@@ -87,7 +87,7 @@ class PairKind(Generic[T]):
     show: Callable[[T, Beside], Fields] | None = None
 
     def scan(self, engine: Engine) -> Iterator[Pair]:
-        """All pairs of this kind."""
+        """All records of this kind."""
         return engine.scan(self.prefix, _after(self.prefix))
 
 
@@ -323,7 +323,7 @@ _BY_PREFIX: Final[Mapping[bytes, PairKind[Any]]] = {one.prefix: one for one in K
 
 def kind_of(key: bytes) -> PairKind[Any]:
     """
-    The kind of the pair with this engine key.
+    The kind of the record with this engine key.
 
     @raise StoreFormatError: there is none, so a later release wrote it.
     """
@@ -354,7 +354,7 @@ _GAPS: Final = tuple(_gaps())
 
 
 def check_kinds(engine: Engine) -> None:
-    """@raise StoreFormatError: an engine has a pair of no kind."""
+    """@raise StoreFormatError: an engine has an engine record of no kind."""
     for low, high in _GAPS:
         for key, _ in engine.scan(low, high):
             kind_of(key)
@@ -362,7 +362,7 @@ def check_kinds(engine: Engine) -> None:
 
 def pairs_taken_over(pairs: Iterable[Pair]) -> Iterator[Pair]:
     """
-    What a new cluster begins with if the old one had `pairs`.
+    What a new cluster begins with if the old one had `records`.
 
     @raise StoreFormatError: a later release wrote one.
     @raise ValueError, struct.error: one is damaged.
@@ -379,7 +379,7 @@ def is_of_accounts(key: bytes) -> bool:
 
 
 def all_taken_over(engine: Engine) -> Iterator[Pair]:
-    """The pairs of an engine from which those of a new cluster are made, in order."""
+    """The records of an engine from which those of a new cluster are made, in order."""
     for kind in sorted(KINDS, key=lambda one: one.prefix):
         if kind.taken_over is not None:
             yield from kind.scan(engine)

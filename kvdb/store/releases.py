@@ -153,8 +153,10 @@ STARTS_VERSION: Final = 3
 """A HELLO contains the starts of its sender's data directory."""
 
 JUDGED_VERSION: Final = 3
-"""Membership entries record what they were judged on, and the hashes in reports leave
-out why something was refused."""
+"""
+Membership entries record what they were validated on, and the hashes in reports leave
+out why something was refused.
+"""
 
 STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6}
 """Formats of the store, and so of snapshots and backups, which contain one."""

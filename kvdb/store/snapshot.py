@@ -1,13 +1,13 @@
 """
 A store as a stream of chunks, and a store built from one.
 
-The first chunk is a header, the next ones have pairs of the engine, and the last one
+The first chunk is a header, the next ones have records of the engine, and the last one
 has their number and their checksum::
 
     HEADER   magic, format version, applied index and term
     PAIRS    (key length u32, value length u32, key, value) ...
-    PIECE    the next bytes of one pair, which is longer than a chunk may be
-    TRAILER  number of pairs u64, CRC-32C of all PAIRS and PIECE chunks u32
+    PIECE    the next bytes of one record, which is longer than a chunk may be
+    TRAILER  number of records u64, CRC-32C of all PAIRS and PIECE chunks u32
 
 Each chunk begins with its type in one byte.
 
@@ -28,13 +28,15 @@ from kvdb.raft.messages import ConfState
 from kvdb.store.engine.base import Engine, Engines, Pair, View
 
 CHUNK_BYTES: Final = 256 << 10
-"""The size of a chunk, unless a longer pair requires more."""
+"""The size of a chunk, unless a longer record requires more."""
 
 MAX_PAIR_BYTES: Final = 65 << 18
-"""The longest pair in a chunk of type PAIRS, with its lengths: members accept one after
+"""
+The longest record in a chunk of type PAIRS, with its lengths: members accept one after
 almost `CHUNK_BYTES` of others.  No command stores a longer one (`kvdb.store.limits`),
 but those of earlier releases did.  It is sent in pieces, which these releases cannot
-read; nor could they read a chunk of that length."""
+read; nor could they read a chunk of that length.
+"""
 
 SNAPSHOT_MAGIC: Final = b"kvdbsnap"
 SNAPSHOT_FORMAT: Final = 1
@@ -78,7 +80,7 @@ class StoreSnapshot:
         yield _TRAILER.pack(_IS_TRAILER, count, checksum)
 
     def _parts(self, chunk_bytes: int) -> Iterator[tuple[int, int, bytes]]:
-        """The chunks between header and trailer: type, number of pairs, and data."""
+        """The chunks between header and trailer: type, number of records, and data."""
         parts: list[bytes] = []
         size = count = 0
         for key, value in self._view.scan(b"", _END):
@@ -107,7 +109,7 @@ class StoreSnapshot:
 @define(slots=True, eq=False)
 class SnapshotReader:
     """
-    Decodes the pairs in a stream of chunks.
+    Decodes the records in a stream of chunks.
 
     @ivar index: the last entry that the snapshot includes, of term `term`; from its
         header.
@@ -124,7 +126,7 @@ class SnapshotReader:
 
     def decode(self, chunk: bytes) -> list[Pair]:
         """
-        Decode the pairs in the next chunk.
+        Decode the records in the next chunk.
 
         @raise BadSnapshot: the chunk is invalid.
         """
@@ -176,7 +178,7 @@ class SnapshotReader:
         return pairs
 
     def _gather(self, piece: bytes) -> list[Pair]:
-        """Add a piece of a long pair; return the pair once it is complete."""
+        """Add a piece of a long record; return the record once it is complete."""
         self._checksum = extend_crc32c(self._checksum, piece)
         self._pieces += piece
         key_length, value_length = _PAIR.unpack_from(self._pieces)

@@ -16,13 +16,13 @@ The content of the engine, by the first byte of the key
 ``ms``                 `kvdb.store.store_state`: everything else
 =====================  ===========================================================
 
-`kvdb.store.pair_kinds` says what becomes of each kind when a whole store is copied or
-checked.
+`kvdb.store.pair_kinds` says what becomes of each kind of record when a whole store is
+copied or checked.  `kvdb.store.founding` creates the initial state of a new cluster.
 
 Rules:
 
 * the same entries give the same state and the same outcomes on every member, however
-  they are batched;
+  the entries are batched;
 * each batch includes the applied index, so after a crash the engine shows how far it
   got;
 * a command that fails changes nothing and uses no revision; all changes of one command
@@ -38,7 +38,6 @@ import hashlib
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from itertools import islice
 from typing import Final
 
 from attrs import define, evolve, field, frozen
@@ -79,18 +78,18 @@ from kvdb.store.commands import (
 from kvdb.store.engine.base import Engine, Engines
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.etcd_snapshot import EtcdSnapshot
+from kvdb.store.founding import FIRST_REVISION, adopt_restored_data, record_founders
 from kvdb.store.history import History
 from kvdb.store.idempotency import IdempotencyTable, fingerprint, fingerprint_of_change
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
-from kvdb.store.member_ids import ROTATE_IDS, MemberIdForm
+from kvdb.store.member_ids import MemberIdForm
 from kvdb.store.member_rules import TRANSIENT, refusal, update_refusal
 from kvdb.store.members import MemberTable
 from kvdb.store.pair_kinds import check_kinds, kind_of
 from kvdb.store.record_codec import RECORD, encode_conf_state
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
-    FOUNDING_FORMAT,
     STORE_FORMATS,
     STRICT_COMPACTION,
     newest_format,
@@ -112,33 +111,32 @@ from kvdb.store.transactor import end_lease, transact
 
 __all__ = [
     "BOOTSTRAP_INDEX",
+    "FIRST_REVISION",
     "Settled",
     "Store",
     "StoreFormatError",
 ]
 
-FIRST_REVISION: Final = 1
-"""The revision of a new, empty store, as in etcd: the first change has the next."""
-
 MAX_CHANGES_AT_ONCE: Final = 4096
-"""Pairs changed or compared after which `apply` stops at the end of an entry."""
-
-_AT_ONCE: Final = 1000
-"""Pairs removed in one write, when no client is waiting."""
+"""
+The number of engine records changed or compared after which `Store.apply` returns at
+the end of an entry, so that one call does not block the reactor for long.
+"""
 
 _OUTCOME: Final = struct.Struct(">BQ")
 
 Settled = tuple[int, int, Outcome]
-"""Session and sequence number of a proposal, and its outcome."""
+"""The session and the sequence number that identify a proposal, and its outcome."""
 
 
 @frozen(slots=True)
 class AppliedChange:
     """
-    The result of a membership change.
+    The result of applying a membership change.
 
-    @ivar record: its context.
-    @ivar changed: whether it has now changed the membership.
+    @ivar record: the decoded context of the change, which names the proposer and the
+        member.
+    @ivar changed: whether the membership changed; false for a refusal or a retry.
     """
 
     record: MemberChange
@@ -147,16 +145,22 @@ class AppliedChange:
 
     @property
     def settled(self) -> Settled:
-        """The outcome for the proposer."""
+        """
+        The outcome of the change, with the session and sequence number of its proposal.
+        """
         return self.record.session, self.record.sequence, self.outcome
 
 
 @define(slots=True, eq=False)
 class Store(StoreReads):
     """
-    @ivar applied_index: of the last entry applied; 0 for none.
-    @ivar cluster_id: 0 while nothing is applied.
-    @ivar rolling_hash: hashes of the applied state.
+    The replicated state of one member: applies committed entries, and serves reads.
+
+    @ivar applied_index: the index of the last entry applied; 0 for none.
+    @ivar cluster_id: the id of the cluster; 0 while nothing is applied.
+    @ivar rolling_hash: the hashes of applied results, which members compare to detect
+        divergence.
+    @ivar flushing: whether a flush that `begin_flush` started is in flight.
     """
 
     engines: Engines
@@ -172,9 +176,9 @@ class Store(StoreReads):
     @classmethod
     def open(cls, engines: Engines) -> Store:
         """
-        Open the store in the current engine.
+        Open the store that is kept in the current engine of `engines`.
 
-        @raise StoreFormatError: a later release wrote it.
+        @raise StoreFormatError: a later release wrote the store.
         """
         store = cls(engines)
         store._load(engines.open())
@@ -183,9 +187,10 @@ class Store(StoreReads):
     @staticmethod
     def _read_state(engine: Engine) -> tuple[int, ...] | None:
         """
-        The store's own state in an engine, if there is any.
+        Read the format version and the counters of the store in `engine`; None if the
+        engine has no store yet.
 
-        @raise StoreFormatError: a later release wrote it.
+        @raise StoreFormatError: a later release wrote the store.
         """
         data = engine.get(STATE_KEY)
         state = None if data is None else decode_state(data)
@@ -193,6 +198,9 @@ class Store(StoreReads):
         return state
 
     def _load(self, engine: Engine) -> None:
+        """
+        Switch to `engine`, and rebuild the tables that are kept in memory from it.
+        """
         self._batch = WriteBatch(engine)
         state = self._read_state(engine)
         revision = 0
@@ -216,12 +224,18 @@ class Store(StoreReads):
 
     @property
     def members(self) -> Mapping[int, Member]:
-        """By id, in order of ids; see `MemberTable.by_id`."""
+        """
+        The current members by id, in order of ids.  Each change of the membership or of
+        a URL replaces the mapping, so callers can detect a change by identity.
+        """
         return self._members.by_id
 
     @property
     def former_urls(self) -> set[tuple[int, str]]:
-        """See `MemberTable`."""
+        """
+        The (member id, peer URL) tuples of URLs that were replaced.  The node empties
+        the set when it has noted them.
+        """
         return self._members.former_urls
 
     @property
@@ -231,68 +245,56 @@ class Store(StoreReads):
 
     @property
     def removed(self) -> AbstractSet[int]:
-        """Ids of former members."""
+        """The ids of members that were removed from the cluster."""
         return self._members.removed
 
     @property
     def conf_state(self) -> ConfState:
-        """The voters and the learners."""
+        """The ids of the voters and learners as of the last applied entry."""
         return self._members.conf_state
 
     def bootstrap(self, cluster_id: int, members: Sequence[Member]) -> None:
         """
-        Set the initial state of a new cluster, the same on every member, as if it came
-        from a snapshot at index 1.
+        Create the initial state of a new, empty cluster.  Every founder creates the
+        same state, as if it came from a snapshot at index 1.
         """
         assert self.applied_index == 0, "bootstrap of a store that is not empty"
-        self.cluster_id = cluster_id
         self._keys.revision = FIRST_REVISION
-        self._begin_with(members)
+        self._start_cluster(cluster_id, members)
 
     def begin_anew(
         self, cluster_id: int, members: Sequence[Member], revision: int
     ) -> bool:
         """
-        Turn what was taken over from another cluster (`kvdb.store.pair_kinds`) into the
-        initial state of a new one, at index 1 and term 1.
+        Turn data that was restored from another cluster (`kvdb.store.pair_kinds`) into
+        the initial state of a new cluster, at index 1 and term 1.
 
-        @param revision: the new cluster's first one; all history up to it counts as
-            compacted, so that clients that watched the other cluster are notified that
-            they missed something.
+        @param revision: the first revision of the new cluster.  All history up to that
+            revision counts as compacted, so that clients that watched the other cluster
+            learn that they missed changes.
         @return: whether users and roles were disabled, as there was no user `root`.
         """
         assert revision >= self.revision, "the revision decreases"
         assert not self.members, "the membership of another cluster was taken over"
-        self.cluster_id = cluster_id
         self._keys.revision = self._history.compacted = revision
-        self._history.swept = revision
-        self._history.written = 0
-        was_locked = self.accounts.open_if_locked(self._batch)
-        after = b"a"
-        while stray := list(islice(self.leases.stray(self.engine, after), _AT_ONCE)):
-            self._batch.changes.update(dict.fromkeys(stray))
-            self._batch.write()
-            after = stray[-1]
-        self._begin_with(members)
+        was_locked = adopt_restored_data(self._keys, self.accounts)
+        self._start_cluster(cluster_id, members)
         return was_locked
 
-    def _begin_with(self, members: Sequence[Member]) -> None:
-        if len(members) > 1:
-            # Other founders may run another release, and must arrive at the same state.
-            self.format_version = FOUNDING_FORMAT
-            self.id_form.expect_rotation()
-        else:
-            self.format_version = STORE_FORMAT
-            self.id_form.apply(self._batch, ROTATE_IDS, STORE_FORMAT)
-        voters = tuple(sorted(member.id for member in members))
-        self._members.begin(self._batch, members, ConfState(voters))
-        self._finish(BOOTSTRAP_INDEX, 1)
+    def _start_cluster(self, cluster_id: int, members: Sequence[Member]) -> None:
+        """Record a new cluster's id and members, and flush its initial state."""
+        self.cluster_id = cluster_id
+        self.format_version = record_founders(self._batch, self._members, members)
+        self._write_batch(BOOTSTRAP_INDEX, 1)
         self.engine.flush()
         self._durable_index = self._flush_index = BOOTSTRAP_INDEX
         self.rolling_hash.begin(BOOTSTRAP_INDEX)
 
     def close(self) -> None:
-        """Close the store; what was not flushed is in the Raft log."""
+        """
+        Close the store's engine.  Changes that are not flushed can be applied again
+        from the Raft log.
+        """
         self.engine.close()
 
     @property
@@ -302,17 +304,21 @@ class Store(StoreReads):
 
     @property
     def unflushed_bytes(self) -> int:
-        """Approximate size of the content that still needs disk space."""
+        """
+        The approximate size of the writes that are only in memory, and will need disk
+        space when the engine flushes.
+        """
         return self.engine.unflushed_bytes
 
     # Applying.
 
     def apply(self, entries: Sequence[Entry]) -> list[Settled]:
         """
-        Apply committed entries, in order; return the outcome of each command.
+        Apply committed entries in order, and return the outcome of each command.
 
-        It stops early, at the end of an entry, if the entries have changed more than
-        `MAX_CHANGES_AT_ONCE`: `applied_index` tells how far it got.
+        The method returns early, at the end of an entry, once more than
+        `MAX_CHANGES_AT_ONCE` records were changed or compared.  The caller reads
+        `applied_index` to learn which entries remain.
 
         @raise UnknownCommand: a later release wrote an entry.
         """
@@ -333,36 +339,55 @@ class Store(StoreReads):
             term = entry.term
             commands = split_commands(entry.data)
             puts = list(map(decode_plain_put, commands))
+            # For speed: one engine call for all keys costs less than one for each.
             if len(puts) > 1:
                 keys.read_ahead([b"k" + put[3] for put in puts if put is not None])
-            for data, plain in zip(commands, puts, strict=True):
-                if plain is not None and not alarms:
-                    session, sequence, time_ms, key, value, kind, wanted = plain
+            for data, plain_put in zip(commands, puts, strict=True):
+                # The fast path for the most frequent command, which avoids creating
+                # command objects.  An active alarm refuses puts, and only the general
+                # path checks for that.
+                if plain_put is not None and not alarms:
+                    session, sequence, time_ms, key, value, condition, revision = (
+                        plain_put
+                    )
                     record = current(b"k" + key)
-                    failure = _failure(kind, wanted, record) if kind else None
+                    failure = (
+                        _condition_failure(condition, revision, record)
+                        if condition
+                        else None
+                    )
                     outcome = failure or put(key, value, 0, time_ms, record)
-                    if kind:
+                    # Members compare this hash, also during a rolling upgrade, so it
+                    # must stay what earlier releases compute: they hash the outcome of
+                    # a conditional put, but not that of an unconditional one (0 is
+                    # `ALWAYS`).  A difference would stop a healthy member as diverged.
+                    if condition:
                         rolling_hash.fold(
                             _OUTCOME.pack(outcome.status, outcome.revision)
                         )
                 else:
                     envelope, command = decode_command(data)
                     session, sequence = envelope.session, envelope.sequence
+                    # Raise the format only as far as this command needs, so that an
+                    # earlier release can open the store for as long as possible.  Every
+                    # member raises it at the same entry.
                     if self.format_version < STORE_FORMAT:
                         needed = newest_format(STORE_FORMATS, since(command))
                         self.format_version = max(self.format_version, needed)
-                    outcome = self._carry_out(command, envelope, entry)
-                    rolling_hash.fold(_hashed(outcome))
+                    outcome = self._apply_command(command, envelope, entry)
+                    rolling_hash.fold(_hashed_part(outcome))
                 settled.append((session, sequence, outcome))
             self._history.end_entry(self._batch, keys.revision)
             rolling_hash.ended(index)
-        self._finish(index, term)
+        self._write_batch(index, term)
         if self.accounts.state is not accounts:
             self.accounts_changed()
         return settled
 
-    def _finish(self, index: int, term: int) -> None:
-        """Write the batch, with the new applied index."""
+    def _write_batch(self, index: int, term: int) -> None:
+        """
+        Write the pending changes to the engine atomically, with the new applied index.
+        """
         self.applied_index = index
         self.applied_term = term
         self._batch.changes[STATE_KEY] = encode_state(
@@ -379,9 +404,15 @@ class Store(StoreReads):
         )
         self._batch.write()
 
-    def _carry_out(self, command: Command, envelope: Envelope, entry: Entry) -> Outcome:
+    def _apply_command(
+        self, command: Command, envelope: Envelope, entry: Entry
+    ) -> Outcome:
+        """
+        Apply one command.  A write whose idempotency key is already known is not
+        applied again, and gets its first outcome.
+        """
         if not isinstance(command, Put | Delete | Transaction):
-            return self._carry_out_other(command, envelope.time_ms, entry)
+            return self._apply_other_command(command, envelope.time_ms, entry)
         token = command.idempotency_key
         if not token:
             return self._write(command, envelope.time_ms)
@@ -390,12 +421,16 @@ class Store(StoreReads):
         if known is not None:
             return known
         outcome = self._write(command, envelope.time_ms)
-        if outcome.reason is not Reason.ALARM:  # which may pass
+        # An alarm is temporary.  If its refusal were stored, a retry would still be
+        # refused after the alarm has been deactivated.
+        if outcome.reason is not Reason.ALARM:
             self._outcomes.remember(self._batch, token, outcome, mark)
         return outcome
 
-    def _carry_out_other(self, command: Command, time_ms: int, entry: Entry) -> Outcome:
-        """Carry out a command without an idempotency key."""
+    def _apply_other_command(
+        self, command: Command, time_ms: int, entry: Entry
+    ) -> Outcome:
+        """Apply a command of a kind that cannot have an idempotency key."""
         match command:
             case RenewLease():
                 if self.leases.renew(self._batch, command.lease_id, entry.index):
@@ -406,19 +441,23 @@ class Store(StoreReads):
                 found = [renew(batch, one, entry.index) for one in command.lease_ids]
                 return Outcome(OutcomeStatus.DONE, results=tuple(found))
             case GrantLease():
+                # Earlier releases grant leases during an alarm.  Refusing before all
+                # members do so would make their states differ.
                 if self.alarms.active and self.known_version >= ALARM_STOPS_GRANTS:
                     return Outcome(OutcomeStatus.REFUSED, reason=Reason.ALARM)
                 return self.leases.grant(self._batch, command, entry.index)
             case EndLease():
                 return end_lease(self._keys, command, time_ms)
             case AdvanceLeaseClock():
+                # The time was measured by the leader of another term.  Counting it
+                # could count an interval twice, and end leases early.
                 if command.term != entry.term:
                     return Outcome(OutcomeStatus.CONDITION_FAILED)
                 return self.leases.advance(self._batch, command.milliseconds)
             case Compact():
                 return self._compact(command.revision)
             case AdvanceRevision():
-                return self._advance(command.revision)
+                return self._advance_revision(command.revision)
             case RegisterInstance():
                 # The commands for member ids name no member, so their outcome is
                 # NOT_FOUND, as in earlier releases, whose hashes must match ours.
@@ -434,6 +473,10 @@ class Store(StoreReads):
         raise AssertionError(f"{type(command)} has an idempotency key")
 
     def _write(self, command: Put | Delete | Transaction, time_ms: int) -> Outcome:
+        """
+        Apply a put, a delete or a transaction.  An active alarm refuses those that can
+        set a key.
+        """
         if self.alarms.active and (
             isinstance(command, Put)
             or (isinstance(command, Transaction) and command.sets_keys)
@@ -448,7 +491,7 @@ class Store(StoreReads):
     def _put(self, command: Put, time_ms: int) -> Outcome:
         current = self._keys.current(b"k" + command.key)
         condition = command.condition
-        if failure := _failure(condition.kind, condition.revision, current):
+        if failure := _condition_failure(condition.kind, condition.revision, current):
             return failure
         if command.lease and not self.leases.is_usable(command.lease):
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.NO_LEASE)
@@ -459,7 +502,7 @@ class Store(StoreReads):
     def _delete(self, command: Delete, time_ms: int) -> Outcome:
         current = self._keys.current(b"k" + command.key)
         condition = command.condition
-        if failure := _failure(condition.kind, condition.revision, current):
+        if failure := _condition_failure(condition.kind, condition.revision, current):
             return failure
         if current is None:
             return Outcome(OutcomeStatus.NOT_FOUND)
@@ -469,6 +512,9 @@ class Store(StoreReads):
     # History.
 
     def _compact(self, revision: int) -> Outcome:
+        """Apply a `Compact` command, which discards the history before `revision`."""
+        # Earlier releases clamp the revision instead of refusing it.  While one may be
+        # a member, do the same, or the outcomes and hashes would differ.
         if self.known_version < STRICT_COMPACTION:
             revision = max(self.compacted_revision, min(revision, self.revision))
         elif revision > self.revision:
@@ -478,9 +524,11 @@ class Store(StoreReads):
         self._history.compact(revision)
         return Outcome(OutcomeStatus.DONE, revision)
 
-    def _advance(self, revision: int) -> Outcome:
+    def _advance_revision(self, revision: int) -> Outcome:
+        """Apply an `AdvanceRevision` command, which skips to `revision`."""
         if revision > self.revision:
-            # The events of one pair have consecutive revisions.
+            # The events in one engine record must have consecutive revisions, because
+            # only the last revision is stored.  So finish the record before the gap.
             self._history.end_entry(self._batch, self.revision)
             self._keys.revision = revision
         if revision > self.compacted_revision:
@@ -489,22 +537,22 @@ class Store(StoreReads):
 
     def compact_slice(self, max_events: int) -> bool:
         """
-        Reclaim the space of about `max_events` discarded events, in whole entries.
-        This does not affect reads.
+        Reclaim the space of about `max_events` events that compaction has discarded, in
+        whole entries.  Reads are not affected.
 
-        @return: whether any are left.
+        @return: whether discarded events remain.
         """
         history = self._history
         if history.is_swept:
             return False
         history.sweep(self._batch, max_events)
-        self._finish(self.applied_index, self.applied_term)
+        self._write_batch(self.applied_index, self.applied_term)
         return not history.is_swept
 
     def take_joined(self) -> int:
         """
-        The number of changes applied since the last call in excess of one for each
-        command.
+        Return and reset the number of key changes that shared their revision with an
+        earlier change, as the second and later changes of a transaction do.
         """
         joined, self._history.joined = self._history.joined, 0
         return joined
@@ -515,7 +563,9 @@ class Store(StoreReads):
 
     @property
     def deleted_bytes(self) -> int:
-        """See `History.deleted`."""
+        """
+        The bytes of the keys and records that were deleted since the store was loaded.
+        """
         return self._history.deleted
 
     def discarded_bytes(self) -> int:
@@ -536,10 +586,11 @@ class Store(StoreReads):
         switch: Callable[[ConfChangeV2], ConfState],
     ) -> AppliedChange:
         """
-        Apply a committed membership change.  One that is invalid, or was applied
-        before, is passed on without its node ids, and changes nothing.
+        Apply a committed membership change.  A change that is invalid, or is a retry,
+        is passed to `switch` without its member ids, and so changes nothing.
 
-        @param switch: puts the change into effect; returns the new membership.
+        @param switch: applies a change to the Raft core, and returns the new
+            membership.
         @raise UnknownCommand: the change was not encoded by kvdb.
         """
         assert index == self.applied_index + 1, f"change at {index} out of order"
@@ -557,14 +608,18 @@ class Store(StoreReads):
             self._members.change(self._batch, v2.changes[0].type, record)
             outcome = Outcome(OutcomeStatus.DONE)
         else:
+            # The Raft core must see every committed change.  It treats one that names
+            # no member as a no-op.
             nobody = tuple(evolve(one, node_id=NO_NODE) for one in v2.changes)
             conf_state = switch(evolve(v2, changes=nobody))
+        # A temporary refusal is not stored, so that a retry with the same idempotency
+        # key is validated again.
         if token and known is None and outcome.reason not in TRANSIENT:
             self._outcomes.remember(self._batch, token, outcome, mark)
-        self.rolling_hash.fold(_hashed(outcome) + encode_conf_state(conf_state))
+        self.rolling_hash.fold(_hashed_part(outcome) + encode_conf_state(conf_state))
         self.rolling_hash.ended(index)
         self._members.set_conf_state(self._batch, conf_state)
-        self._finish(index, term)
+        self._write_batch(index, term)
         return AppliedChange(record, outcome, changed)
 
     # Durability and snapshots.
@@ -577,18 +632,26 @@ class Store(StoreReads):
 
     @property
     def durable_index(self) -> int:
-        """What `poll_flush` last returned, without asking the engine again."""
+        """
+        The highest applied index known to be durable, as of the last `poll_flush`.
+        """
         return self._durable_index
 
     def poll_flush(self) -> int:
-        """The highest applied index known to be durable in the engine."""
+        """
+        Check whether the flush in flight has finished, and return the highest applied
+        index known to be durable in the engine.
+        """
         if self.flushing and self.engine.flushed():
             self._durable_index = self._flush_index
             self.flushing = False
         return self._durable_index
 
     def open_snapshot(self) -> StoreSnapshot:
-        """The current state, to be streamed while the store continues to change."""
+        """
+        Open a snapshot of the current state, which can be streamed while the store
+        continues to change.
+        """
         return StoreSnapshot(
             self.engine.open_view(),
             self.applied_index,
@@ -598,9 +661,10 @@ class Store(StoreReads):
 
     def open_etcd_snapshot(self, room: Callable[[], int]) -> EtcdSnapshot:
         """
-        The current keys and leases, to be streamed as a file of etcd.
+        Open a snapshot of the current keys and leases, to be streamed in the file
+        format of etcd.
 
-        @param room: see `EtcdSnapshot`.
+        @param room: returns the bytes of free space that sorting the keys may use.
         """
         return EtcdSnapshot(
             self.engine.open_view(),
@@ -617,9 +681,9 @@ class Store(StoreReads):
 
     def install(self, receiver: SnapshotReceiver) -> None:
         """
-        Replace this store by one that was completely received.
+        Replace the content of this store by a snapshot that was completely received.
 
-        @raise DiskFull: there is no space for that; nothing was changed.
+        @raise DiskFull: the disk has no space for the switch; nothing was changed.
         """
         staged = receiver.finished
         self._read_state(staged)  # fails if a later release wrote it
@@ -630,8 +694,9 @@ class Store(StoreReads):
 
     def digest(self) -> str:
         """
-        A fingerprint of the whole content, to compare two members; equal once both have
-        swept their discarded history.
+        A SHA-256 of the engine's whole content, for comparing two members.  Members at
+        the same index have equal digests once both have reclaimed their discarded
+        history.
         """
         digest = hashlib.sha256()
         for key, value in self.engine.scan(b"", b"\xff"):
@@ -642,10 +707,12 @@ class Store(StoreReads):
         return digest.hexdigest()
 
 
-def _hashed(outcome: Outcome) -> bytes:
+def _hashed_part(outcome: Outcome) -> bytes:
     """
-    The part of an outcome that must be the same on all members: not the reason of a
-    refusal, which a directory of an earlier release has in other words.
+    The part of an outcome that goes into the rolling hash.
+
+    The reason of a refusal is left out.  Earlier releases stored it as text, so members
+    may have different reasons for the same retried request.
     """
     hashed = _OUTCOME.pack(outcome.status, outcome.revision)
     if outcome.results:
@@ -653,8 +720,13 @@ def _hashed(outcome: Outcome) -> bytes:
     return hashed
 
 
-def _failure(kind: int, revision: int, record: bytes | None) -> Outcome | None:
-    """The outcome if a `Condition` does not hold for a key's record."""
+def _condition_failure(
+    kind: int, revision: int, record: bytes | None
+) -> Outcome | None:
+    """
+    The outcome of a write whose `Condition` does not hold for the key's encoded record;
+    None if the condition holds.
+    """
     mod_revision = 0 if record is None else RECORD.unpack_from(record)[1]
     if kind == ConditionKind.REVISION:
         holds = mod_revision == revision != 0

@@ -1,6 +1,6 @@
 """
-What the engine keeps of the store as a whole, in one pair: how far it got, and the
-counters that belong to no single kind of pair.
+What the engine keeps of the store as a whole, in one record: how far it got, and the
+counters that belong to no single kind of engine record.
 
 ======  ======================================================================
 ``ms``  format version, then the numbers in docs/internals/store-format.md

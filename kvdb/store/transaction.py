@@ -1,6 +1,6 @@
 """
-Transactions: compares, and the operations to carry out if they all hold, or if not
-(etcd v3, `KV.Txn`).
+Transactions: compares, and the operations to execute if they all hold, or if not (etcd
+v3, `KV.Txn`).
 
 Reads are not among the operations: they change nothing, so the member that proposed the
 transaction reads afterwards, at the revision before it.  Only a read as of an explicit
@@ -120,7 +120,7 @@ class ReadAt:
 @frozen(slots=True)
 class Transaction:
     """
-    @ivar success: carried out if all `compares` hold, else `failure` is.
+    @ivar success: executed if all `compares` hold, else `failure` is.
     @ivar idempotency_key: as in `Put`; empty in a nested transaction.
     """
 
@@ -157,7 +157,7 @@ def branches_of(
     transaction: Transaction, results: Iterator[int]
 ) -> Iterator[PutKey | DeleteKeys | ReadAt]:
     """
-    The operations that were carried out, in order.
+    The operations that were executed, in order.
 
     @param results: `Outcome.results`; those of the compares are consumed.
     """

@@ -1,5 +1,5 @@
 """
-Carries out transactions, and ends leases: the changes of many keys at one revision.
+Applies transactions, and ends leases: the changes of many keys at one revision.
 
 Rules: everything that can fail is checked before the first change; a transaction that
 fails changes nothing; the work is bounded in keys and in bytes.
@@ -60,7 +60,7 @@ def transact(
     keys: Keyspace, transaction: Transaction, time_ms: int | None, version: int
 ) -> Outcome:
     """
-    Carry out a transaction.
+    Apply a transaction.
 
     @param time_ms: None if it changes nothing, and is only evaluated.
     @param version: what all members know, see `kvdb.store.releases`.
@@ -175,7 +175,7 @@ def _in_range(keys: Keyspace, wanted: KeyRange) -> Iterable[tuple[bytes, bytes]]
 
 
 def _find_fault(keys: Keyspace, steps: _Steps) -> Reason | None:
-    """Why the operations cannot be carried out; None if they can."""
+    """Why the operations cannot be executed; None if they can."""
     puts = sorted(step.key for step in steps if isinstance(step, PutKey))
     if len(puts) > MAX_CHANGED_KEYS:
         return Reason.TOO_MANY_KEYS

@@ -65,7 +65,7 @@ class View(Protocol):
     """The engine's content at one moment, for one scan at a time."""
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        """The pairs with `low <= key < high`, in order."""
+        """The records with `low <= key < high`, in order."""
 
     def close(self) -> None:
         """Release what only this view uses."""
@@ -112,14 +112,14 @@ class Engine(Protocol):
 
     @property
     def compaction_bytes(self) -> int:
-        """Further disk space that it needs for a while, to free that of old pairs."""
+        """Further disk space that it needs for a while, to free that of old records."""
 
     @property
     def backlog(self) -> int:
         """How far the disk is behind the writes, in percent; see `SLOW_BACKLOG`."""
 
     def reclaim(self) -> None:
-        """Start to free the disk space of all old pairs, and return immediately."""
+        """Start to free the disk space of all old records, and return immediately."""
 
     def close(self) -> None:
         """Close the engine."""

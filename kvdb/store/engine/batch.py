@@ -50,7 +50,7 @@ class WriteBatch:
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         """
-        The pairs with `low <= key < high`, in order, including the changes of the
+        The records with `low <= key < high`, in order, including the changes of the
         batch, which must not change meanwhile.
         """
         if not self.changes:

@@ -1,7 +1,7 @@
 """
 Keeps RocksDB's compactions within the free space of its disk.
 
-Only a compaction frees the space of old pairs, and it writes new files before it
+Only a compaction frees the space of old records, and it writes new files before it
 removes others.  One that runs out of space may make a flush fail too; and after it,
 RocksDB starts none whose input is larger than the free space, however little of that is
 still needed (`SstFileManagerImpl::EnoughRoomForCompaction`).
@@ -9,7 +9,7 @@ still needed (`SstFileManagerImpl::EnoughRoomForCompaction`).
 Rules:
 
 * RocksDB's own compactions are paused while the next one might not fit;
-* all files are compacted on request: also then, if the pairs that are left fit;
+* all files are compacted on request: also then, if the records that are left fit;
 * that takes at most half of the time, and runs in a thread.
 """
 

@@ -20,7 +20,7 @@ CORRUPT_BLOCK: Final = "the engine in memory has a corrupt block: replace this m
 
 @define(slots=True, eq=False)
 class MemoryView:
-    """A copy of the engine's pairs; values are shared."""
+    """A copy of the engine's records; values are shared."""
 
     _pairs: SortedDict[bytes, bytes]
     _corrupt_keys: frozenset[bytes] = frozenset()

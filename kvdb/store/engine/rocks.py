@@ -16,8 +16,8 @@ Memory is bounded: `WRITE_BUFFER_BYTES` times `WRITE_BUFFERS` for unflushed writ
 records, for the indexes and filters of at most `OPEN_FILES` files.  In the cache, these
 would be replaced by blocks that are read only once.
 
-Requests wait for the same disk and processors as RocksDB's threads.  So these have a
-low priority, and their files are written in small pieces (see `Writeback`).
+Requests wait for the same disk and CPUs as RocksDB's threads.  So these have a low
+priority, and their files are written in small pieces (see `Writeback`).
 
 When these threads fall behind, RocksDB would make writes wait, and flushes too, even
 those that are not waited for.  So its limits are out of reach, and `backlog` has ours.
@@ -92,9 +92,11 @@ OPEN_FILES: Final = 512
 
 TOMBSTONE_WINDOW: Final = 8192
 TOMBSTONES_IN_WINDOW: Final = 7000
-"""A file with this many tombstones among so many consecutive pairs is compacted:
+"""
+A file with this many tombstones among so many consecutive records is compacted:
 otherwise a scan that begins there reads all of them.  What sweeping the history leaves
-is rarely as dense; with a lower number, each file would be compacted immediately."""
+is rarely as dense; with a lower number, each file would be compacted immediately.
+"""
 
 _CURRENT = "CURRENT"
 _FIRST: Final = "engine-00000001"
