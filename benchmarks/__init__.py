@@ -4,6 +4,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 ::
 
     python -m benchmarks                        all suites, all installed systems
+    python -m benchmarks --preset performance   the figures of the performance page
     python -m benchmarks --quick                a short trial run
     python -m benchmarks --suites puts,reads --systems kvdb,etcd-http
 
@@ -15,7 +16,9 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `rounds`               one measurement; rounds, medians and ratios
 `throughput`           the suites puts, reads and mix
 `open_loop`            the suite open
-`availability`, `footprint`, `recovery`   the suite costs
+`comparison`           the suites tls, leader and renewals
+`certificates`         the certificates of the suite tls
+`availability`, `footprint`, `recovery`   the suites failover, memory and costs
 `watch`                the suite watch
 `scale`                the suite scale
 `report`, `plot`      tables, JSON, Markdown; curves

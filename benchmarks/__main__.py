@@ -20,7 +20,9 @@ from attrs import asdict, evolve
 from rich.console import Console
 
 from benchmarks import plot, report
-from benchmarks.costs import costs
+from benchmarks.comparison import leader, renewals, tls
+from benchmarks.costs import costs, failover
+from benchmarks.footprint import memory
 from benchmarks.goload import Goload
 from benchmarks.grpc import grpc
 from benchmarks.load import MAX_KEYS, Skew
@@ -42,11 +44,29 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "mix": mix,
     "open": open_loop,
     "grpc": grpc,
+    "tls": tls,
+    "leader": leader,
+    "renewals": renewals,
+    "failover": failover,
+    "memory": memory,
     "costs": costs,
     "watch": watch,
     "scale": scale,
     "long-ranges": long_ranges,
 }
+
+PRESETS: Final[dict[str, dict[str, object]]] = {
+    "performance": {
+        "suites": ("tls", "leader", "renewals", "failover", "memory"),
+        "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
+        "rounds": 3,
+        "seconds": 2,
+        "warm_up_seconds": 0,
+        "keys": 2000,
+        "repetitions": 3,
+    },
+}
+"""The settings that `--preset` selects; see docs/operating/performance.md."""
 
 QUICK: Final[dict[str, object]] = {
     "rounds": 1,
@@ -113,8 +133,9 @@ def parse(arguments: list[str] | None) -> Settings:
         description="Measure kvdb and comparable systems.",
     )
     add = parser.add_argument
-    add("--systems", type=_names(tuple(SYSTEMS)), default=tuple(SYSTEMS))
-    add("--suites", type=_names(SUITES), default=SUITES)
+    add("--systems", type=_names(tuple(SYSTEMS)))
+    add("--suites", type=_names(SUITES))
+    add("--preset", choices=PRESETS, help="the settings of the performance page")
     add("--quick", action="store_true", help="few points, one second each")
     add("--rounds", type=_number)
     add("--seconds", type=_number, help="of each measurement")
@@ -149,7 +170,9 @@ def parse(arguments: list[str] | None) -> Settings:
     )
     add("--output", type=Path, default=Path("run/benchmarks"))
     told = vars(parser.parse_args(arguments))
-    chosen = dict(QUICK) if told.pop("quick") else {}
+    chosen: dict[str, object] = {"systems": tuple(SYSTEMS), "suites": SUITES}
+    chosen |= PRESETS.get(told.pop("preset"), {})
+    chosen |= QUICK if told.pop("quick") else {}
     chosen |= {name: value for name, value in told.items() if value is not None}
     chosen.setdefault("data_directory", Path(tempfile.gettempdir()))
     if "skew" in chosen:

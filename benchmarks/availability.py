@@ -1,5 +1,5 @@
 """
-Part of the suite costs: the outage after the loss of a leader.
+The suite failover: the outage after the loss of a leader.
 
 * B{killed}: the process ends immediately, and its connections are closed.
 * B{frozen}: the process stops without ending (SIGSTOP), as if its machine had failed:
@@ -45,7 +45,7 @@ LOST: Final = "leader stopped gracefully: writes that failed"
 
 def leader_goes(run: Run, kind: type[HttpCluster]) -> None:
     """Measure all three cases repeatedly, on one cluster."""
-    run.progress.say(f"costs: loss of the leader ({kind.name})")
+    run.progress.say(f"failover: loss of the leader ({kind.name})")
     repetitions = run.settings.repetitions
     try:
         with (
@@ -58,14 +58,14 @@ def leader_goes(run: Run, kind: type[HttpCluster]) -> None:
                         run.results.costs.append(cost)
                     tell(1)
     except Failed as error:
-        cost = Cost("costs", KILLED, kind.name, "ms", 0, None, str(error))
+        cost = Cost("failover", KILLED, kind.name, "ms", 0, None, str(error))
         run.results.costs.append(cost)
 
 
 def _cost(
     cluster: HttpCluster, what: str, number: int, value: float, unit: str = "ms"
 ) -> Cost:
-    return Cost("costs", what, cluster.name, unit, number, value)
+    return Cost("failover", what, cluster.name, unit, number, value)
 
 
 @contextlib.contextmanager

@@ -1,7 +1,7 @@
 """
-The suite costs: resources of a cluster, and the effects of failures.
+The suites failover and costs: outages, resources and recovery times.
 
-It measures the clusters with an HTTP interface, one after the other.
+Both measure the clusters with an HTTP interface, one after the other.
 """
 
 from __future__ import annotations
@@ -20,10 +20,21 @@ CLUSTERS: Final[tuple[type[HttpCluster], ...]] = (Kvdb, EtcdHttp)
 
 
 def costs(run: Run) -> None:
-    """Run the suite."""
-    kinds = [kind for kind in CLUSTERS if kind.name in run.available]
-    if not kinds:
-        run.skip("costs", "neither kvdb nor etcd-http is measured")
-    for work in (leader_goes, takes, catches_up, starts_again):
+    """Run the suite costs: the resources for many keys, catching up, and restarts."""
+    kinds = _clusters(run, "costs")
+    for work in (takes, catches_up, starts_again):
         for kind in kinds:
             work(run, kind)
+
+
+def failover(run: Run) -> None:
+    """Run the suite failover: the outage after the loss of the leader."""
+    for kind in _clusters(run, "failover"):
+        leader_goes(run, kind)
+
+
+def _clusters(run: Run, suite: str) -> list[type[HttpCluster]]:
+    kinds = [kind for kind in CLUSTERS if kind.name in run.available]
+    if not kinds:
+        run.skip(suite, "neither kvdb nor etcd-http is measured")
+    return kinds

@@ -7,6 +7,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import ssl
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar, Final
 
@@ -54,9 +55,19 @@ class Answer:
         return json.loads(self.body)
 
 
-def ask(address: str, request: Request, seconds: float = ASK_SECONDS) -> Answer | None:
+def ask(
+    address: str,
+    request: Request,
+    seconds: float = ASK_SECONDS,
+    *,
+    tls: ssl.SSLContext | None = None,
+) -> Answer | None:
     """Send a request over a new connection; None if there is no response."""
-    connection = http.client.HTTPConnection(address, timeout=seconds)
+    connection = (
+        http.client.HTTPConnection(address, timeout=seconds)
+        if tls is None
+        else http.client.HTTPSConnection(address, timeout=seconds, context=tls)
+    )
     try:
         connection.request(request.method, request.path, request.body or None)
         answer = connection.getresponse()

@@ -1,5 +1,6 @@
 """
-Part of the suite costs: the memory, disk writes and CPU time of a load of keys.
+The memory, disk writes and CPU time of a load of keys: the suite memory, and part of
+the suite costs.
 
 Keys with values of 100 bytes are written once each, and the resource usage of the
 processes is compared before and after.
@@ -58,6 +59,36 @@ def takes(run: Run, kind: type[HttpCluster]) -> None:
         }
         for what, (unit, value) in rows.items():
             cost = Cost("costs", f"{title}: {what}", kind.name, unit, 1, value)
+            run.results.costs.append(cost)
+
+
+def memory(run: Run) -> None:
+    """
+    Run the suite memory: the memory of the largest member with `memory_keys` keys.
+
+    The keys are written over gRPC in transactions, which is several times faster than
+    the single puts of the suite costs.
+    """
+    count = run.settings.memory_keys
+    title = f"{count:,} keys of {VALUE_BYTES} B, largest member"
+    rows = {
+        f"{title}: resident memory": "resident_bytes",
+        f"{title}: resident memory without mapped files": "private_bytes",
+    }
+    if not run.over_grpc():
+        run.skip("memory", "no system is measured over gRPC")
+    for name, kind in run.over_grpc().items():
+        run.progress.say(f"memory: {count:,} keys ({name})")
+        usages, failure = [], None
+        try:
+            with run.cluster(kind) as cluster:
+                run.fill(cluster, range(count), VALUE_BYTES)
+                usages = list(cluster.usage().values())
+        except Failed as error:
+            failure = str(error)
+        for what, attribute in rows.items():
+            value = _most(usages, attribute) if usages else None
+            cost = Cost("memory", what, name, "MB", 1, value, failure)
             run.results.costs.append(cost)
 
 

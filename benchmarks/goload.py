@@ -81,16 +81,25 @@ class Goload:
         return program
 
     def run(
-        self, address: str, load: Load, seconds: int, *, dialect: str | None
+        self,
+        address: str,
+        load: Load,
+        seconds: int,
+        *,
+        dialect: str | None,
+        ca_file: Path | None = None,
     ) -> Figures:
         """
         Run a load.
 
         @param seconds: for how long; 0 for one request of each caller.
         @param dialect: the name of a `Dialect`, or None for gRPC.
+        @param ca_file: the CA of the members for gRPC over TLS; None without TLS.
         @raise Failed: the client failed.
         """
         command = self.command(address, load, seconds, dialect=dialect)
+        if ca_file is not None:
+            command += ["-ca-file", str(ca_file)]
         most = seconds + MARGIN_SECONDS if seconds else LONGEST_SECONDS
         done = run_to_end(command, most)
         return parse(done.output, load, done.cpu_seconds)
@@ -116,6 +125,7 @@ class Goload:
         command += ["-value-bytes", str(load.value_bytes), "-keys", str(keys)]
         command += ["-rate", str(load.rate or 0), "-seed", str(load.seed)]
         command += ["-callers", str(load.callers), "-span", str(load.span)]
+        command += ["-watchers", str(load.watchers)]
         return [*command, "-prefix", load.prefix]
 
 

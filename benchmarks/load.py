@@ -55,6 +55,22 @@ class Kind(Enum):
     """Transactions: a write of the caller's key if its revision is the same; else a
     read."""
 
+    THREE_PUTS = "three-puts"
+    """Transactions with one condition and three puts."""
+
+    LOCK = "lock"
+    """Acquisitions and releases of a `Mutex` of etcd's client, one for each caller."""
+
+    REGISTER = "register"
+    """Sequences of three requests: grant a lease, put a key with it, and revoke it."""
+
+    PAGE = "page"
+    """Linearizable reads of the first `Load.span` keys from a random key to the last
+    key, with the count of that whole range."""
+
+    FILL = "fill"
+    """One write of every key, many in each transaction."""
+
     RANGE = "range"
     """Linearizable reads of `Load.span` keys, or of all."""
 
@@ -74,7 +90,7 @@ class Kind(Enum):
     @property
     def reads(self) -> bool:
         """Whether keys must be preloaded."""
-        return self is not Kind.PUT
+        return self not in (Kind.PUT, Kind.FILL)
 
     @property
     def requires_grpc(self) -> bool:
@@ -98,6 +114,8 @@ class Load:
     @ivar callers: how many share the connections, with one request at a time each; 0
         for one per connection.
     @ivar prefix: begins all keys.
+    @ivar watchers: the number of watchers that receive every write of `Kind.UPDATE`.
+    @ivar all_members: whether gRPC requests go to all members in turn, not to one.
     """
 
     kind: Kind
@@ -110,11 +128,14 @@ class Load:
     callers: int = 0
     span: int = 0
     prefix: str = KEY_PREFIX
+    watchers: int = 0
+    all_members: bool = False
 
     @property
     def requires_grpc(self) -> bool:
         """Whether HTTP clients do not support it."""
-        return self.kind.requires_grpc or self.callers > self.connections
+        shared = self.callers > self.connections
+        return self.kind.requires_grpc or shared or self.all_members
 
     @property
     def filled_keys(self) -> int:

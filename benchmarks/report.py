@@ -15,11 +15,23 @@ from rich import box
 from rich.console import Console
 from rich.table import Table as RichTable
 
-from benchmarks.rounds import Cost, Measurement, Results, median, of, rate, ratio
+from benchmarks.rounds import (
+    Cost,
+    Measurement,
+    Results,
+    Value,
+    median,
+    of,
+    rate,
+    ratio,
+    ratios_by_round,
+)
 
 OURS: Final = "kvdb"
 OURS_OVER_GRPC: Final = "kvdb-grpc"
 NOTHING: Final = "–"
+SUITES_WITH_MEAN: Final = ("tls",)
+"""The suites whose table of ratios ends with the geometric mean of all points."""
 
 
 @define(slots=True)
@@ -67,8 +79,9 @@ def tables(results: Results) -> list[Table]:
         ratios = _ratios(suite, measured)
         if ratios.rows:
             found.append(ratios)
-    if results.costs:
-        found.append(_costs(results.costs))
+    for suite in dict.fromkeys(cost.suite for cost in results.costs):
+        costs = [cost for cost in results.costs if cost.suite == suite]
+        found.append(_costs(suite, costs))
     problems = _problems(results)
     if problems.rows:
         found.append(problems)
@@ -169,25 +182,48 @@ def _ratios(suite: str, measured: list[Measurement]) -> Table:
     others = [system for system in systems if system != ours_is]
     what, value = ("requests/s", rate) if suite != "open" else ("p99", _p99)
     table = Table(
-        f"{suite}: {what} of {ours_is}, as a multiple of others' (median of rounds)",
+        f"{suite}: ratio of the median {what} (lowest to highest of single rounds)",
         ["point", *(f"{ours_is} / {system}" for system in others)],
     )
     for label in _labels(measured):
         ours = of(measured, ours_is, label)
         if ours and ours[0].point.load.rate is not None and suite != "open":
             continue  # as many as were sent
-        found = [ratio(ours, of(measured, system, label), value) for system in others]
-        if any(one is not None for one in found):
-            table.rows.append([label, *(_number(one) for one in found)])
+        cells = [_ratio(ours, of(measured, system, label), value) for system in others]
+        if any(cell != NOTHING for cell in cells):
+            table.rows.append([label, *cells])
+    if table.rows and suite in SUITES_WITH_MEAN:
+        means = (_mean_ratio(measured, ours_is, system) for system in others)
+        table.rows.append(["geometric mean", *map(_number, means)])
     return table
 
 
-def _costs(costs: list[Cost]) -> Table:
+def _ratio(ours: list[Measurement], theirs: list[Measurement], value: Value) -> str:
+    """Format the ratio of two medians, with the range of the ratios within rounds."""
+    text = _number(ratio(ours, theirs, value))
+    singles = ratios_by_round(ours, theirs, value)
+    if len(singles) > 1:
+        text += f" ({_number(min(singles))} to {_number(max(singles))})"
+    return text
+
+
+def _mean_ratio(measured: list[Measurement], ours: str, theirs: str) -> float | None:
+    """The geometric mean of the ratios of all points; None if a point has no ratio."""
+    ratios = [
+        ratio(of(measured, ours, label), of(measured, theirs, label))
+        for label in _labels(measured)
+    ]
+    known = [one for one in ratios if one is not None]
+    return statistics.geometric_mean(known) if known == ratios else None
+
+
+def _costs(suite: str, costs: list[Cost]) -> Table:
     systems = _systems(costs)
-    others = [system for system in systems if system != OURS] if OURS in systems else []
+    ours = OURS if OURS in systems else OURS_OVER_GRPC
+    others = [system for system in systems if system != ours] if ours in systems else []
     table = Table(
-        "costs: median (worst of n)",
-        ["what", *systems, *(f"{OURS} / {system}" for system in others)],
+        f"{suite}: median (worst of n)",
+        ["what", *systems, *(f"{ours} / {system}" for system in others)],
     )
     for what in dict.fromkeys(cost.what for cost in costs):
         row = [what]
@@ -199,7 +235,7 @@ def _costs(costs: list[Cost]) -> Table:
             failed = any(c.value is None for c in found)
             row.append(_cost(values[system], unit, failed=failed))
         for system in others:
-            mine, theirs = values.get(OURS), values[system]
+            mine, theirs = values.get(ours), values[system]
             both = bool(mine and theirs and statistics.median(theirs))
             row.append(
                 _number(statistics.median(mine or [0]) / statistics.median(theirs))

@@ -2,8 +2,9 @@
 Measurements, grouped in rounds.
 
 A round measures each system once at each point, one directly after the other, so that
-changes of the machine affect all systems alike.  Medians are over rounds; a ratio is
-the median of the ratios within each round.
+changes of the machine affect all systems alike.  Medians are over rounds.  A ratio is
+the quotient of two medians, so that a reader can check it against the printed rates;
+the ratios within single rounds show how far it can be trusted.
 """
 
 from __future__ import annotations
@@ -149,13 +150,18 @@ def rate(measurement: Measurement) -> float:
 def ratio(
     ours: Sequence[Measurement], theirs: Sequence[Measurement], value: Value = rate
 ) -> float | None:
-    """
-    The median of the ratios within rounds; None if no round has both values.
-    """
-    ratios = [
+    """The median of `ours` divided by that of `theirs`; None if one is missing."""
+    mine, other = median(ours, value), median(theirs, value)
+    return None if mine is None or other is None else mine / other
+
+
+def ratios_by_round(
+    ours: Sequence[Measurement], theirs: Sequence[Measurement], value: Value = rate
+) -> list[float]:
+    """The ratio within each round in which both measurements are valid."""
+    return [
         value(mine) / value(other)
         for mine in ours
         for other in theirs
         if mine.round == other.round and mine.valid and other.valid
     ]
-    return statistics.median(ratios) if ratios else None

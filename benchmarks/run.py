@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import define, field
 
+from benchmarks.certificates import Certificates
 from benchmarks.goload import Goload
 from benchmarks.process import Failed
 from benchmarks.progress import Progress
@@ -53,14 +54,17 @@ class Run:
             self.progress.say(f"skipped: {what}: {why}")
 
     @contextlib.contextmanager
-    def serving(self, kind: type[System], size: int = 3) -> Iterator[System]:
+    def serving(
+        self, kind: type[System], size: int = 3, *, tls: bool = False
+    ) -> Iterator[System]:
         """
-        Start a new system.
+        Start a new system, with new certificates if `tls` is set.
 
         @raise Failed: it did not start.
         """
         directory = fresh_directory(self.settings.data_directory, kind.name)
-        system = kind(directory, self.goload, size)
+        certificates = Certificates.create(directory / "tls") if tls else None
+        system = kind(directory, self.goload, size, certificates=certificates)
         with running(system):
             self.results.note(system.notes())
             yield system
@@ -122,6 +126,59 @@ class Run:
                     self.results.measurements.append(measured)
                     tell(1)
                     self.tell(measured)
+
+    def rounds_on_one_cluster(
+        self,
+        suite: str,
+        points: Sequence[Point],
+        names: Sequence[str],
+        *,
+        tls: bool = False,
+    ) -> None:
+        """
+        Measure all points in rounds, with one new cluster for each system and round.
+
+        This takes about half as long as `rounds`, which starts a cluster for every
+        point.  The keys of the first point are preloaded, and all points must use them.
+
+        @param names: the systems to measure, if they are available.
+        """
+        kinds = [self.available[name] for name in names if name in self.available]
+        if not kinds:
+            self.skip(suite, f"neither {' nor '.join(names)} is measured")
+            return
+        rounds = self.settings.rounds
+        with self.progress.part(suite, rounds * len(kinds) * len(points)) as tell:
+            for number in range(1, rounds + 1):
+                for kind in kinds:
+                    self._measure_all(suite, kind, points, number, tls)
+                    tell(len(points))
+
+    def _measure_all(
+        self,
+        suite: str,
+        kind: type[System],
+        points: Sequence[Point],
+        number: int,
+        tls: bool,
+    ) -> None:
+        """Measure points on one cluster; a failure invalidates the remaining ones."""
+        first, remaining = points[0], list(points)
+        try:
+            with self.serving(kind, first.size, tls=tls) as system:
+                self.fill(system, range(first.load.filled_keys), first.load.value_bytes)
+                while remaining:
+                    self._record(self.measure(suite, system, remaining[0], number))
+                    del remaining[0]
+        except Failed as error:
+            for point in remaining:
+                self._record(
+                    Measurement(suite, kind.name, point, number, None, str(error))
+                )
+
+    def _record(self, measured: Measurement) -> None:
+        self.results.measurements.append(measured)
+        self.tell(measured)
 
     def _measure(
         self, suite: str, kind: type[System], point: Point, number: int, fill: bool

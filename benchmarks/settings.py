@@ -12,8 +12,8 @@ from attrs import frozen
 from benchmarks.load import Skew
 
 SUITES: Final = (
-    *("puts", "reads", "mix", "open", "grpc"),
-    *("costs", "watch", "scale", "long-ranges"),
+    *("puts", "reads", "mix", "open", "grpc", "tls", "leader", "renewals"),
+    *("failover", "memory", "costs", "watch", "scale", "long-ranges"),
 )
 """In the order in which they run."""
 

@@ -5,10 +5,13 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.etcd.io/etcd/etcdserver/etcdserverpb"
+	"go.etcd.io/etcd/pkg/transport"
 )
 
 const (
@@ -18,15 +21,19 @@ const (
 	// Leases that each caller renews in turn, and their duration in seconds.
 	leases   = 8
 	leaseTTL = 600
+	// Begins the keys that belong to a single caller.
+	ownPrefix = "/updated/"
 )
 
 type grpcCaller struct {
 	client *clientv3.Client
 	values *values
 	leases *leaseStream
-	// The key that the caller updates, and its revision.
+	mutex  *concurrency.Mutex
+	// The key that no other caller writes, its revision, and the number of its updates.
 	own      string
 	revision int64
+	updates  int64
 }
 
 // A stream of LeaseKeepAlive, with the leases that are renewed on it.
@@ -36,12 +43,22 @@ type leaseStream struct {
 	next int
 }
 
-// Each has its own client, and so its own TCP connection.
+// Creates a client that sends its requests to the given members in turn.
+func newClient(s *settings, members []string) (*clientv3.Client, error) {
+	config := clientv3.Config{Endpoints: members, DialTimeout: dialTime}
+	if s.caFile != "" {
+		var err error
+		config.TLS, err = transport.TLSInfo{TrustedCAFile: s.caFile}.ClientConfig()
+		if err != nil {
+			return nil, err
+		}
+	}
+	return clientv3.New(config)
+}
+
+// Creates a caller with its own client, and so its own TCP connection to each member.
 func dialGRPC(s *settings, v *values) (caller, error) {
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints:   []string{s.address},
-		DialTimeout: dialTime,
-	})
+	client, err := newClient(s, strings.Split(s.address, ","))
 	if err != nil {
 		return nil, err
 	}
@@ -50,6 +67,21 @@ func dialGRPC(s *settings, v *values) (caller, error) {
 		return nil, fmt.Errorf("%s does not answer: %w", s.address, err)
 	}
 	return one, nil
+}
+
+func (c *grpcCaller) prepare(s *settings) error {
+	c.own = fmt.Sprintf("%s%p-%d", ownPrefix, c, time.Now().UnixNano())
+	switch s.kind {
+	case "lock":
+		session, err := concurrency.NewSession(c.client, concurrency.WithTTL(leaseTTL))
+		if err != nil {
+			return err
+		}
+		c.mutex = concurrency.NewMutex(session, c.own)
+	case "renew":
+		return c.grantLeases()
+	}
+	return nil
 }
 
 func (c *grpcCaller) share() caller {
@@ -86,6 +118,16 @@ func (c *grpcCaller) other(s *settings, keys *source) error {
 		return c.replace(ending, keys.draw())
 	case "update":
 		return c.update(ending)
+	case "three-puts":
+		return c.putThree(ending, keys)
+	case "lock":
+		return c.lockAndUnlock(ending)
+	case "register":
+		return c.register(ending, keys)
+	case "page":
+		return c.readPage(ending, s, keys)
+	case "fill":
+		return c.fill(ending, s)
 	case "range":
 		return c.read(ending, s, keys)
 	case "count":
@@ -98,7 +140,7 @@ func (c *grpcCaller) other(s *settings, keys *source) error {
 		}
 		return err
 	case "renew":
-		return c.renew(ending)
+		return c.renew()
 	}
 	return fmt.Errorf("unknown kind %s", s.kind)
 }
@@ -119,12 +161,9 @@ func (c *grpcCaller) replace(ending context.Context, key int) error {
 
 // Writes the caller's own key as Kubernetes does: if it is unchanged, and else reads it.
 func (c *grpcCaller) update(ending context.Context) error {
-	if c.own == "" {
-		c.own = fmt.Sprintf("/updated/%p-%d", c, time.Now().UnixNano())
-	}
 	done, err := c.client.Txn(ending).
 		If(clientv3.Compare(clientv3.ModRevision(c.own), "=", c.revision)).
-		Then(clientv3.OpPut(c.own, string(c.values.of(0)))).
+		Then(clientv3.OpPut(c.own, string(c.values.of(int(c.updates))))).
 		Else(clientv3.OpGet(c.own)).
 		Commit()
 	if err != nil {
@@ -134,6 +173,7 @@ func (c *grpcCaller) update(ending context.Context) error {
 		return fmt.Errorf("a key was changed by another")
 	}
 	c.revision = done.Header.Revision
+	c.updates++
 	return nil
 }
 
@@ -155,23 +195,28 @@ func (c *grpcCaller) read(ending context.Context, s *settings, keys *source) err
 	return err
 }
 
-// Renews the next of the caller's leases, on the caller's stream.
-func (c *grpcCaller) renew(ending context.Context) error {
-	if c.leases == nil {
-		api := etcdserverpb.NewLeaseClient(c.client.ActiveConnection())
-		stream, err := api.LeaseKeepAlive(context.Background())
+// Opens the caller's stream of renewals, and grants the leases to renew on it.
+func (c *grpcCaller) grantLeases() error {
+	api := etcdserverpb.NewLeaseClient(c.client.ActiveConnection())
+	stream, err := api.LeaseKeepAlive(context.Background())
+	if err != nil {
+		return err
+	}
+	ending, cancel := context.WithTimeout(context.Background(), answerTime)
+	defer cancel()
+	c.leases = &leaseStream{stream, nil, 0}
+	for len(c.leases.ids) < leases {
+		granted, err := c.client.Grant(ending, leaseTTL)
 		if err != nil {
 			return err
 		}
-		c.leases = &leaseStream{stream, nil, 0}
-		for len(c.leases.ids) < leases {
-			granted, err := c.client.Grant(ending, leaseTTL)
-			if err != nil {
-				return err
-			}
-			c.leases.ids = append(c.leases.ids, granted.ID)
-		}
+		c.leases.ids = append(c.leases.ids, granted.ID)
 	}
+	return nil
+}
+
+// Renews the next of the caller's leases, on the caller's stream.
+func (c *grpcCaller) renew() error {
 	one := c.leases
 	one.next = (one.next + 1) % len(one.ids)
 	asked := &etcdserverpb.LeaseKeepAliveRequest{ID: int64(one.ids[one.next])}

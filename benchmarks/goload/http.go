@@ -37,6 +37,10 @@ func (c *httpConnection) close() {
 	_ = c.Conn.Close() // there are no pending requests
 }
 
+func (c *httpConnection) prepare(*settings) error {
+	return nil
+}
+
 func (c *httpConnection) share() caller {
 	panic("a connection of HTTP/1 has one caller")
 }

@@ -31,6 +31,8 @@ type caller interface {
 	get(key int, stale bool) error
 	// Sends a request of a kind that only gRPC supports.
 	other(s *settings, keys *source) error
+	// Creates what the requests need, such as leases, before the measurement starts.
+	prepare(s *settings) error
 	// Another caller on the same connection.
 	share() caller
 	close()
@@ -38,7 +40,8 @@ type caller interface {
 
 type settings struct {
 	transport, dialect, address, kind, skew string
-	connections, callers, seconds           int
+	caFile                                  string
+	connections, callers, seconds, watchers int
 	valueBytes, keys, span, rate            int
 	seed                                    int64
 	untilEOF                                bool
@@ -217,13 +220,33 @@ func connect(s *settings) ([]caller, error) {
 	return callers, nil
 }
 
+// Prepares all callers at the same time: the members' CPU time per request includes this work,
+// and requests that arrive together cost them much less.
+func prepareAll(s *settings, callers []caller) error {
+	results := make(chan error, len(callers))
+	for _, one := range callers {
+		go func(one caller) { results <- one.prepare(s) }(one)
+	}
+	for range callers {
+		if err := <-results; err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func run(s *settings) error {
 	callers, err := connect(s)
 	if err != nil {
 		return err
 	}
+	if err = prepareAll(s, callers); err != nil {
+		return err
+	}
 	loop := closed
 	switch {
+	case s.watchers > 0:
+		loop = watchedUpdates
 	case s.kind == "watch":
 		loop = watch
 	case s.seconds == 0:
@@ -242,9 +265,10 @@ func main() {
 	s := &settings{}
 	flag.StringVar(&s.transport, "transport", "http", "http or grpc")
 	flag.StringVar(&s.dialect, "dialect", "kvdb", "over HTTP: kvdb or etcd")
-	flag.StringVar(&s.address, "address", "", "host:port")
+	flag.StringVar(&s.address, "address", "", "host:port; over gRPC, several with commas")
+	flag.StringVar(&s.caFile, "ca-file", "", "over gRPC: use TLS, and trust the CA in this file")
 	flag.StringVar(&s.kind, "kind", "put", "put, get, stale, mix (a tenth puts) or half; over gRPC also"+
-		" txn, update, range, count, delete, renew (leases) and watch")
+		" txn, update, three-puts, range, page, count, delete, fill, lock, register, renew and watch")
 	flag.StringVar(&s.skew, "skew", "uniform", "uniform or zipfian")
 	flag.IntVar(&s.connections, "connections", 1, "how many")
 	flag.IntVar(&s.callers, "callers", 0, "how many, over gRPC; 0 for one per connection")
@@ -254,6 +278,7 @@ func main() {
 	flag.IntVar(&s.valueBytes, "value-bytes", 64, "of each value")
 	flag.IntVar(&s.keys, "keys", 10000, "how many there are")
 	flag.IntVar(&s.span, "span", 0, "keys in a range, or watchers of each key")
+	flag.IntVar(&s.watchers, "watchers", 0, "watchers of all keys that the kind update writes")
 	flag.IntVar(&s.rate, "rate", 0, "requests a second; 0 for a closed loop")
 	flag.Int64Var(&s.seed, "seed", 1, "of the keys that are drawn")
 	flag.Parse()

@@ -11,3 +11,7 @@ func dialGRPC(*settings, *values) (caller, error) {
 func watch(*settings, []caller) *figures {
 	panic("built without etcd's client")
 }
+
+func watchedUpdates(*settings, []caller) *figures {
+	panic("built without etcd's client")
+}

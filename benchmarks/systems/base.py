@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import ssl
 import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -15,11 +16,12 @@ from typing import Any, ClassVar, Final
 from attrs import define, evolve, field
 
 from benchmarks import wrk
+from benchmarks.certificates import Certificates
 from benchmarks.dialect import Answer, Dialect, Request, ask
 from benchmarks.fill import fill
 from benchmarks.goload import Goload
-from benchmarks.load import Figures, Load
-from benchmarks.process import Failed, Process, Usage, kill_all, until
+from benchmarks.load import Figures, Kind, Load
+from benchmarks.process import LOOPBACK, Failed, Process, Usage, kill_all, until
 
 MEMBERS: Final = 3
 """Default number of members of a cluster."""
@@ -34,12 +36,14 @@ class System(ABC):
     @cvar name: its name on the command line and in tables.
     @ivar directory: its directory, with all its data.
     @ivar size: the number of members.
+    @ivar certificates: None without TLS, which only a `GrpcCluster` supports.
     """
 
     name: ClassVar[str]
     directory: Path
     goload: Goload
     size: int = MEMBERS
+    certificates: Certificates | None = field(default=None, kw_only=True)
 
     @classmethod
     def absence(cls, goload: Goload) -> str | None:
@@ -114,15 +118,17 @@ class Member:
     A member of a cluster.
 
     @ivar address: its address for clients.
+    @ivar tls: the context for connections to `address`; None without TLS.
     """
 
     number: int
     address: str
     process: Process
+    tls: ssl.SSLContext | None = None
 
     def ask(self, request: Request) -> Answer | None:
         """Send a request; None if there is no response."""
-        return ask(self.address, request)
+        return ask(self.address, request, tls=self.tls)
 
     def told(self, request: Request) -> Any:
         """Send a request; return the decoded JSON, or None on any failure."""
@@ -155,6 +161,19 @@ class HttpCluster(System):
     @abstractmethod
     def prepare(self) -> None:
         """Create the members, without starting them."""
+
+    def url(self, port: int) -> str:
+        """The URL of a port of a member."""
+        return f"{'https' if self.certificates else 'http'}://{LOOPBACK}:{port}"
+
+    def tls_options(self) -> list[str]:
+        """The options that turn on TLS in a member; none without certificates."""
+        return self.certificates.member_options() if self.certificates else []
+
+    def add_member(self, number: int, port: int, process: Process) -> None:
+        """Add a member that serves clients on `port`."""
+        tls = self.certificates.client_context() if self.certificates else None
+        self.members.append(Member(number, f"{LOOPBACK}:{port}", process, tls))
 
     @abstractmethod
     def leads(self, member: Member) -> bool:
@@ -240,8 +259,24 @@ class GrpcCluster(HttpCluster):
         return None
 
     def run(self, load: Load, seconds: int, *, follower: bool = False) -> Figures:
-        member = self.follower() if follower else self.leader()
-        return self.goload.run(member.address, self.own(load), seconds, dialect=None)
+        if load.all_members:
+            members = self.members
+        else:
+            members = [self.follower() if follower else self.leader()]
+        return self.goload.run(
+            ",".join(member.address for member in members),
+            self.own(load),
+            seconds,
+            dialect=None,
+            ca_file=self.certificates.ca_file if self.certificates else None,
+        )
+
+    def fill(self, keys: range, value_bytes: int, tell: Tell) -> None:
+        assert keys.start == 0, "the Go client writes from the first key on"
+        problem = self.run(Load(Kind.FILL, 1, value_bytes, len(keys)), 0).problem
+        if problem is not None:
+            raise Failed(f"filling {self.name}: {problem}")
+        tell(len(keys))
 
     def own(self, load: Load) -> Load:
         """The load, with keys as they are in the store."""

@@ -20,7 +20,6 @@ from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
 from benchmarks.goload import Goload
 from benchmarks.process import (
-    LOOPBACK,
     Failed,
     Process,
     clean_environment,
@@ -79,10 +78,10 @@ class EtcdHttp(HttpCluster):
         found = newest_etcd()
         assert found is not None, "etcd is not installed"
         ports = free_ports(2 * self.size)
-        peers = [f"http://{LOOPBACK}:{port}" for port in ports[: self.size]]
+        peers = [self.url(port) for port in ports[: self.size]]
         cluster = ",".join(f"m{n}={url}" for n, url in enumerate(peers, 1))
         for number, port in enumerate(ports[self.size :], 1):
-            url, peer = f"http://{LOOPBACK}:{port}", peers[number - 1]
+            url, peer = self.url(port), peers[number - 1]
             command = [found[0], "--name", f"m{number}"]
             command += ["--data-dir", str(self.directory / f"m{number}")]
             command += ["--listen-client-urls", url, "--advertise-client-urls", url]
@@ -91,6 +90,7 @@ class EtcdHttp(HttpCluster):
             command += ["--initial-cluster", cluster]
             command += ["--initial-cluster-state", "new"]
             command += ["--quota-backend-bytes", str(QUOTA_BYTES)]
+            command += self.tls_options()
             process = Process(
                 f"etcd member {number}",
                 command,
@@ -98,7 +98,7 @@ class EtcdHttp(HttpCluster):
                 self.directory / f"{number}.log",
                 clean_environment("ETCD_"),
             )
-            self.members.append(Member(number, f"{LOOPBACK}:{port}", process))
+            self.add_member(number, port, process)
 
     def leads(self, member: Member) -> bool:
         told = member.told(Request("POST", "/v3/maintenance/status", b"{}"))

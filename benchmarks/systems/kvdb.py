@@ -12,7 +12,7 @@ from attrs import define
 
 from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
-from benchmarks.process import LOOPBACK, Process, clean_environment, free_ports
+from benchmarks.process import Process, clean_environment, free_ports
 from benchmarks.systems.base import GrpcCluster, HttpCluster, Member
 
 TWISTD: Final = str(Path(sys.executable).parent / "twistd")
@@ -27,10 +27,11 @@ class Kvdb(HttpCluster):
 
     def prepare(self) -> None:
         ports = free_ports(2 * self.size)
-        urls = [f"http://{LOOPBACK}:{port}" for port in ports[: self.size]]
+        urls = [self.url(port) for port in ports[: self.size]]
         for number, port in enumerate(ports[self.size :], 1):
             command = [TWISTD, "-n", "--pidfile=", "kvdb", "--id", str(number)]
             command += ["--cluster", ",".join(urls), "--port", str(port)]
+            command += self.tls_options()
             process = Process(
                 f"kvdb member {number}",
                 command,
@@ -38,7 +39,7 @@ class Kvdb(HttpCluster):
                 self.directory / f"{number}.log",
                 clean_environment("KVDB_"),
             )
-            self.members.append(Member(number, f"{LOOPBACK}:{port}", process))
+            self.add_member(number, port, process)
 
     def leads(self, member: Member) -> bool:
         status = member.told(Request("GET", "/_/status"))

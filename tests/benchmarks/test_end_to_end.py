@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import wrk
+from benchmarks.goload import BUILD_SECONDS, ETCD_CLIENT
 from tests.support import ROOT
 from tests.support.processes import PATIENCE
 
@@ -45,6 +47,24 @@ def test_baselines(tmp_path: Path) -> None:
     assert "bare-protocol" in (output / "results.md").read_text()
     assert (output / "put.svg").exists()
     assert not list(data.iterdir())  # the data directory is removed
+
+
+@pytest.mark.slow
+def test_every_load_with_tls_is_valid_on_kvdb(tmp_path: Path) -> None:
+    if not (shutil.which("go") and shutil.which("wrk") and ETCD_CLIENT.is_dir()):
+        pytest.skip("Go, wrk or etcd's client for Go is not installed")
+    status = subprocess.run(
+        [
+            *(sys.executable, "-m", "benchmarks", "--quick", "--suites", "tls"),
+            *("--systems", "kvdb-grpc", "--output", str(tmp_path)),
+        ],
+        cwd=ROOT,
+        check=False,
+        timeout=BUILD_SECONDS + PATIENCE,
+    ).returncode
+    assert status == 0  # any failed request or missing event makes it 1
+    measured = json.loads((tmp_path / "results.json").read_text())["measurements"]
+    assert len({one["point"]["label"] for one in measured}) == 14
 
 
 def test_errors_are_one_line(tmp_path: Path) -> None:

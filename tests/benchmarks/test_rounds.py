@@ -4,12 +4,24 @@ from __future__ import annotations
 
 import json
 
+from attrs import evolve
+
 from benchmarks import report
+from benchmarks.__main__ import parse
 from benchmarks.attempts import Attempt
 from benchmarks.availability import longest_silence
 from benchmarks.latency import Latency
 from benchmarks.load import Figures, Kind, Load
-from benchmarks.rounds import Cost, Measurement, Point, Results, median, rate, ratio
+from benchmarks.rounds import (
+    Cost,
+    Measurement,
+    Point,
+    Results,
+    median,
+    rate,
+    ratio,
+    ratios_by_round,
+)
 
 POINT = Point("put", Load(Kind.PUT, 8, 64, 100))
 
@@ -21,20 +33,43 @@ def measurement(
     return Measurement("puts", system, POINT, number, figures)
 
 
-def test_the_ratio_is_taken_within_rounds() -> None:
-    ours = [measurement("kvdb", n, count) for n, count in enumerate((100, 10, 40))]
-    theirs = [measurement("etcd", n, count) for n, count in enumerate((50, 20, 10))]
-    assert ratio(ours, theirs) == 2  # the median of 2, 0.5 and 4, not 40 / 20
-    assert median(ours, rate) == 40
+def test_the_ratio_follows_from_the_printed_rates() -> None:
+    ours = [measurement("kvdb", n, count) for n, count in enumerate((150, 10, 40))]
+    theirs = [measurement("etcd", n, count) for n, count in enumerate((50, 20, 16))]
+    details, ratios = report.tables(Results(ours + theirs))
+    assert [row[3] for row in details.rows] == ["40.0", "20.0"]
+    assert ratios.rows == [["put", "2.00 (0.5 to 3.00)"]]  # the rounds: 3, 0.5, 2.5
+
+
+def test_the_geometric_mean_needs_every_point() -> None:
+    def mean(last: Measurement) -> list[str]:
+        other = evolve(POINT, label="get")
+        measured = [measurement("kvdb", 1, 800), measurement("etcd", 1, 100)]
+        measured += [evolve(m, point=other) for m in (measurement("kvdb", 1, 50), last)]
+        results = Results([evolve(m, suite="tls") for m in measured])
+        return report.tables(results)[1].rows[-1]
+
+    assert mean(measurement("etcd", 1, 100)) == ["geometric mean", "2.00"]
+    assert mean(measurement("etcd", 1, 100, {"time-outs": 1})) == [
+        "geometric mean",
+        "–",
+    ]
 
 
 def test_invalid_measurements_are_ignored() -> None:
     ours = [measurement("kvdb", 1, 100), measurement("kvdb", 2, 900, {"time-outs": 1})]
-    theirs = [measurement("etcd", 1, 50), measurement("etcd", 2, 1)]
-    assert ratio(ours, theirs) == 2
+    theirs = [measurement("etcd", 1, 50), measurement("etcd", 2, 30)]
+    assert ratio(ours, theirs) == 100 / 40
+    assert ratios_by_round(ours, theirs) == [2]
     assert median(ours, rate) == 100
     assert median(ours[1:], rate) is None
     assert ratio(ours[1:], theirs) is None
+
+
+def test_options_override_a_preset() -> None:
+    settings = parse(["--preset", "performance", "--quick", "--seconds", "4"])
+    assert settings.suites == ("tls", "leader", "renewals", "failover", "memory")
+    assert (settings.rounds, settings.seconds) == (1, 4)
 
 
 def test_tables() -> None:

@@ -1,0 +1,89 @@
+"""
+The suites tls, leader and renewals: the rates in docs/operating/performance.md.
+
+* B{tls} uses a cluster as programs do: TLS on every connection, requests to all
+  members, values of 2 KB, and seven shapes of request.
+* B{leader} is kvdb's best case: its own HTTP API, small values and no TLS, with all
+  requests sent to the leader.  etcd is measured over gRPC, its faster API.
+* B{renewals} renews leases on the leader as fast as it responds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from benchmarks.grpc import FEW_CONNECTIONS, PAGE_KEYS, STREAMS
+from benchmarks.load import Kind, Load
+from benchmarks.rounds import Point
+from benchmarks.run import Run
+from benchmarks.settings import Settings
+from benchmarks.systems.etcd import EtcdGrpc
+from benchmarks.systems.kvdb import Kvdb, KvdbGrpc
+from benchmarks.throughput import size_text
+
+OVER_GRPC: Final = (KvdbGrpc.name, EtcdGrpc.name)
+TLS_VALUE_BYTES: Final = 2000
+TLS_KEYS: Final = 5000
+TLS_CALLERS: Final = (1, 32)
+UPDATE_WATCHERS: Final = 3
+LEADER_CONNECTIONS: Final = 128
+
+TLS_REQUESTS: Final = {
+    Kind.PUT: "put",
+    Kind.GET: "get",
+    Kind.UPDATE: f"Kubernetes' update, with {UPDATE_WATCHERS} watchers",
+    Kind.PAGE: f"page of {PAGE_KEYS} out of {TLS_KEYS:,} keys",
+    Kind.LOCK: "Mutex lock and unlock",
+    Kind.REGISTER: "grant, put with lease, revoke",
+    Kind.THREE_PUTS: "transaction of three puts",
+}
+"""The kinds of request in the suite tls, with their names in the report."""
+
+
+def tls_points(settings: Settings) -> Iterator[Point]:
+    """The points of the suite tls: each kind of request, for each number of callers."""
+    for kind, name in TLS_REQUESTS.items():
+        for callers in TLS_CALLERS:
+            load = Load(
+                kind,
+                min(callers, FEW_CONNECTIONS),
+                TLS_VALUE_BYTES,
+                TLS_KEYS,
+                settings.skew,
+                settings.seed,
+                callers=callers,
+                span=PAGE_KEYS if kind is Kind.PAGE else 0,
+                watchers=UPDATE_WATCHERS if kind is Kind.UPDATE else 0,
+                all_members=True,
+            )
+            who = "1 caller" if callers == 1 else f"{callers} callers"
+            yield Point(f"{name}, {who}", load)
+
+
+def tls(run: Run) -> None:
+    """Run the suite tls: both stores over gRPC with TLS, through all members."""
+    points = list(tls_points(run.settings))
+    run.rounds_on_one_cluster("tls", points, OVER_GRPC, tls=True)
+
+
+def leader(run: Run) -> None:
+    """Run the suite leader: kvdb's HTTP API against etcd's gRPC, on the leader."""
+    points = []
+    for kind in (Kind.PUT, Kind.GET):
+        load = _small_load(run.settings, kind, LEADER_CONNECTIONS)
+        label = f"{kind.value}, {load.connections} conn., {size_text(load.value_bytes)}"
+        points.append(Point(label, load))
+    run.rounds_on_one_cluster("leader", points, (Kvdb.name, EtcdGrpc.name))
+
+
+def renewals(run: Run) -> None:
+    """Run the suite renewals: streams of lease renewals to the leader."""
+    load = _small_load(run.settings, Kind.RENEW, STREAMS)
+    point = Point(f"lease renewals, {STREAMS} streams", load)
+    run.rounds_on_one_cluster("renewals", [point], OVER_GRPC)
+
+
+def _small_load(settings: Settings, kind: Kind, connections: int) -> Load:
+    size = settings.value_bytes[0]
+    return Load(kind, connections, size, settings.keys, settings.skew, settings.seed)
