@@ -26,7 +26,7 @@ from typing import Any, Final
 from kvdb.saved_text import decode_text, lookalike_hint, syntax_hint
 
 MAX_CONFIG_BYTES: Final = 1 << 20
-"""The longest configuration file."""
+"""The maximum size of the configuration file, in bytes."""
 
 LISTS: Final = frozenset(
     {
@@ -37,24 +37,30 @@ LISTS: Final = frozenset(
         "listen-metrics-urls",
     }
 )
-"""Options whose value may be an array, or a table by member id."""
+"""
+The options whose value in the configuration file may be an array, or a table by member
+id.
+"""
 
 Check = Callable[[str], object]
-"""The parser of an option; raises an exception that names it and the error."""
+"""
+The type of an option's parser.  For an invalid value, a parser raises an exception
+whose message names the option and the error.
+"""
 
 
 class ConfigError(Exception):
-    """The file is invalid; the message has its path, the line and the reason."""
+    """The configuration file is invalid; the message has its path, line and reason."""
 
 
 def read_config(
     path: str, checks: Mapping[str, Check], flags: Collection[str]
 ) -> dict[str, str | bool]:
     """
-    Read the file at `path`; return its values by option name.
+    Read the configuration file at `path`, and return its values by option name.
 
     @param checks: the parsers of options with a value.
-    @param flags: options without one.
+    @param flags: the names of the options that take no value.
     @raise ConfigError: the file is invalid.
     """
     text = _read(path)
@@ -66,27 +72,29 @@ def read_config(
     ) as error:  # ValueError also for a number with too many digits
         hint = syntax_hint(text, error)
         raise ConfigError(f"{path}: invalid TOML: {error}{hint}") from error
-    told: dict[str, str | bool] = {}
+    values: dict[str, str | bool] = {}
     for key, value in found.items():
         name = key.replace("_", "-")
         try:
-            if name in told:
+            if name in values:
                 raise ValueError("is given more than once")
             if name in flags:
-                told[name] = _flag(value)
+                values[name] = _flag(value)
             elif name in checks:
-                told[name] = _words(name, value)
-                checks[name](_words(name, value))
+                values[name] = _as_text(name, value)
+                checks[name](_as_text(name, value))
             else:
-                raise ValueError("unknown option" + _meant(name, [*checks, *flags]))
+                raise ValueError(
+                    "unknown option" + _suggestion(name, [*checks, *flags])
+                )
         except Exception as error:
             why = str(error).removeprefix(f"--{name}: ")
             shown = key if key.isprintable() else repr(key)
             raise ConfigError(f"{path}{_line_of(text, key)}: {shown}: {why}") from error
-    return told
+    return values
 
 
-def _meant(name: str, known: Collection[str]) -> str:
+def _suggestion(name: str, known: Collection[str]) -> str:
     close = get_close_matches(name.lower().removeprefix("kvdb-"), known, 1, 0.8)
     return lookalike_hint(name) or "".join(f"; the nearest is {one}" for one in close)
 
@@ -106,7 +114,10 @@ def _read(path: str) -> str:
 
 
 def _line_of(text: str, key: str) -> str:
-    """The line of a key, for messages; `tomllib` does not provide it."""
+    """
+    Return `, line N` for the line of `text` that sets `key`, or nothing if none is
+    found.  Error messages need the line, and `tomllib` does not provide it.
+    """
     for number, line in enumerate(text.splitlines(), 1):
         if re.match(rf"""\s*\[?\s*["']?{re.escape(key)}["']?\s*[]=.]""", line):
             return f", line {number}"
@@ -119,8 +130,8 @@ def _flag(value: Any) -> bool:
     raise ValueError("must be true or false")
 
 
-def _words(name: str, value: Any) -> str:
-    """A value as on the command line."""
+def _as_text(name: str, value: Any) -> str:
+    """Convert the TOML value of the option `name` to its form on the command line."""
     if isinstance(value, str):
         return value
     if isinstance(value, (int, float)) and not isinstance(value, bool):

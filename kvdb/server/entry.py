@@ -15,7 +15,10 @@ from typing import NoReturn
 
 
 def main() -> NoReturn:
-    """Import and run `kvdb`."""
+    """
+    Run the command `kvdb`.  The signal handlers are set before the slow import of the
+    server.
+    """
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, terminate)
@@ -26,7 +29,7 @@ def main() -> NoReturn:
 
 
 def terminate(number: int, _: object) -> NoReturn:
-    """A signal handler: end the process as the signal does by default."""
+    """Handle a signal by ending the process as the signal's default action does."""
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
     # Only process 1 of a container gets here: the kernel does not terminate it.

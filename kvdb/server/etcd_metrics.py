@@ -2,7 +2,7 @@
 Metrics under the names and labels that etcd's alerts and dashboards use
 (`--etcd-metrics`).
 
-Rule: each is measured; none stands in with a constant.
+Rule: every metric here is measured; none is faked with a constant.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ _GRPC: Final = ("grpc_type", "grpc_service", "grpc_method")
 _TYPES: Final = ("unary", "server_stream", "client_stream", "bidi_stream")
 
 
-def _like(own: str, name: str = "", **changes: Any) -> Row:
+def _renamed_row(own: str, name: str = "", **changes: Any) -> Row:
     return evolve(_OWN[own], name=f"etcd_{name or own}", **changes)
 
 
-def _of_peers(read: Callable[[PeerStatus], Any]) -> Callable[[Scrape], Any]:
+def _per_peer(read: Callable[[PeerStatus], Any]) -> Callable[[Scrape], Any]:
     return lambda s: {
         f"{shown_id(node, s.node.store.id_rotation):x}": read(peer)
         for node, peer in s.links.items()
     }
 
 
-def _grpc(name: str) -> tuple[str, ...]:
+def _grpc_labels(name: str) -> tuple[str, ...]:
     method = METHODS.get(name)
     if method is None:
         return (name,) * 3
@@ -42,29 +42,33 @@ def _grpc(name: str) -> tuple[str, ...]:
 
 
 def _handled(s: Scrape) -> dict[tuple[str, ...], int]:
-    """With zeros, as dashboards subtract these from the calls that have started."""
+    """
+    Count the finished gRPC calls by method and status code.  A method with only
+    unfinished calls gets a zero, because dashboards subtract these counts from the
+    started calls.
+    """
     ended = s.calls.counts.items()
-    zeros = {(*_grpc(name), "OK"): 0 for name in s.calls.started}
-    return zeros | {(*_grpc(name), code.go_name): n for (name, code), n in ended}
+    zeros = {(*_grpc_labels(name), "OK"): 0 for name in s.calls.started}
+    return zeros | {(*_grpc_labels(name), code.go_name): n for (name, code), n in ended}
 
 
 ETCD_METRICS: Final = (
-    _like("server_has_leader"),
-    _like("server_is_leader"),
-    _like("server_leader_changes_seen"),
-    _like("server_proposals_committed"),
-    _like("server_proposals_applied"),
-    _like("server_proposals_pending"),
-    _like(
+    _renamed_row("server_has_leader"),
+    _renamed_row("server_is_leader"),
+    _renamed_row("server_leader_changes_seen"),
+    _renamed_row("server_proposals_committed"),
+    _renamed_row("server_proposals_applied"),
+    _renamed_row("server_proposals_pending"),
+    _renamed_row(
         "server_proposals_failed",
         read=lambda s: sum(s.pump.proposals.failed.values()),
         labels=(),
     ),
-    _like("disk_wal_fsync_duration_seconds"),
-    _like("disk_backend_commit_duration_seconds"),
-    _like("store_size_bytes", "mvcc_db_total_size_in_bytes"),
-    _like("store_size_bytes", "mvcc_db_total_size_in_use_in_bytes"),
-    _like("store_keys", "debugging_mvcc_keys_total"),
+    _renamed_row("disk_wal_fsync_duration_seconds"),
+    _renamed_row("disk_backend_commit_duration_seconds"),
+    _renamed_row("store_size_bytes", "mvcc_db_total_size_in_bytes"),
+    _renamed_row("store_size_bytes", "mvcc_db_total_size_in_use_in_bytes"),
+    _renamed_row("store_keys", "debugging_mvcc_keys_total"),
     # etcd has no gauge of leases: dashboards subtract one of these from the other.
     Row(
         "etcd_debugging_lease_granted",
@@ -84,26 +88,26 @@ ETCD_METRICS: Final = (
         lambda s: s.node.quota_bytes() or None,
         "Bytes to which this member's store can grow on its disk.",
     ),
-    _like(
+    _renamed_row(
         "network_peer_sent_bytes",
-        read=_of_peers(lambda peer: peer.bytes_sent),
+        read=_per_peer(lambda peer: peer.bytes_sent),
         labels=["To"],
     ),
-    _like(
+    _renamed_row(
         "network_peer_received_bytes",
-        read=_of_peers(lambda peer: peer.bytes_received),
+        read=_per_peer(lambda peer: peer.bytes_received),
         labels=["From"],
     ),
-    _like(
+    _renamed_row(
         "network_peer_dropped_messages",
         "network_peer_sent_failures",
-        read=_of_peers(lambda peer: peer.messages_dropped),
+        read=_per_peer(lambda peer: peer.messages_dropped),
         labels=["To"],
     ),
-    _like(
+    _renamed_row(
         "network_peer_round_trip_time_seconds",
         kind=HISTOGRAM,
-        read=_of_peers(lambda peer: peer.round_trips),
+        read=_per_peer(lambda peer: peer.round_trips),
         labels=["To"],
     ),
     Row(
@@ -121,7 +125,9 @@ ETCD_METRICS: Final = (
     Row(
         "grpc_server_started",
         COUNTER,
-        lambda s: {_grpc(name): count for name, count in s.calls.started.items()},
+        lambda s: {
+            _grpc_labels(name): count for name, count in s.calls.started.items()
+        },
         "Number of gRPC calls that have begun.",
         _GRPC,
     ),
@@ -134,7 +140,7 @@ ETCD_METRICS: Final = (
     evolve(
         _OWN["grpc_call_duration_seconds"],
         name="grpc_server_handling_seconds",
-        read=lambda s: {_grpc(name): one for name, one in s.calls.durations()},
+        read=lambda s: {_grpc_labels(name): one for name, one in s.calls.durations()},
         labels=_GRPC,
     ),
 )

@@ -1,8 +1,8 @@
 """
-`kvdb`: a node in the foreground, like `twistd -n --pidfile= kvdb`.
+`kvdb`: a member in the foreground, like `twistd -n --pidfile= kvdb`.
 
 Rules: twistd's runner starts the plugin's service, so that there is one way to start a
-node.  It does not search for plugins, because twistd writes what it finds into a cache,
+member.  The runner does not search for plugins, because twistd would write a cache,
 which fails with a message unless the user can write to the installation.
 """
 
@@ -18,23 +18,25 @@ PLUGIN: Final = "twisted.plugins.kvdb_plugin.kvdb"
 
 
 class Foreground(twistd.ServerOptions):  # type: ignore[name-defined, misc]
-    """The options of twistd, with this plugin as the only one."""
+    """The options of twistd, with kvdb as the only plugin."""
 
     @property
     def subCommands(self) -> Iterator[tuple[str, None, Any, str]]:
-        """The plugin, as `usage.Options` expects it."""
+        """Yield kvdb's plugin as the only subcommand, without searching for plugins."""
         plugin = namedAny(PLUGIN)
         self.loadedPlugins = {plugin.tapname: plugin}
         yield plugin.tapname, None, plugin.options, plugin.description
 
     def getSynopsis(self) -> str:
-        """What precedes the name of the command in its help."""
+        """
+        Return the text that precedes the command's name in the output of `--help`.
+        """
         return "Usage:"
 
 
 def run(arguments: Sequence[str]) -> None:
     """
-    Run a node until it is stopped.
+    Run a member in the foreground until it is stopped.
 
     @param arguments: the options of the plugin.
     @raise SystemExit: an option is invalid, or only help was asked for.

@@ -1,7 +1,7 @@
 """
-The environment of a node: reactor, disk, randomness, time of day and process exit.
+The environment of a member: reactor, disk, randomness, time of day and process exit.
 
-The services get all of it from a `Host`, so that the same node runs on a real machine
+The services get all of it from a `Host`, so that the same code runs on a real machine
 and in a simulation.
 """
 
@@ -29,30 +29,38 @@ from kvdb.server.systemd import READY, STOPPING, notify, status_line
 from kvdb.store.engine.base import Engines
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.tls.reload import Files, RealFiles
-from kvdb.wal.filesystem import FileSystem, OneThread, RealFileSystem
+from kvdb.wal.filesystem import FileSystem, RealFileSystem
+from kvdb.wal.sync_thread import OneThread
 from kvdb.wal.unsynced import this_boot
 
 log = Logger(namespace="kvdb.server")
 
 
 class Host(Protocol):
-    """See the module's docstring."""
+    """
+    Everything that a member's services need from the machine and the process.  It is
+    implemented by `RealHost` and by the simulator.
+    """
 
     @property
     def reactor(self) -> Any:
-        """Provides `IReactorTime`, `IReactorTCP` and `IReactorCore`; its clock is
-        monotonic."""
+        """
+        The member's reactor.  It provides `IReactorTime`, `IReactorTCP` and
+        `IReactorCore`, and its clock is monotonic.
+        """
 
     @property
     def filesystem(self) -> FileSystem:
-        """The file system, except for the files of the storage engine."""
+        """
+        The file system for all of the member's data except the storage engine's files.
+        """
 
     @property
     def files(self) -> Files:
-        """Access to certificates, keys and the access file."""
+        """The reader of the files with certificates, keys and access rules."""
 
     def engines(self, directory: str) -> Engines:
-        """The storage engines in a directory."""
+        """Return the object that opens and creates storage engines in `directory`."""
 
     def listen(self, port: int, factory: IProtocolFactory, address: str) -> Any:
         """Listen for clients; return an `IListeningPort`."""
@@ -62,56 +70,69 @@ class Host(Protocol):
 
     def boot_id(self) -> str:
         """
-        Identifies this boot of the machine: as long as it is the same, the kernel still
-        has all data that was written and not synced.  Empty if unknown.
+        Return the id of the machine's current boot; empty if unknown.  While the id
+        stays the same, the kernel still has all data that was written but not synced.
         """
 
     def time_of_day(self) -> float:
         """Seconds since the epoch by the machine's clock, which may jump."""
 
     def in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
-        """Run `work` in a thread, one call after the other; fires with its result."""
+        """
+        Run `work` in a worker thread, after all work submitted earlier.  The Deferred
+        fires with the result of `work`.
+        """
 
     def on_hangup(self, work: Callable[[], None]) -> None:
         """Run `work` on SIGHUP, which would end the process otherwise."""
 
     def stop(self, why: str, status: int) -> None:
-        """Log why the node stops by itself, and exit with `status`."""
+        """Log `why` the member stops by itself, and exit the process with `status`."""
 
     def notify(self, state: str) -> None:
-        """Notify the service manager, see `kvdb.server.systemd`."""
+        """
+        Send `state`, such as `READY=1`, to systemd if systemd manages this process.
+        """
 
     def close(self) -> None:
-        """Release all resources."""
+        """
+        Release the host's threads and signal handlers, after the member has stopped.
+        """
 
 
 def _in_own_thread(work: Callable[[], None]) -> None:
-    """For what may take minutes; the process does not end before it."""
+    """Run `work`, which may take minutes, in a new thread that the exit waits for."""
     Thread(target=work, name="discard").start()
 
 
 class RealHost:
     """
-    The host for this process on this machine.
+    The `Host` of a member that runs in this process, on the real machine.
 
     @ivar reactor: the process's reactor.
-    @ivar log_observer: writes the log; None if twist does.
-    @ivar logs_json: whether log and last message are JSON.
-    @ivar namespaces: see `logs.FORMER_NAMESPACES`.
+    @param log_observer: writes the log; None if the runner's own observer does.
+    @param logs_json: whether the log, and the last message at an exit, are JSON.
+    @param namespaces: the release whose log namespaces to use; None for this release.
     """
 
-    log_observer: ILogObserver | None = None
-    logs_json: bool = False
-    namespaces: str | None = None
-
-    def __init__(self, reactor: Any) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        log_observer: ILogObserver | None = None,
+        *,
+        logs_json: bool = False,
+        namespaces: str | None = None,
+    ) -> None:
         self.reactor = reactor
-        self._thread = OneThread(reactor)
-        self.filesystem: FileSystem = RealFileSystem(self._thread)
+        self._log_observer = log_observer
+        self._logs_json = logs_json
+        self._namespaces = namespaces
+        self._sync_thread = OneThread(reactor)
+        self.filesystem: FileSystem = RealFileSystem(self._sync_thread)
         self.files: Files = RealFiles()
         # A second thread, so that syncs of the log never wait for other work.
-        self._beside = OneThread(reactor)
-        self._hangup: Any = None
+        self._worker_thread = OneThread(reactor)
+        self._previous_sighup_handler: Any = None
 
     def engines(self, directory: str) -> Engines:
         return RocksEngines(self.filesystem, directory, _in_own_thread)
@@ -132,7 +153,7 @@ class RealHost:
 
     def in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
         found: list[Any] = []
-        done: Deferred[Any] = self._beside.run(lambda: found.append(work()))
+        done: Deferred[Any] = self._worker_thread.run(lambda: found.append(work()))
         return done.addCallback(lambda _: found[0])
 
     def on_hangup(self, work: Callable[[], None]) -> None:
@@ -140,14 +161,14 @@ class RealHost:
             def hang_up(*_: object) -> None:
                 self.reactor.callFromThread(work)
 
-            self._hangup = signal.signal(signal.SIGHUP, hang_up)
+            self._previous_sighup_handler = signal.signal(signal.SIGHUP, hang_up)
 
         self.reactor.callWhenRunning(install)
 
     def stop(self, why: str, status: int) -> None:
         """
-        Stop as on SIGTERM, and exit with `status`, which neither twistd nor twist
-        supports.
+        Stop the member as on SIGTERM, and exit with `status`.  An exit handler sets the
+        status, because neither twistd nor twist lets a service choose one.
         """
         # systemd would take a clean exit before READY for a failure, and restart it.
         first = [] if status else [READY]
@@ -164,29 +185,33 @@ class RealHost:
 
         @atexit.register
         def leave() -> None:
-            self._say_last(why, level, errors)
+            self._write_last_message(why, level, errors)
             if status:
                 os._exit(status)
 
         self.reactor.callWhenRunning(self._stop)
 
-    def _say_last(self, why: str, level: Any, errors: LogQueue | None) -> None:
-        """Repeat the reason after the last messages of the runner."""
+    def _write_last_message(
+        self, why: str, level: Any, errors: LogQueue | None
+    ) -> None:
+        """
+        Repeat why the member stopped, so that the reason is the last line of the log.
+        """
         # The runner has stopped logging: write to the same log directly.
-        if self.log_observer is not None:
-            last = Logger(namespace="kvdb.server", observer=self.log_observer)
+        if self._log_observer is not None:
+            last = Logger(namespace="kvdb.server", observer=self._log_observer)
             last.emit(level, "{why}", why=why)
         if errors is not None:
             errors.write(self._last_line(why, level))
 
     def _last_line(self, why: str, level: Any) -> str:
-        if not self.logs_json:
+        if not self._logs_json:
             return f"kvdb: {why}\n"
         return logs.json_line(
             {
                 "log_time": self.time_of_day(),
                 "log_level": level,
-                "log_namespace": logs.namespace_in(self.namespaces, log.namespace),
+                "log_namespace": logs.namespace_in(self._namespaces, log.namespace),
                 "log_format": "{why}",
                 "why": why,
             }
@@ -202,8 +227,8 @@ class RealHost:
         notify(state)
 
     def close(self) -> None:
-        self._thread.stop()
-        self._beside.stop()
-        if self._hangup is not None:
-            signal.signal(signal.SIGHUP, self._hangup)
-            self._hangup = None
+        self._sync_thread.stop()
+        self._worker_thread.stop()
+        if self._previous_sighup_handler is not None:
+            signal.signal(signal.SIGHUP, self._previous_sighup_handler)
+            self._previous_sighup_handler = None

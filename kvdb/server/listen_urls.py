@@ -19,7 +19,7 @@ from twisted.python.usage import UsageError
 from kvdb.peer.addresses import url_of
 
 MAX_LISTENERS: Final = 32
-"""The most URLs in one option."""
+"""The maximum number of URLs in `--listen-client-urls` or `--listen-metrics-urls`."""
 
 MAX_SOCKET_PATH_BYTES: Final = 107
 """The longest path of a Unix socket, see unix(7)."""
@@ -50,9 +50,9 @@ def is_unspecified(host: str) -> bool:
 @frozen(slots=True, kw_only=True)
 class Listener:
     """
-    A TCP port, or a Unix socket.
+    A TCP port or a Unix socket at which a member listens.
 
-    @ivar origin: how the user has configured it, for messages.
+    @ivar origin: the option and value that configured the listener, for messages.
     @ivar host, port: as configured; port 0 stands for any.  Unused for a Unix socket.
     @ivar path: the absolute path of a Unix socket; empty for a TCP port.
     @ivar address: the IP address that `host` resolves to; empty until that is known.
@@ -67,28 +67,33 @@ class Listener:
 
     @property
     def is_on_loopback(self) -> bool:
-        """Whether it is a TCP port that only this machine can reach."""
+        """Whether the listener is a TCP port that only this machine can reach."""
         return not self.path and is_loopback(self.address or self.host)
 
     @property
     def is_local(self) -> bool:
-        """Whether only this machine can reach it."""
+        """Whether the listener is a Unix socket or a TCP port on a loopback address."""
         return bool(self.path) or self.is_on_loopback
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether it listens on all addresses of this machine."""
+        """Whether the listener accepts connections on all addresses of this machine."""
         return is_unspecified(self.address or self.host)
 
     def url(self, own_host: str) -> str:
-        """Its URL, with `own_host` as the host if it listens on all addresses."""
+        """
+        Return the listener's URL.  If it listens on all addresses, the URL's host is
+        `own_host`.
+        """
         if self.path:
             return f"{'unixs' if self.has_tls else 'unix'}://{self.path}"
         host = own_host if self.is_everywhere else self.host
         return url_of("https" if self.has_tls else "http", host, self.port)
 
     def overlaps(self, other: Listener) -> bool:
-        """Whether the two, once resolved, need the same port or file."""
+        """
+        Whether this listener and `other`, both resolved, need the same port or file.
+        """
         if self.path or other.path:
             return self.path == other.path
         if not self.port or self.port != other.port:
@@ -104,7 +109,7 @@ def client_listeners(urls: Sequence[str]) -> list[Listener]:
     """
     Parse the URLs of `--listen-client-urls`.
 
-    @raise ValueError: they are invalid.
+    @raise ValueError: a URL is invalid, or there are too many.
     """
     return _parse_all(urls, "--listen-client-urls")
 
@@ -113,7 +118,7 @@ def metrics_listeners(urls: Sequence[str]) -> list[Listener]:
     """
     Parse the URLs of `--listen-metrics-urls`.
 
-    @raise ValueError: they are invalid.
+    @raise ValueError: a URL is invalid or uses TLS, or there are too many.
     """
     listeners = _parse_all(urls, "--listen-metrics-urls")
     if any(one.has_tls for one in listeners):
@@ -125,7 +130,11 @@ def metrics_listeners(urls: Sequence[str]) -> list[Listener]:
 
 
 def check_certificate(listeners: Sequence[Listener], has_certificate: bool) -> None:
-    """@raise UsageError: client listeners and `--cert-file` do not fit together."""
+    """
+    Check that `--cert-file` is given exactly if a client listener uses TLS.
+
+    @raise UsageError: the certificate is missing, or would have no effect.
+    """
     secured = [one for one in listeners if one.has_tls]
     if secured and not has_certificate:
         raise UsageError(f"--cert-file: required by {secured[0].origin}")
@@ -138,8 +147,9 @@ def check_certificate(listeners: Sequence[Listener], has_certificate: bool) -> N
 
 def advertised_url(listeners: Sequence[Listener], own_host: str) -> str:
     """
-    The URL of the first listener that other machines can reach, or else of the first
-    TCP port.  Empty if there are only Unix sockets.
+    Return the URL to advertise to clients: that of the first listener that other
+    machines can reach, or else of the first TCP port.  Empty if there are only Unix
+    sockets.
     """
     ports = [one for one in listeners if not one.path]
     return min(ports, key=lambda one: one.is_local).url(own_host) if ports else ""

@@ -31,9 +31,9 @@ class Listeners:
     """
     The listeners of one server, and the host names that their requests may use.
 
-    @ivar bound: those that are open, with the address and port that they got.
-    @ivar ports: the `IListeningPort` of each.
-    @ivar hosts: the allowed names, where `restricts_hosts` says that they apply.
+    @ivar bound: the open listeners, with the address and port that each was bound to.
+    @ivar ports: the `IListeningPort` of each open listener.
+    @ivar hosts: the host names that requests may use, where `restricts_hosts` is true.
     @param serves: what the server is for, in the log.
     @param is_unprotected: whether a listener relies on being on the loopback.  A web
         page could then reach it through a browser on this machine, by DNS rebinding.
@@ -63,7 +63,7 @@ class Listeners:
 
     def open(self, listener: Listener, factory: IProtocolFactory) -> None:
         """
-        Begin to listen.
+        Open the port or Unix socket of `listener`, and serve it with `factory`.
 
         @raise StartupError: the port or the file cannot be used.
         """
@@ -81,25 +81,32 @@ class Listeners:
         self.bound.append(listener)
         if self._is_unprotected(listener):
             self._unprotected.add((listener.address, listener.port))
+        more = ", and on all other addresses of this machine"
         log.info(
             f"member {{node}} serves {self._serves} at {{url}}{{more}}",
             node=self._settings.node_id,
             url=listener.url(self.own_host),
             port=listener.port,
-            more=", and on all other addresses of this machine"
-            * listener.is_everywhere,
+            more=more if listener.is_everywhere else "",
         )
 
     def restricts_hosts(self, local: Any) -> bool:
-        """Whether `hosts` applies to requests that arrive at the address `local`."""
+        """
+        Whether requests that arrive at the address `local` must have an allowed host
+        name in their Host header.
+        """
         place = getattr(local, "host", ""), getattr(local, "port", 0)
         return bool(self._settings.allowed_hosts) or place in self._unprotected
 
     def check_host(self, local: Any, host: str | None) -> None:
-        """@raise Problem: a request at the address `local` may not have this Host."""
+        """
+        Check the Host header of a request that arrived at the address `local`.
+
+        @raise Problem: the host name is not allowed at that address.
+        """
         if self.restricts_hosts(local):
             self.hosts.check(host)
 
     def close(self) -> Deferred[Any]:
-        """Stop listening.  Connections stay open."""
+        """Close all listening ports and sockets.  Accepted connections stay open."""
         return gatherResults([maybeDeferred(port.stopListening) for port in self.ports])

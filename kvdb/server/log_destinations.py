@@ -21,7 +21,10 @@ from twisted.python.syslog import SyslogObserver
 
 @frozen(slots=True)
 class Stream:
-    """Standard output or error, a device, a FIFO, or a file that is not rotated."""
+    """
+    A log destination that is never rotated: standard output or error, a device, a FIFO,
+    or a plain file.
+    """
 
     _file: IO[Any]
 
@@ -66,7 +69,7 @@ class _LogFile(LogFile):
 
 class RotatedFile:
     """
-    A file that is rotated at 1 MB.
+    A log file that is rotated when it reaches 1 MB.
 
     @param max_rotated_files: how many older files are kept.
     @raise OSError: the file cannot be opened.
@@ -83,7 +86,7 @@ class RotatedFile:
 
 
 class Syslog:
-    """The syslog daemon.  It takes the lines of `syslog_observer`."""
+    """The syslog daemon as a log destination, for the lines of `syslog_observer`."""
 
     def __init__(self, prefix: str) -> None:
         syslog.openlog(prefix, 0, syslog.LOG_USER)
@@ -106,6 +109,9 @@ class _SyslogFormatter(SyslogObserver):
 
 
 def syslog_observer(file: IO[Any]) -> ILogObserver:
-    """Write to `file` what `twistd --syslog` would send, each after its priority."""
+    """
+    Return a log observer that writes to `file` the messages that `twistd --syslog`
+    would send, each prefixed with its syslog priority.
+    """
     legacy_observer: Any = _SyslogFormatter(file).emit
     return LegacyLogObserverWrapper(legacy_observer)

@@ -27,10 +27,10 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 MAX_QUEUED_LOG_BYTES: Final = 1 << 20
-"""The size of the lines that may wait for the destination."""
+"""The total size of the log lines that may wait to be written; more are dropped."""
 
 LOG_FLUSH_SECONDS: Final = 2.0
-"""How long a start, or an exit, waits in total for a destination that is stuck."""
+"""How long a start, or an exit, waits in total for a log destination that is stuck."""
 
 LOG_BATCH_BYTES: Final = select.PIPE_BUF
 """The size up to which lines are written together.  After each write the thread has to
@@ -39,10 +39,10 @@ mix a write of this size with those of other processes."""
 
 
 class Destination(Protocol):
-    """Where the log goes.  Its methods may block and may raise."""
+    """A place that log lines are written to.  Its methods may block and may raise."""
 
     def write(self, lines: Sequence[bytes]) -> None:
-        """Write these lines, which are in UTF-8."""
+        """Write the log lines `lines`, which are encoded in UTF-8."""
 
     def rotate(self) -> None:
         """Begin a new file, if the destination is a file that can be rotated."""
@@ -50,7 +50,8 @@ class Destination(Protocol):
 
 class LogQueue:
     """
-    A text file for log observers, whose `write` takes one event.
+    A bounded queue of log lines, which a thread writes to their destination.  Log
+    observers use it as a text file, and pass one event to each call of `write`.
 
     @param notice: formats the line that reports a number of dropped lines.
     @ivar dropped: the number of lines that were dropped since the start.
@@ -70,7 +71,10 @@ class LogQueue:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start writing.  A daemon forks first, as threads do not survive a fork."""
+        """
+        Start the thread that writes the log.  A daemon must fork before this call,
+        because threads do not survive a fork.
+        """
         if self._thread is None:
             thread = threading.Thread(target=self._run, name="log", daemon=True)
             thread.start()
@@ -81,7 +85,11 @@ class LogQueue:
         self._wait_seconds = 0.0
 
     def resume_waiting(self) -> None:
-        """Wait for the queued lines and all later ones, as the reactor has stopped."""
+        """
+        Wait until the queued log lines are written, and let each later `write` wait
+        too.  This is called when the reactor has stopped, and the process may end at
+        any moment.
+        """
         with self._changed:
             self._wait_seconds = LOG_FLUSH_SECONDS
             self._wait_until_written()

@@ -1,5 +1,5 @@
 """
-The node's log: level and format of its events.
+The log of a member's process: the level and the format of its events.
 
 Events go to the log of the runner: standard output or `--logfile` of `twistd`,
 `--log-file` of `twist`.  The format is Twisted's text, or one JSON object per line for
@@ -54,17 +54,20 @@ TEXT: Final = "text"
 JSON: Final = "json"
 FORMATS: Final = (TEXT, JSON)
 LEVELS: Final = tuple(level.name for level in LogLevel.iterconstants())
-"""In increasing severity."""
+"""The names of the log levels, in order of increasing severity."""
 
 MAX_NUMBER_BITS: Final = 1024
-"""The longest integer in a field: Python refuses to format very long ones."""
+"""
+The size of the largest integer that is logged as a JSON field.  Python refuses to
+format very long integers.
+"""
 
 DEFAULT_LEVEL: Final = "info"
 DEFAULT_FILE: Final = "twistd.log"
 """The log file of a daemon; twistd's default."""
 
 MAX_ROTATED_FILES: Final = 100
-"""Older log files that are kept, of 1 MB each."""
+"""The number of rotated log files, of 1 MB each, that a daemon keeps."""
 
 FORMER_NAMESPACES: Final[Mapping[str, Mapping[str, str]]] = {
     "0.1.0": {"kvdb.server": "kvdb.server.service", "kvdb.tls": "kvdb.tls.reload"},
@@ -75,18 +78,27 @@ FORMER_NAMESPACES: Final[Mapping[str, Mapping[str, str]]] = {
         "kvdb.tls": "kvdb.reloading",
     },
 }
-"""What releases had in place of the present ones, for `--log-namespaces`."""
+"""
+For `--log-namespaces`: by earlier release, the name that the release used for each of
+the current log namespaces.
+"""
 
 
 def namespace_in(release: str | None, namespace: str) -> str:
-    """The name of a namespace in a release; None for this one."""
+    """
+    Return the name that the log namespace `namespace` had in `release`.  A `release` of
+    None stands for the current release.
+    """
     return FORMER_NAMESPACES.get(release or "", {}).get(namespace, namespace)
 
 
 def _renaming(
     make: Callable[[IO[Any]], Any], release: str | None, file: IO[Any]
 ) -> Any:
-    """The observer that `make` gives for `file`, with the namespaces of a release."""
+    """
+    Create the log observer `make(file)`, and wrap it so that events get the namespaces
+    that `release` used.
+    """
     observer = make(file)
 
     def observe(event: LogEvent) -> None:
@@ -99,7 +111,11 @@ def _renaming(
 
 
 def json_line(event: LogEvent) -> str:
-    """Format an event as one line of JSON, see the module's docstring."""
+    """
+    Format a log event as one line of JSON, with `time`, `level`, `namespace`,
+    `message`, and those of the event's own fields that are strings, numbers or
+    booleans.
+    """
     level, namespace = event.get("log_level"), event.get("log_namespace")
     message = formatEvent(event)
     line: dict[str, object] = {
@@ -113,7 +129,7 @@ def json_line(event: LogEvent) -> str:
             line.setdefault(name, value)
     failure = event.get("log_failure")
     if failure is not None:
-        line.update(_of_failure(failure))
+        line.update(_failure_fields(failure))
     return json.dumps(line) + "\n"
 
 
@@ -126,7 +142,7 @@ def _time(seconds: Any) -> str:
 
 
 def text_line(event: LogEvent) -> str | None:
-    """Format an event as Twisted does, but accept any time."""
+    """Format a log event as Twisted does, but tolerate a timestamp out of range."""
     return formatEventAsClassicLogText(event, formatTime=_classic_time)
 
 
@@ -146,7 +162,7 @@ def _is_plain(value: object) -> bool:
     return value is None or type(value) in (str, bool)
 
 
-def _of_failure(failure: Any) -> dict[str, str]:
+def _failure_fields(failure: Any) -> dict[str, str]:
     try:
         return {
             "error": failure.type.__qualname__,
@@ -157,12 +173,12 @@ def _of_failure(failure: Any) -> dict[str, str]:
 
 
 def json_log_observer(file: IO[Any]) -> FileLogObserver:
-    """Writes events to `file` as lines of JSON."""
+    """Return a log observer that writes each event to `file` as a line of JSON."""
     return FileLogObserver(file, json_line)
 
 
 def text_log_observer(file: IO[Any]) -> FileLogObserver:
-    """Writes events to `file` as lines of text."""
+    """Return a log observer that writes each event to `file` as a line of text."""
     return FileLogObserver(file, text_line)
 
 
@@ -176,7 +192,7 @@ def observer_to(
     file: IO[Any], form: str, level: str, namespaces: str | None = None
 ) -> ILogObserver:
     """
-    Make an observer that writes events to `file`.
+    Create a log observer that filters events by level and writes them to `file`.
 
     @param form: one of `FORMATS`.
     @param level: one of `LEVELS`; less severe events are omitted.
@@ -188,7 +204,10 @@ def observer_to(
 
 
 def dropped_notice(make: Callable[[IO[Any]], Any], count: int) -> str:
-    """The line that reports dropped lines, as the observers of `make` format it."""
+    """
+    Return the log line that says that `count` lines were dropped, formatted by the log
+    observer that `make` creates.
+    """
     file = io.StringIO()
     make(file)(
         {
@@ -206,7 +225,7 @@ def dropped_notice(make: Callable[[IO[Any]], Any], count: int) -> str:
 @frozen(slots=True)
 class Log:
     """
-    The log of this process.
+    The queue and the observer through which this process writes its log.
 
     @ivar queue: the lines on their way to the destination.
     @ivar observer: for `twistd`, the observer to set on its application
@@ -225,12 +244,12 @@ def set_up(
     namespaces: str | None = None,
 ) -> Log | None:
     """
-    Configure the log of the runner.
+    Configure the format, level and destination of the log of twistd or twist.
 
     @param runner: the options of twistd or twist; None without either, as in tests.
     @param form, level: None for the default.
-    @param reactor: the log never makes it wait.
-    @param namespaces: see `FORMER_NAMESPACES`.
+    @param reactor: while this reactor runs, logging never waits for the destination.
+    @param namespaces: the release whose log namespaces to use; None for this release.
     @return: None if there is no runner, or the user's own observer writes the log.
     @raise SystemExit: with the reason, if the log cannot be opened or configured.
     """
@@ -298,8 +317,10 @@ def _set_up_twistd(
 
 
 def _open(runner: Options) -> Destination:
-    """Open the file that `twistd` would log to: it accepts an observer, but does not
-    open its file for it."""
+    """
+    Open the destination that twistd would log to. twistd does not open its log file
+    when the application has its own observer.
+    """
     name, in_foreground = runner.get("logfile"), runner.get("nodaemon")
     if in_foreground and name in (None, "", "-"):
         return Stream(sys.stdout)  # the current one: twistd will replace it
@@ -326,6 +347,6 @@ def is_device(path: str) -> bool:
 
 
 def put_on_application(application: object, observer: ILogObserver | None) -> None:
-    """Set the observer that `twistd` uses instead of its own."""
+    """Set `observer` on `application`, so that twistd logs to it instead of its own."""
     if observer is not None and isinstance(application, Componentized):
         application.setComponent(ILogObserver, observer)

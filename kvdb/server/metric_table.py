@@ -1,5 +1,5 @@
 """
-The table of a node's metrics (docs/operating/metrics.md).
+The table of a member's metrics (docs/operating/monitoring.md#metrics).
 
 The other packages count in plain attributes and do not import this module, whose rows
 read them on each scrape.
@@ -36,7 +36,9 @@ COUNTER, GAUGE, HISTOGRAM = "counter", "gauge", "histogram"
 
 @frozen(slots=True, kw_only=True)
 class Scrape:
-    """What the rows read."""
+    """
+    The parts and the state of a member that the metrics are read from in one scrape.
+    """
 
     node: Node
     pump: Pump
@@ -50,15 +52,21 @@ class Scrape:
     dropped_log_lines: int
 
     def matches(self) -> dict[int, int]:
-        """How far the logs go of those that have responded to this leader."""
+        """
+        Return the last log index known to match the leader's, by member id, for the
+        members that have responded to this leader.
+        """
         return {n: one.match for n, one in self.raft.progress.items() if one.match}
 
 
 @frozen(slots=True)
 class Row:
     """
-    @ivar read: returns a number, a `Histogram`, or None if unknown; with `labels`,
-        these by the label's value, or by a tuple of the values.
+    The definition of one metric: its name, type, reader, help text and labels.
+
+    @ivar read: returns a number, a `Histogram`, or None if the value is unknown.  For a
+        metric with labels, it returns a mapping to such values from the label's value,
+        or from a tuple of the labels' values.
     """
 
     name: str

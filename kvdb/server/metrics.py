@@ -1,7 +1,8 @@
 """
-The metrics of a node in the format of Prometheus: the rows of its tables, read.
+A member's metrics in the format of Prometheus.  Each scrape reads the rows of
+`kvdb.server.metric_table` and, if enabled, of `kvdb.server.etcd_metrics`.
 
-Rule: each node has its own registry, as tests run many nodes in one process.
+Rule: each member has its own registry, as tests run many members in one process.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ from kvdb.telemetry.histogram import BOUNDS
 @define(slots=True, eq=False)
 class Metrics(Collector):
     """
-    The metrics of one node.
+    The Prometheus collector of one member.
 
     @ivar expiries: returns when certificates expire, by port.
     @ivar log_queue: None if the log is not written through a queue.
-    @ivar site: its HTTP server; None until it is started.
+    @ivar site: the HTTP server for clients; None until `add_site` is called.
     """
 
     node: Node
@@ -47,7 +48,7 @@ class Metrics(Collector):
     expiries: Callable[[], Iterable[tuple[str, float]]] = tuple
     has_etcd_names: bool = False
     log_queue: LogQueue | None = None
-    site: Site | None = None
+    site: Site | None = field(init=False, default=None)
     _registry: CollectorRegistry = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -57,9 +58,17 @@ class Metrics(Collector):
         GCCollector(registry=self._registry)
         self._registry.register(self)
 
+    def add_site(self, site: Site) -> None:
+        """
+        Register the HTTP server whose requests the metrics count.  The server cannot be
+        a constructor argument, because it is created with `exposition`.  A scrape
+        before this call fails.
+        """
+        self.site = site
+
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """
-        Encode all metrics; return them with their content type.
+        Return the body and the content type of the response to a scrape of the metrics.
 
         @param accept: the request's `Accept` header.
         """
@@ -67,8 +76,8 @@ class Metrics(Collector):
         return encode(self._registry), content_type
 
     def collect(self) -> Iterator[Metric]:
-        """Read all metrics."""
-        assert self.site and self.site.calls, "scraped without a server"
+        """Yield the current value of each of the member's metrics."""
+        assert self.site and self.site.calls, "add_site was not called"
         pump = self.node.pump
         fullest = pump.disk.fullest()
         scrape = Scrape(
@@ -83,7 +92,8 @@ class Metrics(Collector):
             expiries=self.expiries(),
             dropped_log_lines=self.log_queue.dropped if self.log_queue else 0,
         )
-        for row in METRICS + ETCD_METRICS * self.has_etcd_names:
+        rows = METRICS + ETCD_METRICS if self.has_etcd_names else METRICS
+        for row in rows:
             yield _metric(row, row.read(scrape))
 
 
@@ -99,7 +109,6 @@ def _metric(row: Row, found: Any) -> Metric:
             metric.add_sample(f"{row.name}_count", labels, sum(value.counts))
             metric.add_sample(f"{row.name}_sum", labels, value.total)
         elif value is not None:
-            metric.add_sample(
-                row.name + "_total" * (row.kind == COUNTER), labels, value
-            )
+            suffix = "_total" if row.kind == COUNTER else ""
+            metric.add_sample(row.name + suffix, labels, value)
     return metric

@@ -1,24 +1,19 @@
 """
 The command line: `twistd kvdb --id N --cluster URL,URL,... --port P [--join]`.
 
-Every option can also be set in the environment, as `KVDB_CLUSTER` for `--cluster`, and
-in the file given with `--config`.  The command line takes precedence over the
-environment, and that over the file.
+This module has the table of options, checks the options that depend on each other, and
+turns them into `Settings`.  `option_parsers` parses single values, and `option_sources`
+merges the command line, the environment and the configuration file.
 
 Rules: an error is one line that names the option, the variable, or the file and line.
 """
 
 from __future__ import annotations
 
-import getopt
-import math
 import os
-import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
-from fractions import Fraction
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -31,284 +26,71 @@ from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
-from kvdb.node.settings import NO_HISTORY, NodeSettings
-from kvdb.peer.report import MAX_REPORTED_BYTES
-from kvdb.saved_text import lookalike_hint, meant_path, typed_path, unquoted
+from kvdb.node.settings import NodeSettings
+from kvdb.saved_text import lookalike_hint, meant_path, unquoted
 from kvdb.server import listen_urls
-from kvdb.server.config_file import LISTS, ConfigError, read_config
 from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
+from kvdb.server.option_parsers import (
+    MAX_MEMBER_NAME,
+    amount_parser,
+    choice_parser,
+    list_parser,
+    number_parser,
+    parse_client_url,
+    parse_cluster,
+    parse_history,
+    parse_listen_host,
+    parse_name,
+    parse_path,
+    parse_seconds,
+    split_list,
+)
+from kvdb.server.option_sources import OptionSources, ignored_variables, variable_name
 from kvdb.server.preflight import (
     MAX_CONNECTIONS_LIMIT,
     StartupError,
-    all_addresses,
     check_runner,
 )
 from kvdb.server.settings import Settings
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.peer_urls import read_url
 from kvdb.tls.settings import TLSFiles
 
-_YES: Final = ("1", "true", "yes", "on")
-_NO: Final = ("", "0", "false", "no", "off")
-"""Values of flags in the environment."""
+# Programs also import `MAX_MEMBER_NAME`, `ignored_variables` and `parse_cluster`
+# from this module, which used to define them.
+__all__ = [
+    "FORMER_NAMES",
+    "MAX_MEMBER_NAME",
+    "Options",
+    "ignored_variables",
+    "parse_cluster",
+]
 
 MAX_PORT: Final = 65535
-MAX_MEMBER_NAME: Final = 255
-"""The longest `--name`."""
-
 MAX_SYNC_INTERVAL: Final = 10_000
 """The highest `--sync-interval`, in milliseconds."""
 
 MAX_IDLE_SECONDS: Final = 86_400
-"""The highest `--idle-timeout`."""
-
-_PLATFORM_VARIABLE: Final = "port"
-"""The option whose variable Kubernetes sets too: if a Service is named kvdb, every
-container has `KVDB_PORT=tcp://10.0.0.1:12380`, as with Docker's links."""
-
-_PLATFORM_VALUE: Final = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
-"""How such values begin: with a URL scheme (RFC 3986, section 3.1)."""
+"""The highest value of `--idle-timeout`, in seconds."""
 
 FORMER_NAMES: Final = {"host": "listen-host"}
-"""Of options that were renamed: they work wherever the present ones do."""
+"""
+The current name of each renamed option, by its former name.  A former name works on the
+command line, in the environment and in the configuration file.
+"""
 
 _TLS_FILES: Final = ("cert", "key", "trusted-ca")
-
-_BYTES: Final = {"b": 1} | {
-    letter + suffix: base**power
-    for power, letter in enumerate("kmgt", 1)
-    for suffix, base in (("ib", 1024), ("i", 1024), ("b", 1000))
-}
-"""Without `G` and its like, which is 1024**3 to Docker and 1000**3 to Kubernetes."""
-
-_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000}
-
-
-def _number(low: int, high: int) -> Callable[[str], int]:
-    def parse(text: str) -> int:
-        if text.isascii() and text.isdigit() and low <= int(text) <= high:
-            return int(text)
-        raise ValueError(f"{text!r} is not a number from {low} to {high}")
-
-    return parse
-
-
-def _in_unit(text: str, units: Mapping[str, int], unit: str) -> Fraction | None:
-    """A number with one of `units`, converted to `unit`; None for other text."""
-    # Not 1.000, which is a thousand in many countries.
-    found = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]{1,2})?)\s*([a-z]+)", text.lower())
-    if found is None or found[2] not in units:
-        return None
-    return Fraction(found[1]) * units[found[2]] / units[unit.lower()]
-
-
-def _amount(low: int, high: int, unit: str) -> Callable[[str], int]:
-    """A parser of a size or a time, in `unit` unless it has one; rounded up."""
-    is_time = unit in _MILLISECONDS
-    units, examples = (
-        (_MILLISECONDS, "50ms or 2s") if is_time else (_BYTES, "4KiB or 1GB")
-    )
-
-    def parse(text: str) -> int:
-        found = _in_unit(text, units, unit)
-        if found is not None and low <= found <= high:
-            return math.ceil(found)
-        try:
-            return _number(low, high)(text)
-        except ValueError as error:
-            hint = f"; units are written as in {examples}" * (found is None)
-            raise ValueError(f"{error} {unit}{hint}") from None
-
-    return parse
-
-
-def _history(text: str) -> int | timedelta:
-    """Parse a number of revisions, or a time such as `12h`, `7d` or `1h30m`."""
-    if text.lower() == "none":
-        return NO_HISTORY
-    if text.isdigit():
-        return _number(0, 10**12)(text)
-    parts = re.split(r"(?<=[a-z])\s*(?=[0-9])", text.lower())
-    seconds = [
-        _in_unit(part, {**_MILLISECONDS, "d": 86_400_000}, "s") for part in parts
-    ]
-    if None in seconds or not 1 <= sum(filter(None, seconds)) <= 10**9:
-        raise ValueError(
-            f"{text!r} is neither a number of revisions, nor a time of at least a"
-            " second such as 30m, 12h or 7d, nor none"
-        )
-    return timedelta(seconds=float(sum(filter(None, seconds))))
-
-
-def _seconds(text: str) -> float:
-    try:
-        value = float(_in_unit(text, _MILLISECONDS, "s") or text)
-    except ValueError:
-        value = 0.0
-    if not 0.05 <= value <= 3600:
-        raise ValueError(f"{text!r} is not a number of seconds from 0.05 to 3600")
-    return value
-
-
-def _text(text: str) -> str:
-    # Not taken as the default, which may be another directory or no file at all.
-    if not text:
-        raise ValueError("must not be empty: omit it, or give a value")
-    if "\0" in text:
-        raise ValueError(f"{text!r} contains a NUL character")
-    return text
-
-
-def _path(text: str) -> str:
-    path = _text(typed_path(_text(text)))
-    if path.startswith(("~/", "$")) and not os.path.lexists(path):
-        raise ValueError(f"{text!r} cannot be expanded: write the whole path")
-    return path
-
-
-def _listen_host(text: str) -> str:
-    if text == "*":
-        return all_addresses()
-    return _text(text.removeprefix("[").removesuffix("]"))
-
-
-def _name(text: str) -> str:
-    if not 0 < len(text) <= MAX_MEMBER_NAME or not text.isprintable():
-        raise ValueError(
-            f"{text[:99]!r} is not a name of 1 to {MAX_MEMBER_NAME} characters"
-        )
-    return text
-
-
-def _client_url(text: str) -> str:
-    if url_problem(text) is not None or read_url(text)[0] not in ("http", "https"):
-        raise ValueError(f"{text!r} is not http://HOST:PORT or https://HOST:PORT")
-    if len(text) > MAX_REPORTED_BYTES:
-        raise ValueError(
-            f"has {len(text)} characters; the limit is {MAX_REPORTED_BYTES}"
-        )
-    return text.rstrip("/")
-
-
-def _one_of(*words: str) -> Callable[[str], str]:
-    def parse(text: str) -> str:
-        word = "warn" if text.lower() == "warning" else text.lower()
-        if word in words:
-            return word
-        raise ValueError(f"{text!r} is not one of {', '.join(words)}")
-
-    return parse
-
-
-def _items(text: str) -> list[str]:
-    """The items of a list, between commas, semicolons or spaces."""
-    text = re.sub(" ?= ?", "=", " ".join(text.split())).removesuffix(",")
-    items = re.split(" ?[,;] ?| ", text.rstrip())
-    if not all(items):
-        raise ValueError("has an empty item")
-    return items
-
-
-def _list_of(parse: Callable[[str], str]) -> Callable[[str], list[str]]:
-    """A parser of a list, see `_items`."""
-
-    def parse_all(text: str) -> list[str]:
-        return [parse(item) for item in _items(text)]
-
-    return parse_all
-
-
-def parse_cluster(text: str) -> dict[int, str]:
-    """
-    Parse the members: `URL,URL,...`, numbered from 1, or `ID=URL,...`.
-
-    @raise ValueError: it is invalid.
-    """
-    if text.rstrip().endswith(","):  # as "$A,$B" without B: a smaller cluster
-        raise ValueError("has an empty item")
-    cluster: dict[int, str] = {}
-    addresses: dict[tuple[str, ...], int] = {}
-    for position, item in enumerate(_items(text), 1):
-        node, url = position, item
-        name, equals, rest = item.partition("=")
-        if equals and "/" not in name:
-            node, url = _number(1, MAX_MEMBER_ID)(name), rest
-        problem = url_problem(url)
-        if problem is not None:
-            raise ValueError(problem)
-        if node in cluster:
-            raise ValueError(f"member {node} is given more than once")
-        address = read_url(url)[1:]
-        if address in addresses:
-            raise ValueError(
-                f"members {addresses[address]} and {node} have the same URL"
-            )
-        addresses[address] = node
-        cluster[node] = url.rstrip("/")
-    return cluster
-
-
-def _variable(name: str) -> str:
-    """The environment variable of an option."""
-    return "KVDB_" + name.upper().replace("-", "_")
-
-
-def _environment(name: str) -> str | None:
-    """The value of an option in the environment."""
-    value = os.environ.get(_variable(name))
-    return None if _is_platform_value(name, value) else value
-
-
-def _is_platform_value(name: str, value: str | None) -> bool:
-    return (
-        name == _PLATFORM_VARIABLE
-        and value is not None
-        and _PLATFORM_VALUE.match(value) is not None
-    )
-
-
-def ignored_variables() -> list[str]:
-    """A warning for each variable that is ignored, as the platform has set it."""
-    variable = _variable(_PLATFORM_VARIABLE)
-    value = os.environ.get(variable)
-    if not _is_platform_value(_PLATFORM_VARIABLE, value):
-        return []
-    return [
-        f"{variable}={value} is ignored: it is not a port, but set by Kubernetes for a"
-        f" Service named kvdb; use --{_PLATFORM_VARIABLE}, --config, or"
-        " enableServiceLinks: false"
-    ]
-
-
-def _flag(name: str) -> bool | None:
-    """The value of a flag in the environment."""
-    said = _environment(name)
-    if said is None:
-        return None
-    said = unquoted(said)
-    if said.lower() not in (*_YES, *_NO):
-        raise usage.UsageError(f"{_variable(name)}: {said!r} is not true or false")
-    return said.lower() in _YES
 
 
 def _coerce(name: str, parse: Callable[[str], Any], text: str) -> Any:
     try:
-        return parse(text if parse in (_path, _name) else unquoted(text))
+        return parse(text if parse in (parse_path, parse_name) else unquoted(text))
     except ValueError as error:
         raise usage.UsageError(f"--{name}: {error}{lookalike_hint(text)}") from None
 
 
-def _check_variable(name: str, check: Callable[[str], object], value: str) -> None:
-    """@raise usage.UsageError: the value is invalid; names the variable."""
-    try:
-        check(value)
-    except usage.UsageError as error:
-        why = str(error).removeprefix(f"--{name}: ")
-        raise usage.UsageError(f"{_variable(name)}: {why}") from None
-
-
 def _option(
-    name: str, default: str | None, doc: str, parse: Callable[[str], Any] = _path
+    name: str, default: str | None, doc: str, parse: Callable[[str], Any] = parse_path
 ) -> list[Any]:
     return [name, None, default, doc, partial(_coerce, name, parse)]
 
@@ -324,13 +106,16 @@ class Options(usage.Options):
     )
     optParameters = [
         _option(
-            "id", "1", "Id of this member in --cluster.", _number(1, MAX_MEMBER_ID)
+            "id",
+            "1",
+            "Id of this member in --cluster.",
+            number_parser(1, MAX_MEMBER_ID),
         ),
         _option(
             "name",
             None,
             "Name of this member for clients of etcd.  [default: member-ID]",
-            _name,
+            parse_name,
         ),
         _option(
             "cluster",
@@ -338,105 +123,111 @@ class Options(usage.Options):
             "Peer URLs of the members, by position (1, 2, ...) or as ID=URL.",
             parse_cluster,
         ),
-        _option("port", "12380", "Port for clients.", _number(0, MAX_PORT)),
+        _option("port", "12380", "Port for clients.", number_parser(0, MAX_PORT)),
         _option(
             "listen-host",
             None,
             "Address at which to listen for clients.  [default: host of the peer URL]",
-            _listen_host,
+            parse_listen_host,
         ),
         _option(
             "listen-client-urls",
             None,
             "URLs at which to listen for clients, instead of --listen-host and --port:"
             " http://HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH.",
-            lambda text: listen_urls.client_listeners(_items(text)),
+            lambda text: listen_urls.client_listeners(split_list(text)),
         ),
         _option(
             "listen-metrics-urls",
             None,
             "URLs that serve only /livez, /readyz, /health and /metrics, without TLS"
             " and credentials.",
-            lambda text: listen_urls.metrics_listeners(_items(text)),
+            lambda text: listen_urls.metrics_listeners(split_list(text)),
         ),
         _option(
             "listen-peer-host",
             None,
             "Address at which to listen for members.  [default: host of the peer URL]",
-            _listen_host,
+            parse_listen_host,
         ),
         _option(
             "advertise-client-url",
             None,
             "URL at which clients reach this member, if not where it listens.",
-            _client_url,
+            parse_client_url,
         ),
         _option("data-dir", None, "Data directory.  [default: data/kvdb-ID]"),
         _option(
             "snapshot-count",
             "10000",
             "Entries applied between compactions of the log.",
-            _number(10, 10**9),
+            number_parser(10, 10**9),
         ),
         _option(
-            "tick", "100", "Length of a tick in milliseconds.", _amount(5, 60_000, "ms")
+            "tick",
+            "100",
+            "Length of a tick in milliseconds.",
+            amount_parser(5, 60_000, "ms"),
         ),
         _option(
             "election-ticks",
             "10",
             "Least number of ticks without a leader before an election.",
-            _number(2, 1000),
+            number_parser(2, 1000),
         ),
         _option(
             "heartbeat-ticks",
             "1",
             "Ticks between a leader's heartbeats.",
-            _number(1, 999),
+            number_parser(1, 999),
         ),
         _option(
             "sync-interval",
             "0",
             "Milliseconds by which writes may be acknowledged before they are synced."
-            "  Faster on slow disks, but see docs/operating/operations.md.  0: never.",
-            _amount(0, MAX_SYNC_INTERVAL, "ms"),
+            "  Faster on slow disks, but see docs/operating/configuration.md."
+            "  0: never.",
+            amount_parser(0, MAX_SYNC_INTERVAL, "ms"),
         ),
-        _option("request-timeout", "5", "Timeout of requests in seconds.", _seconds),
+        _option(
+            "request-timeout", "5", "Timeout of requests in seconds.", parse_seconds
+        ),
         _option(
             "watch-progress-interval",
             "10",
             "Seconds between progress notifications to a watch.",
-            _seconds,
+            parse_seconds,
         ),
         _option(
             "max-key-bytes",
             "4096",
             "Longest key in bytes.",
-            _amount(1, MAX_KEY_BYTES, "B"),
+            amount_parser(1, MAX_KEY_BYTES, "B"),
         ),
         _option(
             "max-value-bytes",
             str(1 << 20),
             "Longest value in bytes.",
-            _amount(1, MAX_VALUE_BYTES, "B"),
+            amount_parser(1, MAX_VALUE_BYTES, "B"),
         ),
         _option(
             "max-request-bytes",
             str(MAX_REQUEST_BYTES),
             "Largest request to etcd's API, in bytes of keys and values.",
-            _amount(1, MAX_STORED_BYTES, "B"),
+            amount_parser(1, MAX_STORED_BYTES, "B"),
         ),
         _option(
             "history",
             "100000",
             "Number of past revisions to keep, or a time such as 1h; 0: all, until they"
             " are compacted on request; none: only current values.",
-            _history,
+            parse_history,
         ),
         _option(
             "history-bytes",
             str(1 << 30),
             "Limit of the history in bytes, if --history allows more and is not 0.",
-            _amount(0, 10**15, "B"),
+            amount_parser(0, 10**15, "B"),
         ),
         _option(
             "etcd-version",
@@ -448,7 +239,7 @@ class Options(usage.Options):
             "low-space",
             "256",
             "Free disk space in MiB below which an alarm is raised.  0: never.",
-            _amount(0, 10**9, "MiB"),
+            amount_parser(0, 10**9, "MiB"),
         ),
         _option("cert-file", None, "Certificate for the client port (PEM)."),
         _option("key-file", None, "Private key for the client port (PEM)."),
@@ -470,48 +261,48 @@ class Options(usage.Options):
             None,
             "Host names in URLs of clients: NAME, *.NAME or *, separated by commas."
             "  [default: all, or only local ones, see docs/operating/proxies.md]",
-            _list_of(parse_host),
+            list_parser(parse_host),
         ),
         _option(
             "allowed-origins",
             None,
             "Other origins whose web pages may read and write: https://HOST[:PORT]"
             " or *, separated by commas.  [default: none]",
-            _list_of(parse_origin),
+            list_parser(parse_origin),
         ),
         _option(
             "idle-timeout",
             str(SERVER_IDLE_SECONDS),
             "Seconds after which an idle client connection is closed.",
-            _amount(1, MAX_IDLE_SECONDS, "s"),
+            amount_parser(1, MAX_IDLE_SECONDS, "s"),
         ),
         _option(
             "max-connections",
             str(MAX_CONNECTIONS),
             "Limit of open client connections.",
-            _number(1, MAX_CONNECTIONS_LIMIT),
+            number_parser(1, MAX_CONNECTIONS_LIMIT),
         ),
         _option("config", None, "File with options by name (TOML)."),
         _option(
             "log-format",
             None,
             "Log format: text or json.  [default: text]",
-            _one_of(*FORMATS),
+            choice_parser(*FORMATS),
         ),
         _option(
             "log-level",
             None,
             "Lowest level of events to log.  [default: info]",
-            _one_of(*LEVELS),
+            choice_parser(*LEVELS),
         ),
         _option(
             "log-namespaces",
             None,
             f"Use those of an earlier release: {' or '.join(FORMER_NAMESPACES)}.",
-            _one_of(*FORMER_NAMESPACES),
+            choice_parser(*FORMER_NAMESPACES),
         ),
         *(
-            _option(old, None, f"The former name of --{new}.", _listen_host)
+            _option(old, None, f"The former name of --{new}.", parse_listen_host)
             for old, new in FORMER_NAMES.items()
         ),
     ]
@@ -530,11 +321,13 @@ class Options(usage.Options):
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
-        Parse defaults, file and environment first, then the command line.
+        Parse the options of the command line, the environment and the configuration
+        file.
 
-        @raise SystemExit: an option is invalid and there is a runner, which would print
-            the help before the reason of a `UsageError`.
-        @raise usage.UsageError: an option is invalid and there is no runner.
+        @raise SystemExit: an option is invalid, and twistd or twist is the caller.
+            Given a `UsageError`, they would print the whole help before the reason.
+        @raise usage.UsageError: an option is invalid, and the caller is not twistd or
+            twist.
         """
         try:
             self._parse(options)
@@ -546,7 +339,8 @@ class Options(usage.Options):
             self._check_runner()
 
     def _check_runner(self) -> None:
-        # Here, since twistd checks its pidfile right after the options.
+        # This cannot wait for `makeService`: twistd checks its pidfile right after it
+        # has parsed the options.
         runner: Any = self.parent
         try:
             removed = check_runner(runner)
@@ -556,46 +350,24 @@ class Options(usage.Options):
             print(f"kvdb: {removed}", file=sys.stderr)  # noqa: T201
 
     def _parse(self, options: Sequence[str] | None) -> None:
-        typed = list(options or [])
-        told = self._told_by_file(typed)
-        first = []
-        for name, _, default, _, check in self.optParameters:
-            value = _environment(name)
-            if value is None:
-                value = told.get(name, default)
-            else:
-                _check_variable(name, check, value)
-            if value is not None:
-                first.append(f"--{name}={value}")
-        for name in (str(flag[0]) for flag in self.optFlags):
-            said = _flag(name)
-            if told.get(name, False) if said is None else said:
-                first.append(f"--{name}")
-        self._check_words(typed)
-        super().parseOptions([*first, *typed])
-        names = {
-            name for name, _ in getopt.getopt(typed, self.shortOpt, self.longOpt)[0]
-        }
-
-        def precedence(name: str) -> tuple[bool, ...]:
-            return f"--{name}" in names, _environment(name) is not None, name in told
-
+        sources = OptionSources(self, options or [])
+        super().parseOptions(sources.merged_arguments())
         for old, new in FORMER_NAMES.items():
-            pairs = zip(precedence(old), precedence(new), strict=True)
-            if next(filter(any, pairs), None) == (True, False):
+            if sources.overrides(old, new):
                 self[new] = self[old]
+        urls = sources.of("listen-client-urls")
         for name in ("port", "listen-host", "host"):
-            if (False,) * 3 < precedence("listen-client-urls") <= precedence(name):
+            if urls and urls <= sources.of(name):
                 raise usage.UsageError(
                     f"--listen-client-urls replaces --{name}: omit one"
                 )
 
     def notes(self) -> Iterator[str]:
-        """What has changed about the options that are given."""
+        """Yield a log line for each given option whose name or meaning has changed."""
         for old, new in FORMER_NAMES.items():
             if self[old] is not None:
                 yield (
-                    f"--{old} ({_variable(old)}) is now named --{new},"
+                    f"--{old} ({variable_name(old)}) is now named --{new},"
                     f" which is {self[new]}"
                 )
         if self["history"] == 0:
@@ -605,7 +377,9 @@ class Options(usage.Options):
             )
 
     def warnings(self) -> Iterator[str]:
-        """What is probably not meant as it is taken."""
+        """
+        Yield a warning for each option that probably does not do what the user meant.
+        """
         yield from ignored_variables()
         path = self["data-dir"]
         if path is not None and meant_path(path) != path:
@@ -613,33 +387,6 @@ class Options(usage.Options):
                 f"--data-dir: {os.path.abspath(path)!r} exists, and is used instead of"
                 f" {meant_path(path)!r}: stop the member and move it there"
             )
-
-    def _check_words(self, typed: Sequence[str]) -> None:
-        """Refuse unknown options and positional arguments."""
-        try:
-            found, words = getopt.getopt(typed, self.shortOpt, self.longOpt)
-        except getopt.error as error:
-            raise usage.UsageError(f"{error}{lookalike_hint(error.opt)}") from None
-        if words and not {"--help", "--version"} & dict(found).keys():
-            hint = lookalike_hint(words[0])
-            if found and found[-1][0].removeprefix("--") in LISTS:
-                hint = hint or "; a list with spaces requires quotes"
-            raise usage.UsageError(f"unexpected argument {words[0]!r}{hint}")
-
-    def _told_by_file(self, typed: Sequence[str]) -> dict[str, str | bool]:
-        """Read the configuration file, if one is given."""
-        path = _environment("config")
-        with suppress(getopt.error):  # reported when the command line is parsed
-            for name, value in getopt.getopt(typed, self.shortOpt, self.longOpt)[0]:
-                path = value if name == "--config" else path
-        if path is None:
-            return {}
-        checks = {str(row[0]): row[4] for row in self.optParameters}
-        path = checks.pop("config")(path)
-        try:
-            return read_config(path, checks, {str(flag[0]) for flag in self.optFlags})
-        except ConfigError as error:
-            raise usage.UsageError(f"--config: {error}") from None
 
     def postOptions(self) -> None:
         """Check options that depend on each other."""
@@ -701,7 +448,7 @@ class Options(usage.Options):
         raise SystemExit(0)
 
     def settings(self) -> Settings:
-        """The settings, with paths made absolute."""
+        """Return the parsed options as a member's `Settings`, with absolute paths."""
         node_id = self["id"]
         data_dir = self["data-dir"] or f"data/kvdb-{node_id}"
         listen_host = self["listen-host"] or read_url(self["cluster"][node_id])[1]

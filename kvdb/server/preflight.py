@@ -29,32 +29,41 @@ from kvdb.wal.data_directory import RealDirectories, why_unusable
 from kvdb.wal.filesystem import CannotLock, DirectoryInUse, hold_lock
 
 NO_OWNER: Final = (-1, -1)
-"""Stands for the user and group of this process, as in `chown(2)`."""
+"""The user and group ids that mean "do not change the owner", as in `chown(2)`."""
 
 
 class StartupError(Exception):
-    """The node cannot start with these settings or data; the message says why."""
+    """The member cannot start with its settings or data; the message says why."""
 
 
 RESERVED_FILES: Final = 1024
-"""Open files reserved for the storage engine, the log and peers."""
+"""
+The number of file descriptors that client connections leave for the storage engine, the
+log and the peers.
+"""
 
 
 MAX_CONNECTIONS_LIMIT: Final = 1_000_000
 """The highest `--max-connections`."""
 
 FEWEST_CONNECTIONS: Final = 64
-"""The least number of client connections, for any limit of open files."""
+"""
+The number of client connections that are allowed even if the limit of open files is
+very low.
+"""
 
 
 LEAST_FREE_BYTES: Final = 64 << 20
-"""Free disk space that a new data directory requires.  The log preallocates some 36 MiB
-of it; the rest is for the store."""
+"""
+The free space that a new data directory requires.  The log preallocates about 36 MiB of
+it, and the rest is for the store.
+"""
 
 
 def allow_open_files() -> int:
     """
-    Raise the limit of open files to the hard limit; the default is for select(2).
+    Raise this process's limit of open files to the hard limit.  The default limit is
+    low only for the sake of programs that use select(2).
 
     @return: how many client connections the limit allows.
     """
@@ -68,7 +77,10 @@ def allow_open_files() -> int:
 
 
 def all_addresses() -> str:
-    """`::` where that stands for both IPv6 and IPv4, see ipv6(7); else IPv4's."""
+    """
+    Return the address that listens on all interfaces: `::` if it covers both IPv6 and
+    IPv4 on this machine (see ipv6(7)), and otherwise `0.0.0.0`.
+    """
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET6) as probe:
         if not probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
             probe.bind(("::", 0))
@@ -78,12 +90,13 @@ def all_addresses() -> str:
 
 def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
     """
-    Check files, data directory, disk space and ports.
+    Check, before a member starts, that its TLS and access files, data directory, free
+    space and ports are usable.
 
-    @param owner: the user and group that the node will run as, if they are others
-        (`twistd --uid`): new directories are theirs.
+    @param owner: the user and group that the member will run as (`twistd --uid`).  New
+        directories are given to them.
     @return: the settings, with the addresses of the listeners resolved.
-    @raise StartupError: with the reason.
+    @raise StartupError: a check has failed; the message says what to do.
     """
     _check_files(settings)
     _check_directory(settings.data_dir, owner)
@@ -125,7 +138,7 @@ def _check_listener(listener: Listener) -> Listener:
 
 
 def listen_error(listener: Listener, error: OSError) -> StartupError:
-    """The error for a listener that cannot be opened."""
+    """Return the `StartupError` that explains why `listener` cannot be opened."""
     if not listener.path:
         return StartupError(f"{listener.origin}: {cannot_listen(error)}")
     return StartupError(
@@ -137,16 +150,17 @@ def listen_error(listener: Listener, error: OSError) -> StartupError:
 
 def check_runner(runner: Mapping[str, Any]) -> str | None:
     """
-    Check for errors that twistd reports with a traceback or wrongly: files that it
-    cannot write, and a stale pidfile, which is removed.
+    Check that twistd can write its pidfile and log file, and remove a stale pidfile.
+    twistd itself reports these problems with a traceback, or wrongly.
 
     @param runner: twistd's options.
     @return: a message if a pidfile was removed.
-    @raise StartupError: with the reason.
+    @raise StartupError: a file cannot be written, or the pidfile names a running
+        twistd.
     """
     if "pidfile" not in runner or runner["chroot"]:
         return None  # twist has no pidfile; paths in a chroot cannot be checked
-    # Both are relative to the current directory: --rundir is entered later.
+    # Both paths are relative to the current directory: --rundir is entered later.
     pidfile, logfile = runner["pidfile"], runner["logfile"]
     if runner.get("syslog") or runner.get("logger"):
         logfile = None  # not used then
@@ -155,7 +169,7 @@ def check_runner(runner: Mapping[str, Any]) -> str | None:
     removed = _check_pidfile(Path(pidfile)) if pidfile else None
     for name, path in (("pidfile", pidfile), ("logfile", logfile)):
         if path and path != "-" and not _can_be_written(path, name == "logfile"):
-            hint = ", or use -n --pidfile= for none" * (name == "pidfile")
+            hint = ", or use -n --pidfile= for none" if name == "pidfile" else ""
             raise StartupError(
                 f"--{name}: {path} cannot be written: choose a directory that this user"
                 f" can write to{hint}"
@@ -252,7 +266,10 @@ def _check_directory(path: str, owner: tuple[int, int]) -> None:
 
 
 def _check_space(path: str) -> None:
-    """Only for a new store: an existing one can still serve reads on a full disk."""
+    """
+    Refuse to create a new store on a disk with too little free space.  An existing
+    store is not checked, because it can still serve reads on a full disk.
+    """
     if (Path(path) / "store").exists():
         return
     found = os.statvfs(path)
@@ -290,7 +307,9 @@ def _check_port(host: str, port: int, what: str) -> str:
 
 
 def cannot_listen(error: OSError, where: str = "there") -> str:
-    """Why a port cannot be used, and what to do."""
+    """
+    Return the part of a message that says why a port cannot be used, and what to do.
+    """
     reason = (error.strerror or str(error)).lower()
     return f"cannot listen {where} ({reason}){_REMEDIES.get(error.errno or 0, '')}"
 

@@ -25,9 +25,10 @@ from kvdb.telemetry.histogram import quantile
 log = Logger(namespace="kvdb.server")
 
 POINT_SECONDS: Final = 10.0
+"""The time between two points of the dashboard's charts."""
 
 MAX_POINTS: Final = 360
-"""An hour."""
+"""The number of points that are kept for the dashboard's charts: one hour's worth."""
 
 SERIES: Final = (
     "writes",
@@ -35,16 +36,25 @@ SERIES: Final = (
     *("http2", "http3", "http4", "http5"),
     *("commit50", "commit99", "sync50", "sync99"),
 )
-"""Writes of the cluster, reads of this member, and responses by class, per second; and
-quantiles of commits and of syncs of the log, in seconds."""
+"""
+The names of the series in the dashboard's charts.  The first six are rates per second:
+the cluster's writes, this member's reads, and HTTP responses by status class.  The
+others are the 50th and 99th percentiles of the time of a commit and of a log sync, in
+seconds.
+"""
 
 _READS: Final = frozenset({"key", "list"})
-"""Routes that read keys."""
+"""The names of the HTTP routes whose GET and HEAD requests count as reads of keys."""
 
 
 @frozen(slots=True)
 class _Counters:
-    """@ivar rates: the counters of the first series, in order."""
+    """
+    The values of the member's counters at one moment.
+
+    @ivar rates: the counters behind the rates in `SERIES`, in the same order.
+    @ivar commits, syncs: the bucket counts of the two histograms of durations.
+    """
 
     time: float
     rates: Sequence[int]
@@ -54,34 +64,40 @@ class _Counters:
 
 @define(slots=True, eq=False)
 class RecentRates:
-    """See the head of this module."""
+    """
+    Samples a member's request rates and latencies every `POINT_SECONDS`, and keeps the
+    last hour of them for the dashboard's charts.
+    """
 
     clock: Any
     node: Node
     _points: deque[tuple[float, Sequence[float | None]]] = field(
         init=False, factory=lambda: deque(maxlen=MAX_POINTS)
     )
-    _adding: LoopingCall | None = field(init=False, default=None)
+    _sampler: LoopingCall | None = field(init=False, default=None)
 
     def start(self, site: Site) -> None:
-        """Start to add points; `site` counts the requests."""
+        """Start sampling, with the request counts of the HTTP server `site`."""
         last = [self._count(site)]
 
         def add() -> None:
             last.append(self._count(site))
             self._add(last.pop(0), last[0])
 
-        self._adding = LoopingCall(add)
-        self._adding.clock = self.clock
-        self._adding.start(POINT_SECONDS, now=False).addErrback(_note_failed)
+        self._sampler = LoopingCall(add)
+        self._sampler.clock = self.clock
+        self._sampler.start(POINT_SECONDS, now=False).addErrback(_log_failure)
 
     def stop(self) -> None:
-        """Add no more points."""
-        if self._adding is not None and self._adding.running:
-            self._adding.stop()
+        """Stop sampling rates and latencies."""
+        if self._sampler is not None and self._sampler.running:
+            self._sampler.stop()
 
     def series(self) -> Mapping[str, Sequence[float | None]]:
-        """The ages of all points in seconds, the oldest first, and their values."""
+        """
+        Return the sampled values by name of series, oldest first.  The series `age` has
+        the age of each sample in seconds.
+        """
         now = self.clock.seconds()
         found: dict[str, Sequence[float | None]] = {
             "age": [round(now - time, 1) for time, _ in self._points]
@@ -109,24 +125,24 @@ class RecentRates:
     def _add(self, before: _Counters, now: _Counters) -> None:
         seconds = now.time - before.time
         values: list[float | None] = [
-            _rounded(gained / seconds) for gained in _gained(before.rates, now.rates)
+            _rounded(gained / seconds) for gained in _increases(before.rates, now.rates)
         ]
         for old, new in ((before.commits, now.commits), (before.syncs, now.syncs)):
-            gained = _gained(old, new)
+            gained = _increases(old, new)
             for part in (0.5, 0.99):
                 found = quantile(gained, part)
                 values.append(None if found is None else _rounded(found))
         self._points.append((now.time, values))
 
 
-def _gained(before: Sequence[int], now: Sequence[int]) -> list[int]:
+def _increases(before: Sequence[int], now: Sequence[int]) -> list[int]:
     return [new - old for old, new in zip(before, now, strict=True)]
 
 
 def _rounded(value: float) -> float:
-    """With as many digits as a chart shows."""
+    """Round `value` to four significant digits, which is all that a chart shows."""
     return float(f"{value:.4g}")
 
 
-def _note_failed(failure: Failure) -> None:
+def _log_failure(failure: Failure) -> None:
     log.failure("the rates for the dashboard are not recorded any more", failure)

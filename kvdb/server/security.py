@@ -1,6 +1,6 @@
 """
-The security of a node: TLS for clients, TLS among members, the access file, and
-warnings if they are missing or about to fail.
+The security of a member: TLS for clients, TLS among members, the access file, and
+warnings about protection that is missing or about to fail.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def load_tls(files: Files, named: TLSFiles) -> Any:
     """
     Load certificates with `kvdb.tls.files`, which requires pyOpenSSL.
 
-    @raise InvalidFile: with the reason.
+    @raise InvalidFile: a file is unusable, or the packages for TLS are not installed.
     """
     try:
         from kvdb.tls.files import load
@@ -73,7 +73,11 @@ def load_tls(files: Files, named: TLSFiles) -> Any:
 
 
 def load_access(files: Files, path: str) -> Access:
-    """@raise InvalidFile: with the reason."""
+    """
+    Read and parse the access file at `path`.
+
+    @raise InvalidFile: the file cannot be read, or is invalid.
+    """
     data = read_file(files, path, "--access-file", MAX_ACCESS_FILE_BYTES)
     try:
         return parse_access(data)
@@ -83,25 +87,27 @@ def load_access(files: Files, path: str) -> Access:
 
 @implementer(IStreamClientEndpoint)
 class UnreachableEndpoint:
-    """The endpoint of a member that cannot be reached."""
+    """A client endpoint whose every attempt to connect fails with a given error."""
 
     def __init__(self, why: Exception) -> None:
         self._why = why
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        """Fail."""
+        """
+        Return a Deferred that has failed with the reason why the member is unreachable.
+        """
         return fail(self._why)
 
 
 class Security(Service):
     """
-    Certificates, keys and access rules, reloaded when their files change.
+    The service that holds a member's certificates, keys and access rules, and reloads
+    them when their files change.
 
     @ivar tls, peer_tls, access: the loaded files; None if not configured.
-    @ivar guard: checks requests, also without an access file.
-    @ivar listeners, peer_address: where the node listens for clients and peers:
-        first the configured host, then the resolved address.
-    @ivar other_urls: returns the peer URLs of the other members.
+    @ivar guard: authenticates requests; it exists even without an access file.
+    @ivar listeners, peer_address: where the member listens for clients and for peers:
+        as configured at first, and as bound once the ports are open.
     """
 
     def __init__(self, host: Host, settings: Settings) -> None:
@@ -116,23 +122,25 @@ class Security(Service):
         self.peer_url = settings.peer_url
         self.listeners = settings.client_listeners
         self.peer_address = parse_peer_url(settings.peer_url)[0]
-        self.other_urls: Callable[[], Iterable[str]] = lambda: ()
 
     def startService(self) -> None:
         """
-        Load the files.
+        Load the certificates, keys and access file, and start watching them for
+        changes.
 
-        @raise InvalidFile: with the reason.
+        @raise InvalidFile: a file cannot be read, or is invalid.
         """
         super().startService()
         settings = self._settings
-        things: list[Reloadable[Any]] = []
+        reloadables: list[Reloadable[Any]] = []
         if settings.tls is not None:
-            self.tls = self._reloaded("TLS for clients", settings.tls)
-            things.append(self.tls)
+            self.tls = self._load_reloadable_tls("TLS for clients", settings.tls)
+            reloadables.append(self.tls)
         if settings.peer_tls is not None:
-            self.peer_tls = self._reloaded("TLS among members", settings.peer_tls)
-            things.append(self.peer_tls)
+            self.peer_tls = self._load_reloadable_tls(
+                "TLS among members", settings.peer_tls
+            )
+            reloadables.append(self.peer_tls)
         if settings.access_file is not None:
             files = self._host.files
             load = partial(load_access, files, settings.access_file)
@@ -142,21 +150,21 @@ class Security(Service):
                 [settings.access_file],
                 files,
                 load,
+                changed=self._access_changed,
                 run=self._host.in_thread,
             )
-            things.append(self.access)
+            reloadables.append(self.access)
             host = self._host
             self.guard = Guard(
                 self.access.value, host.reactor, host.in_thread, host.entropy
             )
-            self.access.changed = self._access_changed
-        if things:
-            self._reload = ReloadService(self._host.reactor, things)
+        if reloadables:
+            self._reload = ReloadService(self._host.reactor, reloadables)
             self._reload.startService()
             self._host.on_hangup(self._reload.read_all)
 
     def stopService(self) -> None:
-        """Stop reloading."""
+        """Stop watching the certificates, keys and access file for changes."""
         super().stopService()
         if self._reload is not None:
             self._reload.stopService()
@@ -165,41 +173,65 @@ class Security(Service):
         self.guard.replace(access)
         self.guard.revoked("the access file has changed")
 
-    def _reloaded(self, what: str, named: TLSFiles) -> Reloadable[Any]:
+    def _load_reloadable_tls(self, what: str, named: TLSFiles) -> Reloadable[Any]:
         files = self._host.files
         load = partial(load_tls, files, named)
-        return Reloadable(what, named.paths, files, load, changed=self._renewed)
+        return Reloadable(
+            what, named.paths, files, load, changed=self._certificates_changed
+        )
 
-    def _renewed(self, _: object) -> None:
-        """Log now what would otherwise show only when a connection is next made."""
-        for warning in self._of_certificates():
+    def _certificates_changed(self, _: object) -> None:
+        """
+        Log the problems of reloaded certificates at once.  Otherwise they would show
+        only at the next connection.
+        """
+        for warning in self._certificate_warnings():
             log.warn("{warning}", warning=warning)
 
     # Clients.
 
+    def note_client_listeners(self, listeners: Sequence[Listener]) -> None:
+        """Base the warnings on the addresses that the client listeners are bound to."""
+        self.listeners = listeners
+
     def for_clients(self, site: Site) -> IProtocolFactory:
-        """`site`, over TLS if configured."""
+        """
+        Return the factory for client connections: `site`, behind TLS if configured.
+        """
         named = self._settings.tls
         if self.tls is None or named is None:
             return cast(IProtocolFactory, site)
         what = "the client port"
-        # Proxies offer both and pass gRPC on with the one selected, which only works
-        # with HTTP/2.  The HTTP API is served over either.
+        # Proxies offer both HTTP versions and pass gRPC on with the one selected, which
+        # only works with HTTP/2.  The HTTP API is served over either.
         protocols = () if site.http2 is None else (b"h2", b"http/1.1")
-        return self._server(
-            self.tls, named, site, what, _plain_client, protocols, site.limit_hits
+        return self._tls_server(
+            self.tls,
+            named,
+            site,
+            what,
+            _refuse_plain_client,
+            protocols,
+            site.limit_hits,
         )
 
     def trusts_its_machine(self, listener: Listener) -> bool:
-        """Whether a client port is protected only by being on the loopback: then web
-        pages could attack it through a browser on this machine."""
+        """
+        Whether the only protection of a client listener is its loopback address.  A web
+        page could attack such a listener through a browser on this machine.
+        """
         return self.access is None and not listener.has_tls and listener.is_on_loopback
 
     # Members.
 
+    def note_peer_address(self, address: str) -> None:
+        """Base the warnings on the address that the peer listener is bound to."""
+        self.peer_address = address
+
     def for_members(self, url: str, factory: IProtocolFactory) -> IProtocolFactory:
         """
-        `factory`, over TLS if this member's peer URL is https.
+        Return the factory for connections from peers: `factory`, behind TLS if this
+        member's peer URL `url` is https.
 
         @raise InvalidFile: the URL is https, and there is no certificate.
         """
@@ -207,11 +239,13 @@ class Security(Service):
         self.peer_address = parse_peer_url(url)[0]
         if not is_secured(url):
             return factory
-        peer_tls, named = self._for_https(url)
-        return self._server(peer_tls, named, factory, "the peer URL", _plain_peer)
+        peer_tls, named = self._require_peer_tls(url)
+        return self._tls_server(
+            peer_tls, named, factory, "the peer URL", _refuse_plain_peer
+        )
 
     def dial(self, plain: Dial) -> Dial:
-        """`plain`, with TLS for members whose URL is https."""
+        """Wrap the dial function `plain`, so that it uses TLS for https peer URLs."""
 
         def dial(url: str) -> IStreamClientEndpoint:
             inner = plain(url)
@@ -220,7 +254,7 @@ class Security(Service):
             from kvdb.tls.transport import Dialler, SecuredEndpoint
 
             try:
-                peer_tls, _ = self._for_https(url)
+                peer_tls, _ = self._require_peer_tls(url)
             except InvalidFile as error:
                 return UnreachableEndpoint(error)
             creator = Dialler(peer_tls, parse_peer_url(url)[0])
@@ -229,19 +263,22 @@ class Security(Service):
         return dial
 
     def authenticator(self, url: str) -> Authenticator:
-        """The check of the identity of members that connect to this one."""
+        """
+        Return the function that verifies the identity of members that connect to `url`,
+        this member's peer URL.
+        """
         named = self._settings.peer_tls
         if is_secured(url) and named is not None and named.client_cert_auth:
             return verify_certificate
         return accept_any
 
-    def _for_https(self, url: str) -> tuple[Reloadable[Any], TLSFiles]:
+    def _require_peer_tls(self, url: str) -> tuple[Reloadable[Any], TLSFiles]:
         named = self._settings.peer_tls
         if self.peer_tls is None or named is None:
             raise InvalidFile(f"--peer-cert-file: required, as {url} is https")
         return self.peer_tls, named
 
-    def _server(
+    def _tls_server(
         self,
         material: Reloadable[Any],
         named: TLSFiles,
@@ -266,24 +303,33 @@ class Security(Service):
         )
 
     def expiries(self) -> Iterator[tuple[str, float]]:
-        """For the client port and the peer URL, if they use TLS: when the first of the
-        certificates expires, in seconds since 1970."""
+        """
+        Yield `client` and `peer`, for each of these ports that uses TLS, with the time
+        at which its first certificate expires, in seconds since 1970.
+        """
         for port, tls in (("client", self.tls), ("peer", self.peer_tls)):
             if tls is not None:
                 yield port, tls.value.expires
 
     # Warnings.
 
-    def warnings(self) -> Iterator[str]:
-        """Missing protection, expiring certificates and unreachable URLs."""
-        yield from self._open_doors()
-        yield from self._of_certificates()
-        yield from self._no_address()
+    def warnings(self, other_urls: Iterable[str] = ()) -> Iterator[str]:
+        """
+        Yield warnings about missing protection, unusable or expiring certificates,
+        unreachable peer URLs, and an invalid access file.
+
+        @param other_urls: the peer URLs of the other members.
+        """
+        yield from self._protection_warnings()
+        yield from self._certificate_warnings()
+        yield from self._reachability_warnings(other_urls)
         if self.access is not None and self.access.problem:
             yield self.access.problem
 
-    def _of_certificates(self) -> Iterator[str]:
-        """Certificates that cannot be loaded, are refused, or expire soon."""
+    def _certificate_warnings(self) -> Iterator[str]:
+        """
+        Warn of certificates that cannot be loaded, will be refused, or expire soon.
+        """
         now = self._host.time_of_day()
         for prefix, tls in (("", self.tls), ("peer-", self.peer_tls)):
             if tls is None:
@@ -306,22 +352,23 @@ class Security(Service):
                     f"a certificate in --{prefix}cert-file or"
                     f" --{prefix}trusted-ca-file expires on {day(tls.value.expires)}"
                 )
-        yield from self._wrong_name()
+        yield from self._certificate_name_warnings()
 
-    def _no_address(self) -> Iterator[str]:
-        """Whether peer URLs are unreachable from other machines."""
+    def _reachability_warnings(self, other_urls: Iterable[str]) -> Iterator[str]:
+        """Warn of peer URLs that members on other machines cannot reach."""
         own = parse_peer_url(self.peer_url)[0]
         # A name may resolve to the loopback.  With --listen-peer-host, something else
         # forwards connections to this member.
         address = own if self._settings.listen_peer_host else self.peer_address
         local = is_loopback(address)
-        hosts = {url: read_url(url)[1] for url in self.other_urls()}
+        hosts = {url: read_url(url)[1] for url in other_urls}
         elsewhere = [url for url, host in hosts.items() if not is_loopback(host)]
         if local and any(hosts[url] != own for url in elsewhere):
             yield (
                 f"members on other machines ({', '.join(elsewhere)}) cannot reach this"
                 f" member at its peer URL {self.peer_url}: it listens on the loopback"
-                f" address {address} (for names, see /etc/hosts).  {self._new_url()}"
+                f" address {address} (for names, see /etc/hosts). "
+                f" {self._new_url_advice()}"
             )
         unreachable = [url for url in hosts if url not in elsewhere]
         if not local and unreachable:
@@ -334,18 +381,20 @@ class Security(Service):
             yield (
                 "other machines cannot reach this member at its peer URL"
                 f" {self.peer_url}, which on each of them is the machine itself. "
-                f" {self._new_url()}"
+                f" {self._new_url_advice()}"
             )
 
-    def _new_url(self) -> str:
-        """How to give this member another peer URL."""
+    def _new_url_advice(self) -> str:
+        """Return the sentence that explains how to change this member's peer URL."""
         return (
             "Use an address of this machine in --cluster; if the member has data, run"
             f" kvdbctl member update {self._settings.node_id} URL, and restart it"
         )
 
-    def _wrong_name(self) -> Iterator[str]:
-        """Whether this member's certificate does not match its peer URL."""
+    def _certificate_name_warnings(self) -> Iterator[str]:
+        """
+        Warn if this member's certificate is not valid for the host in its peer URL.
+        """
         if self.peer_tls is None or not is_secured(self.peer_url):
             return
         from kvdb.certificates import valid_for
@@ -366,8 +415,8 @@ class Security(Service):
             tls is not None and tls.client_cert_auth
         )
 
-    def _exposed(self, listener: Listener) -> Iterator[str]:
-        """What a client listener that other machines can reach lacks."""
+    def _exposure_warnings(self, listener: Listener) -> Iterator[str]:
+        """Warn if a listener open to other machines lacks access control or TLS."""
         place = urlsplit(url_of("http", listener.host, listener.port)).netloc
         if listener.is_everywhere:
             place = f"port {listener.port} on all addresses of this machine"
@@ -385,10 +434,10 @@ class Security(Service):
                 f"{secrets}; {remedy}"
             )
 
-    def _open_doors(self) -> Iterator[str]:
+    def _protection_warnings(self) -> Iterator[str]:
         settings = self._settings
-        asks = all(map(self._identifies_clients, self.listeners))
-        if ANY in settings.allowed_origins and not asks:
+        identifies_all = all(map(self._identifies_clients, self.listeners))
+        if ANY in settings.allowed_origins and not identifies_all:
             yield (
                 "--allowed-origins * without access control: any web page that a user"
                 " of this member opens may read and change everything; list the"
@@ -396,7 +445,7 @@ class Security(Service):
             )
         for listener in self.listeners:
             if not listener.is_local:
-                yield from self._exposed(listener)
+                yield from self._exposure_warnings(listener)
         if settings.peer_tls is not None and not is_secured(self.peer_url):
             yield (
                 "no peer authentication: --peer-cert-file and the related options"
@@ -418,7 +467,7 @@ class Security(Service):
             )
 
 
-def _plain_client(data: bytes) -> bytes:
+def _refuse_plain_client(data: bytes) -> bytes:
     return plain_response(
         Problem(
             400,
@@ -428,7 +477,7 @@ def _plain_client(data: bytes) -> bytes:
     )
 
 
-def _plain_peer(data: bytes) -> bytes:
+def _refuse_plain_peer(data: bytes) -> bytes:
     if data[:1].isalpha():
         return NOT_A_PEER_RESPONSE
     refusal = Refusal(

@@ -1,5 +1,5 @@
 """
-The tree of services, which creates and connects all parts of a node.
+The tree of services, which creates and connects all parts of a member.
 
 ::
 
@@ -12,20 +12,15 @@ The tree of services, which creates and connects all parts of a node.
 
 Rules: nothing is opened before `startService`, since twistd forks between creating the
 tree and starting it, and a lock would be lost.  `makeService` runs the checks of
-`kvdb.server.preflight` before, so that their errors appear in the terminal.
+`kvdb.server.preflight` first, so that their errors appear in the terminal.
 """
 
 from __future__ import annotations
 
 import errno
-import gc
 import random
-import signal
-import sys
-import time
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from functools import partial
-from itertools import chain
 from typing import Any, Final, cast
 
 from attrs import evolve
@@ -40,7 +35,6 @@ from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.client.resolver import Resolver
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Origins
@@ -53,7 +47,7 @@ from kvdb.rest.context import RestSettings
 from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server import logs
-from kvdb.server.entry import terminate
+from kvdb.server.cluster_option import cluster_warnings
 from kvdb.server.host import Host, RealHost
 from kvdb.server.listen_urls import advertised_url
 from kvdb.server.listeners import Listeners
@@ -61,6 +55,7 @@ from kvdb.server.log_queue import LogQueue
 from kvdb.server.metrics import Metrics
 from kvdb.server.options import Options
 from kvdb.server.preflight import StartupError, allow_open_files, cannot_listen, check
+from kvdb.server.process import COLLECT_AFTER, SWITCH_SECONDS, set_up_process
 from kvdb.server.recent_rates import RecentRates
 from kvdb.server.security import Security
 from kvdb.server.settings import Settings
@@ -73,7 +68,6 @@ from kvdb.server.systemd import (
     watchdog_seconds,
 )
 from kvdb.store.engine.base import EngineError
-from kvdb.store.peer_urls import read_url
 from kvdb.store.store import StoreFormatError
 from kvdb.tls.reload import InvalidFile
 from kvdb.wal.filesystem import DirectoryInUse, DiskFull, SyncFailed
@@ -83,19 +77,20 @@ from kvdb.wal.moves import FORMER_URLS, InvalidMoves, MovesFile, moved_url
 from kvdb.wal.segment import CorruptLog
 from kvdb.wal.unsynced import PowerWasLost
 
-__all__ = ["Options", "makeService"]
+# Programs also import the two constants and `cluster_warnings` from this module, which
+# used to define them.
+__all__ = [
+    "COLLECT_AFTER",
+    "SWITCH_SECONDS",
+    "Options",
+    "cluster_warnings",
+    "makeService",
+]
 
 log = Logger(namespace="kvdb.server")
 
 STOP_SECONDS: Final = 10.0
-"""How long one service may take to stop."""
-
-SWITCH_SECONDS: Final = 0.0005
-"""How long a thread may hold the interpreter while another waits for it: a completed
-sync must not wait for the end of the reactor's turn."""
-
-COLLECT_AFTER: Final = (10_000, 20, 50)
-"""Thresholds of the garbage collector, see `gc.set_threshold`."""
+"""How long each of a member's services may take to stop before it is abandoned."""
 
 FATAL: Final = (
     CorruptLog,
@@ -111,42 +106,16 @@ FATAL: Final = (
     StoreFormatError,
     InvalidFile,
 )
-"""Expected errors at a start; their messages say what to do."""
-
-
-def cluster_warnings(
-    cluster: Mapping[int, str], members: Mapping[int, str]
-) -> Iterator[str]:
-    """
-    Whether `--cluster` differs from the members in the data, if there are any.
-
-    @param cluster, members: peer URLs by member id.
-    """
-    differences = list(_differences(cluster, members)) if members else []
-    if differences:
-        yield (
-            "--cluster is ignored, since there is data, and differs from it:"
-            f" {'; '.join(differences)}.  Correct the option; to change the URL of a"
-            " member, see kvdbctl member update, and for all of them kvdbctl readdress."
-            "  A new cluster requires an empty --data-dir"
-        )
-
-
-def _differences(
-    cluster: Mapping[int, str], members: Mapping[int, str]
-) -> Iterator[str]:
-    for node in sorted({*cluster, *members}):
-        told, known = cluster.get(node), members.get(node)
-        if known is None:
-            yield f"member {node} is not in the cluster"
-        elif told is None:
-            yield f"member {node}, {known}, is missing"
-        elif read_url(told) != read_url(known):
-            yield f"member {node} is at {known}, not at {told}"
+"""
+The errors that are expected when a member starts.  They end the process without a
+traceback, because their messages say what to do.
+"""
 
 
 class NodeService(Service):
-    """The Raft node and its peer connections."""
+    """
+    The service that runs a member's `Node` and its connections to the other members.
+    """
 
     node: Node | None = None
     peers: Peers | None = None
@@ -182,7 +151,8 @@ class NodeService(Service):
         identity = MemberIdentity(
             own.node_id, own.instance_id, own.cluster_id, url, own.starts
         )
-        # For elections and back-off: must differ between members, not be secret.
+        # This generator times elections and reconnections. It must differ between
+        # members, but need not be secret.
         source = random.Random(int.from_bytes(self._host.entropy(16), "big"))
         reactor = self._host.reactor
         try:
@@ -204,21 +174,16 @@ class NodeService(Service):
             except CannotListenError as error:
                 # --cluster was checked before; the data may have another URL.
                 where = f"at {url_of('tcp', address, port)}"
-                moved = error.socketError.errno == errno.EADDRNOTAVAIL
+                hint = ""
+                if error.socketError.errno == errno.EADDRNOTAVAIL:
+                    hint = ".  If it has others now, run kvdbctl readdress"
                 raise StartupError(
                     f"{url}, the peer URL of member {own.node_id} in its data:"
-                    f" {cannot_listen(error.socketError, where)}"
-                    + ".  If it has others now, run kvdbctl readdress"
-                    * moved
+                    f" {cannot_listen(error.socketError, where)}{hint}"
                 ) from error
-            security.peer_address = listening.getHost().host
+            security.note_peer_address(listening.getHost().host)
             return cast(IListeningPort, listening)
 
-        security.other_urls = lambda: [
-            node.membership.url_of(member)
-            for member in replica.store.members.values()
-            if member.id != own.node_id
-        ]
         node = Node(
             reactor,
             source,
@@ -227,11 +192,9 @@ class NodeService(Service):
             self._settings.node,
             self._host.stop,
             self._host.time_of_day,
+            more_warnings=self.warnings,
             moves=moves,
             forget_moves=file.remove,
-        )
-        node.more_warnings = lambda: chain(
-            security.warnings(), self._settings.warnings()
         )
         self.peers = Peers(
             reactor,
@@ -247,6 +210,18 @@ class NodeService(Service):
         self.peers.startService()
         node.start()
 
+    def warnings(self) -> Iterator[str]:
+        """Yield the started member's warnings about its security and its settings."""
+        node, replica = self.node, self._store_service.replica
+        assert node is not None and replica is not None, "the node is not started"
+        other_urls = [
+            node.membership.url_of(member)
+            for member in replica.store.members.values()
+            if member.id != node.identity.node_id
+        ]
+        yield from self._security.warnings(other_urls)
+        yield from self._settings.warnings()
+
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
         """Stop the node and close its peer connections."""
@@ -258,7 +233,10 @@ class NodeService(Service):
 
 
 class HTTPService(Service):
-    """The HTTP servers: one for clients, and one for probes and metrics."""
+    """
+    The service that runs the HTTP servers: one for clients, and optionally one for
+    probes and metrics.
+    """
 
     site: Site | None = None
     port: IListeningPort | None = None  # the first one for clients
@@ -281,7 +259,9 @@ class HTTPService(Service):
         self._servers: list[tuple[Listeners, Site]] = []
 
     def startService(self) -> None:
-        """Listen for clients."""
+        """
+        Create the HTTP servers, open their listeners, and log the member's warnings.
+        """
         super().startService()
         node = self._node_service.node
         assert node is not None, "the node is started before its clients"
@@ -319,14 +299,15 @@ class HTTPService(Service):
             security.guard,
             rates=rates.series,
         )
-        metrics.site = self.site
+        metrics.add_site(self.site)
         rates.start(self.site)
         security.guard.revoked = node.watches.end_refused
         self._servers.append((clients, self.site))
         secured = security.for_clients(self.site)
         for listener in settings.client_listeners:
             clients.open(listener, secured if listener.has_tls else self.site)
-        self.port, security.listeners = clients.ports[0], clients.bound
+        self.port = clients.ports[0]
+        security.note_client_listeners(clients.bound)
         found = advertised_url(clients.bound, clients.own_host)
         node.reports.client_url = settings.advertise_client_url or found
         if settings.metrics_listeners:
@@ -343,12 +324,14 @@ class HTTPService(Service):
             self._servers.append((probes, site))
             for listener in settings.metrics_listeners:
                 probes.open(listener, site)
-        for warning in node.more_warnings():
+        for warning in self._node_service.warnings():
             log.warn("WARNING: {warning}", warning=warning)
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
-        """Hand over leadership, finish requests in progress, and close."""
+        """
+        Hand over leadership, close the listeners, and finish the requests in flight.
+        """
         super().stopService()
         if self._rates is not None:
             self._rates.stop()
@@ -363,10 +346,11 @@ class HTTPService(Service):
 
 class Kvdb(MultiService):
     """
-    The root of the tree: a whole node.
+    The root of the tree of services, which runs one whole member.
 
-    @ivar http: has the port once started.
-    @param process_log: None unless a runner has started the node.
+    @ivar http: the service of the HTTP servers; its `port` is set once it has started.
+    @param process_log: the log of the process; None unless twistd or twist runs the
+        member.
     """
 
     def __init__(
@@ -393,7 +377,10 @@ class Kvdb(MultiService):
         self._log_service = log_service
 
     def setServiceParent(self, parent: Any) -> None:
-        """Set the log observer on the application before it begins to log."""
+        """
+        Attach to the application `parent`, and give it kvdb's log observer before it
+        begins to log.
+        """
         if self._process_log is not None:
             logs.put_on_application(parent, self._process_log.observer)
         super().setServiceParent(parent)
@@ -405,31 +392,39 @@ class Kvdb(MultiService):
         super().privilegedStartService()
 
     def startService(self) -> None:
-        """Start the children; an expected error ends the process with its message."""
+        """
+        Start the child services in order.  An error in `FATAL` ends the process with
+        the error's message.
+        """
         try:
             Service.startService(self)
             for service in self:
                 service.startService()
-                if service is self._log_service and self._may_not_serve():
+                if service is self._log_service and self._stop_if_not_a_member():
                     return
         except FATAL as error:
             self._host.stop(str(error), 1)
         except OSError as error:
             if error.filename is None:
                 raise
-            # For example, after a start as another user.
+            # This happens, for example, after the member was once run as another user.
             why = f"--data-dir: {error.filename} cannot be used ({error.strerror})"
             self._host.stop(why, 1)
         else:
             self._host.notify(READY)
 
     def status(self) -> NodeStatus:
-        """The status of the started node."""
+        """Return the status of this member, which must have been started."""
         node = self.node_service.node
         assert node is not None, "the node is not started"
         return node.status()
 
-    def _may_not_serve(self) -> bool:
+    def _stop_if_not_a_member(self) -> bool:
+        """
+        Stop the process, and return True, if the log says that this member was removed.
+
+        @raise StartupError: the log says that this member's data has diverged.
+        """
         opened = self._log_service.log
         identity = None if opened is None else opened.identity
         if identity is None:
@@ -452,19 +447,19 @@ class Kvdb(MultiService):
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
-        """Stop the children one after the other, in reverse order."""
+        """Stop the child services one after the other, in reverse order."""
         Service.stopService(self)
         self._host.notify(STOPPING)
         for service in reversed(list(self)):
             if service.running:
                 stopping = maybeDeferred(service.stopService)
                 stopping.addTimeout(STOP_SECONDS, self._host.reactor)
-                stopping.addErrback(_note_unclean, service.name)
+                stopping.addErrback(_log_unclean_stop, service.name)
                 yield stopping
         self._host.close()
 
 
-def _note_unclean(failure: Failure, name: str) -> None:
+def _log_unclean_stop(failure: Failure, name: str) -> None:
     if failure.check(*FATAL):
         log.error("{name} did not stop cleanly: {why}", name=name, why=failure.value)
     else:
@@ -472,54 +467,23 @@ def _note_unclean(failure: Failure, name: str) -> None:
 
 
 def _owner(options: Options) -> tuple[int, int]:
-    """The user and group that the runner will switch to; -1 for no other."""
+    """Return the user and group ids that twistd will switch to; -1 means no change."""
     runner: Any = options.parent or {}
     uid, gid = (runner.get(name) for name in ("uid", "gid"))
     return -1 if uid is None else uid, -1 if gid is None else gid
 
 
-def _ignore_signals() -> None:
-    """
-    The node is stopping, which takes a bounded time.  A second signal is common: a
-    terminal and a process manager send one each.  The reactor would log a traceback.
-    """
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: None)
-
-
-def _take_interrupts(reactor: Any) -> None:
-    """
-    Let the reactor handle SIGINT after a start by `kvdb`: it replaces any handler of
-    SIGTERM, but only Python's own of SIGINT.
-    """
-    if signal.getsignal(signal.SIGINT) is terminate:
-        signal.signal(signal.SIGINT, reactor.sigInt)
-
-
 def makeService(options: Options, reactor: Any = None) -> Kvdb:
     """
-    Create the services of a node, see `IServiceMaker`.
+    Check the options, and create a member's tree of services for twistd or twist.
 
     @raise SystemExit: with the reason, if a check fails.
     """
-    room = None
+    connection_capacity = None
     if reactor is None:
-        # The only place that imports the global reactor and changes settings of the
-        # process.  Twisted's timers use the time of day by default, and would stop if
-        # that were set back.
-        from twisted.internet import reactor
-
-        sys.setswitchinterval(SWITCH_SECONDS)
-        # Objects that exist now are permanent, and most later ones are freed by
-        # reference counting: let the collector skip the former, and run rarely.
-        gc.freeze()
-        gc.set_threshold(*COLLECT_AFTER)
-        reactor.seconds = time.monotonic  # type: ignore[attr-defined]
-        reactor.addSystemEventTrigger("before", "startup", _take_interrupts, reactor)  # type: ignore[attr-defined]
-        reactor.addSystemEventTrigger("before", "shutdown", _ignore_signals)  # type: ignore[attr-defined]
-        reactor.installNameResolver(Resolver(reactor.callFromThread))  # type: ignore[attr-defined]
-        room = allow_open_files()
-    settings = evolve(options.settings(), room_for_connections=room)
+        reactor = set_up_process()
+        connection_capacity = allow_open_files()
+    settings = evolve(options.settings(), room_for_connections=connection_capacity)
     try:
         settings = check(settings, _owner(options))
     except StartupError as error:
@@ -531,14 +495,16 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         reactor,
         options["log-namespaces"],
     )
-    host = RealHost(reactor)
+    host = RealHost(
+        reactor,
+        log_observer=None if process_log is None else process_log.observer,
+        logs_json=options["log-format"] == logs.JSON,
+        namespaces=options["log-namespaces"],
+    )
     kvdb = Kvdb(settings, host, process_log)
     if is_managed():
-        telling = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
-        telling.setServiceParent(kvdb)
-    host.log_observer = None if process_log is None else process_log.observer
-    host.logs_json = options["log-format"] == logs.JSON
-    host.namespaces = options["log-namespaces"]
+        notifier = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
+        notifier.setServiceParent(kvdb)
     for line in options.notes():
         log.info("{line}", line=line)
     for line in options.warnings():

@@ -1,6 +1,4 @@
-"""
-The settings of a node, as validated by `kvdb.server.options`.
-"""
+"""The settings of a member, as validated by `kvdb.server.options`."""
 
 from __future__ import annotations
 
@@ -19,10 +17,12 @@ from kvdb.tls.settings import TLSFiles
 @frozen(slots=True, kw_only=True)
 class Settings:
     """
-    @ivar cluster: the peer URL of each member by id; used only if the node starts
+    The validated configuration of one member.
+
+    @ivar cluster: the peer URL of each member by id; used only if the member starts
         without data.
     @ivar join: whether to join an existing cluster.
-    @ivar data_dir: an absolute path.
+    @ivar data_dir: the absolute path of the data directory.
     @ivar listen_host: name or address at which to listen for clients.
     @ivar listen_peer_host: name or address at which to listen for members; None for the
         host of the peer URL.
@@ -32,15 +32,15 @@ class Settings:
         `port`.
     @ivar metrics_listeners: where to serve only probes and metrics.
     @ivar etcd_probes: whether `/livez` and `/readyz` are probes for clients too.
-    @ivar port: at which to listen for clients; 0 for any.
-    @ivar tls: for clients; None for plain HTTP.
-    @ivar peer_tls: for members whose URL is https.
-    @ivar access_file: an absolute path; None without access control.
+    @ivar port: the port at which to listen for clients; 0 for any free port.
+    @ivar tls: the TLS files for clients; None for plain HTTP.
+    @ivar peer_tls: the TLS files for members whose URL is https.
+    @ivar access_file: the absolute path of the access file; None without one.
     @ivar allowed_hosts, allowed_origins: see `kvdb.http.web_pages`.
     @ivar idle_seconds: after how long an idle client connection is closed.
-    @ivar max_connections: of clients, as configured.
-    @ivar room_for_connections: how many the limit of open files allows; None if not
-        determined.
+    @ivar max_connections: the configured limit of client connections.
+    @ivar room_for_connections: how many client connections the process's limit of open
+        files allows; None if not determined.
     """
 
     node_id: int
@@ -72,7 +72,10 @@ class Settings:
 
     @property
     def client_listeners(self) -> Sequence[Listener]:
-        """Where to listen for clients, by whichever options that was configured."""
+        """
+        The listeners for clients: those of `--listen-client-urls`, or else the one of
+        `--listen-host` and `--port`.
+        """
         host, port = self.listen_host, self.port
         origin = f"--port {port} of --listen-host {host}"
         return self.client_urls or [
@@ -81,13 +84,18 @@ class Settings:
 
     @property
     def connections(self) -> int:
-        """The effective limit of client connections."""
+        """
+        The effective limit of client connections: `--max-connections`, or less if the
+        limit of open files requires.
+        """
         if self.room_for_connections is None:
             return self.max_connections
         return min(self.max_connections, self.room_for_connections)
 
     def warnings(self) -> Iterator[str]:
-        """Settings that cannot take effect as configured."""
+        """
+        Yield a warning if the limit of open files is too low for `--max-connections`.
+        """
         if self.connections < self.max_connections:
             yield (
                 f"only {self.connections} client connections are allowed, not"
@@ -97,5 +105,5 @@ class Settings:
 
     @property
     def peer_url(self) -> str:
-        """The peer URL of this node in `cluster`."""
+        """This member's peer URL according to `--cluster`."""
         return self.cluster[self.node_id]

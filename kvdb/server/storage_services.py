@@ -1,8 +1,9 @@
 """
-The services under a node's data directory: its log, and its store in step with the log.
+The services that open a member's data directory: one for the Raft log, and one for the
+store.
 
-They decide who the directory belongs to, record each start before any peer hears of it,
-and refuse parts that do not belong together.
+They check which member the directory belongs to, record each start before any peer
+learns of it, and refuse a log and a store that do not belong together.
 """
 
 from __future__ import annotations
@@ -38,13 +39,19 @@ log = Logger(namespace="kvdb.server")
 
 
 def cluster_id_of(cluster: dict[int, str]) -> int:
-    """The id of a new cluster, the same on all of its initial members."""
+    """
+    Derive the id of a new cluster from its peer URLs, so that all of its initial
+    members compute the same id.
+    """
     text = ",".join(f"{node}={cluster[node]}" for node in sorted(cluster))
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") | 1
 
 
 class LogService(Service):
-    """The Raft log and the identity of the node."""
+    """
+    The service that opens and closes the Raft log, which also holds the member's
+    identity.
+    """
 
     log: WriteAheadLog | None = None
     _unsynced: UnsyncedMarker | None = None
@@ -54,7 +61,7 @@ class LogService(Service):
         self._settings = settings
 
     def startService(self) -> None:
-        """Open the log; on the first start, record the node's identity."""
+        """Open the log; on the first start, record the member's identity in it."""
         super().startService()
         settings, host = self._settings, self._host
         if why := why_unusable(host.filesystem, settings.data_dir):
@@ -100,7 +107,10 @@ class LogService(Service):
             self._count_start(self.log, identity)
 
     def _count_start(self, opened: WriteAheadLog, identity: WalIdentity) -> None:
-        """Record this start before any peer learns of it."""
+        """
+        Add this start to the log's start history, before any peer learns of it.  Peers
+        use that history to detect an older copy of the data directory.
+        """
         start_id = int.from_bytes(self._host.entropy(8), "big")
         try:
             opened.set_identity(
@@ -111,7 +121,11 @@ class LogService(Service):
             log.warn("could not record this start: {error}", error=error)
 
     def _check_no_store(self) -> None:
-        """@raise PartsDiffer: there is a store without its log."""
+        """
+        Check that a data directory with a new, empty log has no store either.
+
+        @raise PartsDiffer: there is a store without its log.
+        """
         store = f"{self._settings.data_dir}/store"
         filesystem = self._host.filesystem
         instance = InstanceFile(filesystem, store).read()
@@ -166,7 +180,9 @@ class LogService(Service):
 
 
 class StoreService(Service):
-    """The store, consistent with the log."""
+    """
+    The service that opens the store, checks it against the Raft log, and closes it.
+    """
 
     replica: Replica | None = None
 
@@ -201,7 +217,7 @@ class StoreService(Service):
         instance.write(identity.instance_id)
 
     def stopService(self) -> None:
-        """Close the store; unflushed data is in the log."""
+        """Close the store.  Changes that were not flushed are still in the Raft log."""
         super().stopService()
         if self.replica is not None:
             self.replica.store.close()

@@ -28,18 +28,18 @@ STOPPING: Final = "STOPPING=1"
 ALIVE: Final = "WATCHDOG=1"
 
 STATUS_POLL_SECONDS: Final = 1.0
-"""The longest interval between two checks of the node's status."""
+"""The longest interval between two checks of the status that is sent to systemd."""
 
 log = Logger(namespace="kvdb.server")
 
 
 def is_managed(environment: Mapping[str, str] = os.environ) -> bool:
-    """Whether a service manager accepts notifications."""
+    """Whether systemd has started this process, and accepts notifications from it."""
     return environment.get("NOTIFY_SOCKET", "").startswith(("/", "@"))
 
 
 def watchdog_seconds(environment: Mapping[str, str] = os.environ) -> float:
-    """The timeout of the watchdog for this process; 0 without one."""
+    """Return the timeout of systemd's watchdog for this process; 0 without one."""
     own = str(os.getpid())
     microseconds = environment.get("WATCHDOG_USEC", "")
     wanted = environment.get("WATCHDOG_PID", own) == own
@@ -47,7 +47,7 @@ def watchdog_seconds(environment: Mapping[str, str] = os.environ) -> float:
 
 
 def status_line(text: str) -> str:
-    """The notification that sets the text in `systemctl status`."""
+    """Return the notification that makes `systemctl status` show `text`."""
     return f"STATUS={' '.join(text.splitlines())}"
 
 
@@ -79,7 +79,7 @@ def notify(state: str, environment: Mapping[str, str] = os.environ) -> bool:
 
 
 def summary(status: NodeStatus) -> str:
-    """The status of a node in one line."""
+    """Describe a member's role, leader, term and alarms in one line for systemd."""
     if status.leader is None:
         text = f"member {status.id} knows no leader"
     elif status.leader == status.id:
@@ -92,10 +92,10 @@ def summary(status: NodeStatus) -> str:
 
 class StatusNotifier(Service):
     """
-    Reports the node's status to systemd while it serves.
+    The service that sends the member's status and watchdog keep-alives to systemd.
 
-    @param tell: `notify`.
-    @param look: returns the status.
+    @param tell: sends a notification to systemd, as `notify` does.
+    @param look: returns the member's current status.
     @param watchdog: the timeout of the watchdog in seconds; 0 without one.
     """
 
@@ -108,33 +108,35 @@ class StatusNotifier(Service):
     ) -> None:
         self.setName("telling")
         self._notify = tell
-        self._look = look
+        self._read_status = look
         self._watchdog = watchdog
-        self._said = ""
-        self._looking = LoopingCall(self._tell)
-        self._looking.clock = clock
+        self._last_status = ""
+        self._poller = LoopingCall(self._report)
+        self._poller.clock = clock
 
     def startService(self) -> None:
-        """Start; the node is already started."""
+        """
+        Start reporting to systemd.  The member's other services have already started.
+        """
         super().startService()
-        often = min(STATUS_POLL_SECONDS, self._watchdog / 2 or STATUS_POLL_SECONDS)
-        self._looking.start(often).addErrback(_note_failed)
+        interval = min(STATUS_POLL_SECONDS, self._watchdog / 2 or STATUS_POLL_SECONDS)
+        self._poller.start(interval).addErrback(_log_failure)
 
     def stopService(self) -> None:
-        """Stop, before the node does."""
+        """Stop reporting to systemd.  The member's other services stop afterwards."""
         super().stopService()
-        if self._looking.running:
-            self._looking.stop()
+        if self._poller.running:
+            self._poller.stop()
 
-    def _tell(self) -> None:
+    def _report(self) -> None:
         lines = [ALIVE] if self._watchdog else []
-        said = status_line(summary(self._look()))
-        if said != self._said:
-            self._said = said
-            lines.append(said)
+        status = status_line(summary(self._read_status()))
+        if status != self._last_status:
+            self._last_status = status
+            lines.append(status)
         if lines:
             self._notify("\n".join(lines))
 
 
-def _note_failed(failure: Failure) -> None:
+def _log_failure(failure: Failure) -> None:
     log.failure("reporting the status to systemd failed", failure)

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IProtocolFactory
 from kvdb.http.port import BACKLOG, ImmediateWriteServer
 
 SOCKET_MODE: Final = 0o660
-"""Only the member's user and group may connect."""
+"""The file mode of a Unix socket: only the member's user and group may connect."""
 
 
 def is_stale(path: str) -> bool:
@@ -49,11 +49,14 @@ def is_stale(path: str) -> bool:
 
 
 class _Connection(ImmediateWriteServer, unix.Server):
-    """An accepted connection."""
+    """A connection accepted on a Unix socket, which sends its writes immediately."""
 
 
 class UnixSocketPort(unix.Port):
-    """A Unix socket that replaces a stale file at its start, and removes its own."""
+    """
+    A listening Unix socket.  It replaces a stale socket file when it starts, and
+    removes its own file when it stops.
+    """
 
     transport = _Connection
     _file: os.stat_result
@@ -63,7 +66,11 @@ class UnixSocketPort(unix.Port):
         self._path = path
 
     def startListening(self) -> None:
-        """@raise CannotListenError: with the reason."""
+        """
+        Remove a stale socket file, if there is one, and start listening.
+
+        @raise CannotListenError: the path is in use, or cannot be created.
+        """
         try:
             if is_stale(self._path):
                 os.unlink(self._path)
@@ -73,7 +80,10 @@ class UnixSocketPort(unix.Port):
             raise CannotListenError(None, self._path, error) from error
 
     def connectionLost(self, reason: Any) -> None:
-        """Unlike Twisted's port, allow that the file was removed or replaced."""
+        """
+        Close the socket and remove its file.  Unlike Twisted's port, tolerate that
+        another program has removed or replaced the file.
+        """
         with suppress(OSError):
             if os.path.samestat(os.lstat(self._path), self._file):
                 os.unlink(self._path)

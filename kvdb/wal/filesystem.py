@@ -10,10 +10,10 @@ Rules:
   directory;
 * operations that wait for the disk have a variant that runs outside the reactor thread:
   `sync_later`, `allocate_later`, `sync_directory_later`.  The blocking variants are for
-  opening the log, and for what happens once in a node's life; all other calls go no
+  opening the log, and for what happens once in a member's life; all other calls go no
   further than the page cache;
 * the reactor thread waits for a sync only where the caller permits it, while the disk
-  is quick, and for `QUICK_SECONDS`: a disk that hangs does not hold it;
+  is fast, and for at most `QUICK_SECONDS` (see `kvdb.wal.sync_thread`);
 * a lack of space is always `DiskFull`; a failed sync is `SyncFailed`, and must not be
   retried: the kernel may have dropped the data that it could not write, and reports
   that only once.
@@ -26,18 +26,45 @@ import fcntl
 import os
 from collections.abc import Callable
 from pathlib import Path
-from queue import SimpleQueue
-from threading import Lock as ThreadLock
-from threading import Thread
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
+
+from kvdb.wal.sync_thread import (
+    FIRST_PAUSE_SECONDS,
+    LONGEST_PAUSE_SECONDS,
+    QUICK_SECONDS,
+    OneThread,
+    SyncThread,
+)
+
+# The names from `sync_thread` are listed because programs also import them from this
+# module, which used to define them.
+__all__ = [
+    "FIRST_PAUSE_SECONDS",
+    "LONGEST_PAUSE_SECONDS",
+    "QUICK_SECONDS",
+    "CannotLock",
+    "DirectoryInUse",
+    "DiskFull",
+    "File",
+    "FileSystem",
+    "Lock",
+    "OneThread",
+    "RealFile",
+    "RealFileSystem",
+    "Space",
+    "SyncFailed",
+    "SyncThread",
+    "hold_lock",
+    "read_at",
+    "replace_file",
+]
 
 
 class DiskFull(Exception):
-    """There is no space for a write; no part of it is valid."""
+    """The disk has no free space for a write.  No part of that write is valid."""
 
 
 class SyncFailed(Exception):
@@ -45,7 +72,7 @@ class SyncFailed(Exception):
 
 
 class CannotLock(OSError):
-    """The file system has no locks, as some that are shared over a network."""
+    """The file system does not support locks, like some network file systems."""
 
 
 class DirectoryInUse(Exception):
@@ -53,12 +80,12 @@ class DirectoryInUse(Exception):
 
 
 class File(Protocol):
-    """An open file."""
+    """An open file of a `FileSystem`, read and written at explicit offsets."""
 
     path: str
 
     def size(self) -> int:
-        """The length in bytes."""
+        """Return the length of the file in bytes."""
 
     def read(self, offset: int, length: int) -> bytes:
         """Read up to `length` bytes at `offset`; fewer at the end of the file."""
@@ -70,7 +97,9 @@ class File(Protocol):
         """Reserve space, and extend the file to `length` bytes with zeros."""
 
     def allocate_later(self, length: int) -> Deferred[None]:
-        """Like `allocate`, outside the reactor thread; fires when it is done."""
+        """
+        Run `allocate` outside the reactor thread; the Deferred fires when it is done.
+        """
 
     def truncate(self, length: int) -> None:
         """Truncate the file to `length` bytes."""
@@ -80,10 +109,11 @@ class File(Protocol):
 
     def sync_later(self, *, may_wait: bool = False) -> Deferred[None]:
         """
-        Make all data written so far durable; fires when it is.
+        Make all data written so far durable, outside the reactor thread.  The Deferred
+        fires when the data is durable.
 
-        @param may_wait: nothing else is urgent: a quick disk may sync before this
-            returns.
+        @param may_wait: whether the reactor thread may wait briefly for the sync, so
+            that on a fast disk the Deferred has already fired on return.
         """
 
     def close(self) -> None:
@@ -91,10 +121,10 @@ class File(Protocol):
 
 
 class Lock(Protocol):
-    """A held lock."""
+    """An exclusive lock on a file, held by this process."""
 
     def is_replaced(self) -> bool:
-        """Whether another file has taken the name of the locked one."""
+        """Whether the path of the locked file now names a different file."""
 
     def release(self) -> None:
         """Release the lock."""
@@ -103,9 +133,9 @@ class Lock(Protocol):
 @frozen(slots=True)
 class Space:
     """
-    The space of a disk, in bytes.
+    The free space and the size of a disk, in bytes.
 
-    @ivar free: what this user may still use.
+    @ivar free: the bytes that this process's user may still use.
     @ivar total: the size of the disk.
     """
 
@@ -114,16 +144,18 @@ class Space:
 
 
 class FileSystem(Protocol):
-    """Files and directories, by path."""
+    """The operations on files and directories that the log needs, real or simulated."""
 
     def space_of(self, path: str) -> Space | None:
-        """The space of the disk under `path`; None if unknown."""
+        """
+        Return the free space and size of the disk that holds `path`; None if unknown.
+        """
 
     def make_directory(self, path: str) -> None:
         """Create a directory and its parents, unless they exist."""
 
     def list(self, path: str) -> list[str]:
-        """The names in a directory, sorted."""
+        """Return the sorted names of the entries in the directory `path`."""
 
     def exists(self, path: str) -> bool:
         """Whether there is a file or directory at `path`."""
@@ -141,11 +173,14 @@ class FileSystem(Protocol):
         """Make the names in a directory durable before returning."""
 
     def sync_directory_later(self, path: str) -> Deferred[None]:
-        """Make the current names in a directory durable; fires when they are."""
+        """
+        Sync a directory outside the reactor thread.  The Deferred fires when the
+        directory's current file names are durable.
+        """
 
     def lock(self, path: str) -> Lock:
         """
-        Lock the file at `path`, until it is released or the process ends.
+        Lock the file at `path` until the lock is released or the process ends.
 
         @raise DirectoryInUse: another process holds the lock.
         """
@@ -153,8 +188,8 @@ class FileSystem(Protocol):
 
 def replace_file(filesystem: FileSystem, path: str, data: bytes) -> None:
     """
-    Give a short file another content, in one step that is durable on return.  A crash
-    may leave `path` with the suffix `.new`.
+    Replace the content of a short file atomically and durably.  A crash may leave a
+    temporary file behind, named `path` with the suffix `.new`.
     """
     file = filesystem.open(f"{path}.new")
     try:
@@ -167,115 +202,7 @@ def replace_file(filesystem: FileSystem, path: str, data: bytes) -> None:
     filesystem.sync_directory(str(Path(path).parent))
 
 
-QUICK_SECONDS: Final = 0.002
-"""How long the reactor thread waits for a sync.  That costs less than being woken for
-its result."""
-
-FIRST_PAUSE_SECONDS: Final = 0.02
-LONGEST_PAUSE_SECONDS: Final = 64.0
-"""After one that took longer there is none for so long; twice as long each time that
-the first one after the pause is slow too."""
-
-
-class SyncThread(Protocol):
-    """Runs syncs outside the reactor thread."""
-
-    def run(
-        self, work: Callable[[], None], *, may_wait: bool = False
-    ) -> Deferred[None]:
-        """
-        Run `work` after all earlier work.
-
-        @param may_wait: it may also be done before this returns, if it is quick.
-        """
-
-
-@define(slots=True, eq=False)
-class _Job:
-    """
-    @ivar ended: released once the work is done.
-    @ivar claim: taken by the thread when it is done, or by the caller when it waits no
-        longer.  Whichever comes second has `done` fired.
-    """
-
-    work: Callable[[], None]
-    done: Deferred[None] = field(factory=Deferred)
-    failure: Failure | None = None
-    ended: ThreadLock = field(factory=ThreadLock)
-    claim: ThreadLock = field(factory=ThreadLock)
-
-
-@define(slots=True, eq=False)
-class OneThread:
-    """
-    A dedicated thread that runs syncs in order, started on first use.
-
-    @ivar reactor: its thread gets the results.
-    """
-
-    reactor: Any
-    _queued: int = 0
-    _queue: SimpleQueue[_Job | None] = field(factory=SimpleQueue)
-    _thread: Thread | None = None
-    _pause: float = FIRST_PAUSE_SECONDS
-    _paused_until: float = 0.0
-
-    def run(
-        self, work: Callable[[], None], *, may_wait: bool = False
-    ) -> Deferred[None]:
-        if self._thread is None:
-            self._thread = Thread(target=self._work, name="sync", daemon=True)
-            self._thread.start()
-        job = _Job(work)
-        job.ended.acquire()
-        waits = (
-            may_wait
-            and not self._queued
-            and self.reactor.seconds() >= self._paused_until
-        )
-        if not waits:
-            job.claim.acquire()
-        self._queued += 1
-        self._queue.put(job)
-        if waits:
-            self._wait(job)
-        return job.done
-
-    def _wait(self, job: _Job) -> None:
-        job.ended.acquire(timeout=QUICK_SECONDS)
-        if job.claim.acquire(blocking=False):
-            self._paused_until = self.reactor.seconds() + self._pause
-            self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
-        else:
-            self._pause = FIRST_PAUSE_SECONDS
-            self._done(job)
-
-    def _done(self, job: _Job) -> None:
-        self._queued -= 1
-        if job.failure is None:
-            job.done.callback(None)
-        else:
-            job.done.errback(job.failure)
-
-    def stop(self) -> None:
-        """End the thread after the work already queued."""
-        if self._thread is not None:
-            self._queue.put(None)
-            self._thread = None
-
-    def _work(self) -> None:
-        while (job := self._queue.get()) is not None:
-            try:
-                job.work()
-            except BaseException:
-                job.failure = Failure()
-            if job.claim.acquire(blocking=False):
-                job.ended.release()
-            else:
-                self.reactor.callFromThread(self._done, job)
-
-
-def _full(path: str, error: OSError) -> DiskFull:
+def _disk_full(path: str, error: OSError) -> DiskFull:
     return DiskFull(f"no space on the disk for {path} ({error.strerror})")
 
 
@@ -297,12 +224,12 @@ def read_at(fd: int, offset: int, length: int) -> bytes:
 
 @define(slots=True, eq=False)
 class RealFile:
-    """A file of the operating system."""
+    """A `File` backed by a file descriptor of the operating system."""
 
     path: str
     _fd: int
     _thread: SyncThread
-    _under_way: int = 0
+    _in_flight: int = 0
     _closing: bool = False
 
     def size(self) -> int:
@@ -318,7 +245,7 @@ class RealFile:
                 written += os.pwrite(self._fd, data[written:], offset + written)
         except OSError as error:
             if error.errno in _NO_SPACE:
-                raise _full(self.path, error) from error
+                raise _disk_full(self.path, error) from error
             raise
 
     def allocate(self, length: int) -> None:
@@ -326,11 +253,11 @@ class RealFile:
             os.posix_fallocate(self._fd, 0, length)
         except OSError as error:
             if error.errno in _NO_SPACE:
-                raise _full(self.path, error) from error
+                raise _disk_full(self.path, error) from error
             raise
 
     def allocate_later(self, length: int) -> Deferred[None]:
-        return self._later(lambda: self.allocate(length))
+        return self._run_in_thread(lambda: self.allocate(length))
 
     def truncate(self, length: int) -> None:
         os.ftruncate(self._fd, length)
@@ -345,22 +272,24 @@ class RealFile:
             ) from error
 
     def sync_later(self, *, may_wait: bool = False) -> Deferred[None]:
-        return self._later(self.sync, may_wait=may_wait)
+        return self._run_in_thread(self.sync, may_wait=may_wait)
 
-    def _later(
+    def _run_in_thread(
         self, work: Callable[[], None], *, may_wait: bool = False
     ) -> Deferred[None]:
-        self._under_way += 1
-        return self._thread.run(work, may_wait=may_wait).addBoth(self._done)
+        self._in_flight += 1
+        return self._thread.run(work, may_wait=may_wait).addBoth(self._finish_operation)
 
-    def _done(self, result: Any) -> Any:
-        self._under_way -= 1
-        if self._closing and not self._under_way:
+    def _finish_operation(self, result: Any) -> Any:
+        self._in_flight -= 1
+        if self._closing and not self._in_flight:
             os.close(self._fd)
         return result
 
     def close(self) -> None:
-        if self._under_way:
+        if self._in_flight:
+            # The sync thread still uses the descriptor. Closing it now could let the
+            # thread work on another file that gets the same number.
             self._closing = True
         else:
             os.close(self._fd)
@@ -384,7 +313,7 @@ class _RealLock:
 @define(slots=True, eq=False)
 class RealFileSystem:
     """
-    The operating system's files.
+    The `FileSystem` of the operating system.
 
     @ivar thread: runs the operations whose names end in `later`.
     """
@@ -417,7 +346,7 @@ class RealFileSystem:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             if error.errno in _NO_SPACE:
-                raise _full(path, error) from error
+                raise _disk_full(path, error) from error
             raise
         return RealFile(path, fd, self.thread)
 
@@ -426,7 +355,7 @@ class RealFileSystem:
             os.replace(old, new)
         except OSError as error:
             if error.errno in _NO_SPACE:
-                raise _full(new, error) from error
+                raise _disk_full(new, error) from error
             raise
 
     def remove(self, path: str) -> None:
@@ -452,7 +381,12 @@ class RealFileSystem:
 
 
 def hold_lock(path: str) -> Lock:
-    """See `FileSystem.lock`."""
+    """
+    Take an exclusive lock on the file at `path`, creating the file if necessary.
+
+    @raise DirectoryInUse: another process holds the lock.
+    @raise CannotLock: the file system does not support locks.
+    """
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -192,7 +192,7 @@ def test_each_listener_has_its_own_warnings(tmp_path):
         tls=evolve(tls, client_cert_auth=True),
         client_urls=client_listeners(urls.split()),
     )
-    access, encryption = found.warnings()
+    access, encryption = found.warnings(())
     found.stopService()
     machine.close()
     assert access.startswith("no access control") and "10.0.0.1:2" in access

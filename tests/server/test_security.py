@@ -92,8 +92,8 @@ def test_loopback_addresses() -> None:
 
 
 def test_warnings_without_protection(machine: Machine) -> None:
-    assert list(security(machine).warnings()) == []
-    assert list(security(machine, *OUTSIDE).warnings()) == [
+    assert list(security(machine).warnings(())) == []
+    assert list(security(machine, *OUTSIDE).warnings(())) == [
         "no access control: any client that can reach 10.0.0.1:2 may read and change"
         " everything; see --access-file, or use --listen-host 127.0.0.1",
         "no encryption: the network can read what clients send to 10.0.0.1:2; see"
@@ -101,19 +101,19 @@ def test_warnings_without_protection(machine: Machine) -> None:
         "no peer authentication: any host that can reach http://10.0.0.1:1 may act as a"
         " member; see --peer-cert-file, and use https:// in peer URLs",
     ]
-    [warning] = security(machine, "--allowed-origins", "http://a,*").warnings()
+    [warning] = security(machine, "--allowed-origins", "http://a,*").warnings(())
     assert warning.startswith(
         "--allowed-origins * without access control: any web page"
     )
     machine.held.put("access", b"")
     found = security(machine, "--listen-host", "0.0.0.0", access_file="access")
-    assert list(found.warnings()) == [
+    assert list(found.warnings(())) == [
         "no encryption: the network can read what clients send to port 12380 on all"
         " addresses of this machine, including secrets; see --cert-file"
     ]
     found.stopService()
     found = security(machine, "--listen-host", "2001:db8::1", access_file="access")
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert "clients send to [2001:db8::1]:12380, including" in warning
     found.stopService()
 
@@ -142,7 +142,7 @@ def test_a_wildcard_peer_url_is_reported(machine: Machine) -> None:
     ):
         found = security(machine, "--listen-host", "127.0.0.1")
         found.peer_url = url  # from a membership written by an earlier release
-        told = [w for w in found.warnings() if f"its peer URL {url}" in w]
+        told = [w for w in found.warnings(()) if f"its peer URL {url}" in w]
         assert len(told) == warned, url
         found.stopService()
 
@@ -153,21 +153,21 @@ def test_warnings_depend_on_the_listening_address(machine: Machine) -> None:
     """
     named = ["--cluster", "http://box:1", "--port", "2"]
     found = security(machine, *named)
-    assert len(list(found.warnings())) == 3
+    assert len(list(found.warnings(()))) == 3
     assert not found.trusts_its_machine(*found.listeners)
-    found.peer_address = "127.0.1.1"
+    found.note_peer_address("127.0.1.1")
     [configured] = found.listeners
-    found.listeners = [evolve(configured, address="127.0.1.1")]
+    found.note_client_listeners([evolve(configured, address="127.0.1.1")])
     assert found.trusts_its_machine(*found.listeners)
-    assert list(found.warnings()) == []
+    assert list(found.warnings(())) == []
     # "--listen-host 0" is an equivalent of this address.
-    found.listeners = [evolve(configured, address="0.0.0.0")]
-    assert "port 2 on all addresses of this machine" in next(iter(found.warnings()))
-    found.listeners = [evolve(configured, address="127.0.1.1")]
-    found.other_urls = lambda: ["http://box:3", "http://127.0.0.1:4"]
-    assert list(found.warnings()) == []
-    found.other_urls = lambda: ["http://box:3", "http://10.0.0.2:1"]
-    [warning] = found.warnings()
+    found.note_client_listeners([evolve(configured, address="0.0.0.0")])
+    assert "port 2 on all addresses of this machine" in next(iter(found.warnings(())))
+    found.note_client_listeners([evolve(configured, address="127.0.1.1")])
+    other_urls = ["http://box:3", "http://127.0.0.1:4"]
+    assert list(found.warnings(other_urls)) == []
+    other_urls = ["http://box:3", "http://10.0.0.2:1"]
+    [warning] = found.warnings(other_urls)
     assert "(http://box:3, http://10.0.0.2:1) cannot reach this member at" in warning
     assert "it listens on the loopback address 127.0.1.1" in warning
     found.stopService()
@@ -175,15 +175,15 @@ def test_warnings_depend_on_the_listening_address(machine: Machine) -> None:
 
 def test_a_loopback_url_among_others_is_reported(machine: Machine) -> None:
     found = security(machine, "--cluster", "http://127.0.0.1:1")
-    found.other_urls = lambda: ["http://10.0.0.2:1"]
-    [warning] = found.warnings()
+    other_urls = ["http://10.0.0.2:1"]
+    [warning] = found.warnings(other_urls)
     assert "cannot reach this member at its peer URL http://127.0.0.1:1" in warning
     found.stopService()
     found = security(
         machine, "--cluster", "http://10.0.0.1:1", "--listen-host", "127.0.0.1"
     )
-    found.other_urls = lambda: ["http://10.0.0.2:1", "http://[::1]:1"]
-    [warning] = [w for w in found.warnings() if "[::1]" in w]
+    other_urls = ["http://10.0.0.2:1", "http://[::1]:1"]
+    [warning] = [w for w in found.warnings(other_urls) if "[::1]" in w]
     assert warning.startswith("http://[::1]:1 in the membership is a loopback address")
     found.stopService()
 
@@ -191,9 +191,9 @@ def test_a_loopback_url_among_others_is_reported(machine: Machine) -> None:
 def test_what_forwards_connections_may_be_on_this_machine(machine: Machine) -> None:
     own = ["--cluster", "http://10.0.0.1:1", "--listen-host", "127.0.0.1"]
     found = security(machine, *own, "--listen-peer-host", "127.0.0.1")
-    found.peer_address = "127.0.0.1"
-    found.other_urls = lambda: ["http://10.0.0.2:1"]
-    assert list(found.warnings()) == []
+    found.note_peer_address("127.0.0.1")
+    other_urls = ["http://10.0.0.2:1"]
+    assert list(found.warnings(other_urls)) == []
     found.stopService()
 
 
@@ -210,15 +210,15 @@ def test_no_warnings_with_protection(machine: Machine, tmp_path: Path) -> None:
     peer = evolve(tls, prefix="peer-")
     outside = ["--listen-host", "10.0.0.1"]
     found = security(machine, *outside, tls=tls, peer_tls=peer)
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert warning.endswith("use https:// in peer URLs")
     found.for_members("https://10.0.0.1:1", found)  # type: ignore[arg-type]
-    assert list(found.warnings()) == []
+    assert list(found.warnings(())) == []
     found.stopService()
     trusting = evolve(peer, client_cert_auth=False)
     found = security(machine, *outside, tls=tls, peer_tls=trusting)
     found.for_members("https://10.0.0.1:1", found)  # type: ignore[arg-type]
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert "see --peer-client-cert-auth" in warning
     found.stopService()
 
@@ -229,10 +229,10 @@ def test_a_certificate_for_another_peer_url_is_reported(
     """The member itself would not notice: the others refuse it."""
     peer = evolve(put(machine, Authority(tmp_path)), prefix="peer-")
     found = security(machine, peer_tls=peer)
-    [warning] = found.warnings()  # its URL is not https, so the names do not matter
+    [warning] = found.warnings(())  # its URL is not https, so the names do not matter
     assert warning.startswith("no peer authentication: --peer-cert-file and")
     found.for_members("https://127.0.0.1:1", found)  # type: ignore[arg-type]
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert "is valid for 10.0.0.1, not for 127.0.0.1" in warning
     found.stopService()
 
@@ -245,23 +245,23 @@ def test_problems_with_files_are_warnings(machine: Machine, tmp_path: Path) -> N
     found = security(machine, tls=tls, access_file="access")
     told: list[str] = []
     found.guard.revoked = told.append
-    assert list(found.warnings()) == []
+    assert list(found.warnings(())) == []
     machine.now += (6 * DAY).total_seconds() + 60
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert f"expires on {NOW + 20 * DAY:%Y-%m-%d}" in warning
     assert dict(found.expiries()) == {"client": int((NOW + 20 * DAY).timestamp())}
     put(machine, authority)
     machine.held.put("k", b"x")
     machine.held.put("access", b"[users]\nann = 1")
     machine.reactor.advance(5)
-    warnings = list(found.warnings())
+    warnings = list(found.warnings(()))
     assert warnings[0].startswith("--key-file: k has no private key")
     assert warnings[-1].startswith("--access-file: access: users.ann is not a table")
     assert told == []
     machine.held.put("access", b"")
     machine.hang_up()
     assert told == ["the access file has changed"]
-    assert "users.ann" not in str(list(found.warnings()))
+    assert "users.ann" not in str(list(found.warnings(())))
     assert EXPIRY_SECONDS == 14 * 86400
     found.stopService()
 

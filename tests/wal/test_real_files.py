@@ -19,18 +19,20 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.raft.messages import HardState
 from kvdb.wal.filesystem import (
-    FIRST_PAUSE_SECONDS,
-    LONGEST_PAUSE_SECONDS,
-    QUICK_SECONDS,
     DirectoryInUse,
     DiskFull,
-    OneThread,
     RealFileSystem,
     SyncFailed,
     hold_lock,
 )
 from kvdb.wal.journal import SMALL_BYTES
 from kvdb.wal.log import WalIdentity, WriteAheadLog
+from kvdb.wal.sync_thread import (
+    FIRST_PAUSE_SECONDS,
+    LONGEST_PAUSE_SECONDS,
+    QUICK_SECONDS,
+    OneThread,
+)
 from tests.support.processes import PATIENCE
 from tests.support.timeouts import timed
 from tests.wal.disk import AtOnce, content, make_entries
@@ -243,7 +245,7 @@ class Disk:
         self.clock.callFromThread = lambda *call: self.back.put(call)
         self.thread = OneThread(self.clock)
         self.wait_for = partial(
-            monkeypatch.setattr, "kvdb.wal.filesystem.QUICK_SECONDS"
+            monkeypatch.setattr, "kvdb.wal.sync_thread.QUICK_SECONDS"
         )
         self.wait_for(PATIENCE)
 

@@ -1,0 +1,44 @@
+"""
+The comparison of `--cluster` with the membership in a member's data.
+
+`--cluster` only takes effect when a member starts without data.  An operator who edits
+it later gets a warning that says how the option differs, and what to do instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from kvdb.store.peer_urls import read_url
+
+
+def cluster_warnings(
+    cluster: Mapping[int, str], members: Mapping[int, str]
+) -> Iterator[str]:
+    """
+    Yield a warning if `--cluster` differs from the membership in the member's data.
+
+    @param cluster: the peer URLs in `--cluster`, by member id.
+    @param members: the peer URLs in the data, by member id; empty without data.
+    """
+    differences = list(_differences(cluster, members)) if members else []
+    if differences:
+        yield (
+            "--cluster is ignored, since there is data, and differs from it:"
+            f" {'; '.join(differences)}.  Correct the option; to change the URL of a"
+            " member, see kvdbctl member update, and for all of them kvdbctl readdress."
+            "  A new cluster requires an empty --data-dir"
+        )
+
+
+def _differences(
+    cluster: Mapping[int, str], members: Mapping[int, str]
+) -> Iterator[str]:
+    for member_id in sorted({*cluster, *members}):
+        configured, stored = cluster.get(member_id), members.get(member_id)
+        if stored is None:
+            yield f"member {member_id} is not in the cluster"
+        elif configured is None:
+            yield f"member {member_id}, {stored}, is missing"
+        elif read_url(configured) != read_url(stored):
+            yield f"member {member_id} is at {stored}, not at {configured}"
