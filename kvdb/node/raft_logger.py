@@ -1,5 +1,5 @@
 """
-Log messages of the Raft core, in the node's log.
+Forwards the log messages of the Raft core to the member's log.
 """
 
 from __future__ import annotations
@@ -10,30 +10,42 @@ from twisted.logger import Logger
 log = Logger(namespace="kvdb.raft")
 
 
+@define(slots=True, eq=False, repr=False)
+class _LazyText:
+    """A log message that is formatted only if an observer writes it out."""
+
+    template: str
+    values: tuple[object, ...]
+
+    def __repr__(self) -> str:
+        return self.template % self.values
+
+
 @define(slots=True, eq=False)
 class NodeRaftLogger:
     """
-    Implements `RaftLogger`.
+    The `RaftLogger` of a running member, which logs in the namespace `kvdb.raft`.
 
-    @ivar repeats: the core repeats the same messages: log `info` as `debug`.
+    @ivar repeats: whether `info` messages are lowered to `debug`.  `NoLeaderLog` sets
+        this while elections keep failing, so that they do not fill the log.
     """
 
     repeats: bool = False
 
-    def routine(self, text: str) -> None:
-        """Ignored."""
+    def routine(self, text: str, *values: object) -> None:
+        """Discard a message that may occur in every busy turn."""
 
-    def debug(self, text: str) -> None:
-        log.debug("{text}", text=text)
+    def debug(self, text: str, *values: object) -> None:
+        log.debug("{text}", text=_LazyText(text, values))
 
-    def info(self, text: str) -> None:
+    def info(self, text: str, *values: object) -> None:
         if self.repeats:
-            log.debug("{text}", text=text)
+            self.debug(text, *values)
         else:
-            log.info("{text}", text=text)
+            log.info("{text}", text=text % values)
 
-    def warning(self, text: str) -> None:
-        log.warn("{text}", text=text)
+    def warning(self, text: str, *values: object) -> None:
+        log.warn("{text}", text=text % values)
 
-    def error(self, text: str) -> None:
-        log.error("{text}", text=text)
+    def error(self, text: str, *values: object) -> None:
+        log.error("{text}", text=text % values)

@@ -15,7 +15,7 @@ from kvdb.raft.election import Campaign, poll, start_campaign
 from kvdb.raft.follower import handle_append, handle_heartbeat, handle_snapshot
 from kvdb.raft.messages import NO_NODE, Message, MessageType, Role
 from kvdb.raft.quorum import VoteResult
-from kvdb.raft.raft import ROLE_NAMES, Raft
+from kvdb.raft.raft import Raft
 from kvdb.raft.replication import broadcast_append
 
 _FROM_LEADER = {
@@ -40,14 +40,18 @@ def step_candidate(raft: Raft, message: Message) -> None:
     elif kind is awaited:
         _count(raft, message)
     elif kind is MessageType.PROP:
-        raft.logger.info(
-            f"{raft.id:x} no leader at term {raft.term}; dropping proposal"
+        raft.logger.debug(
+            "member %d drops a proposal: an election is in progress in term %d",
+            raft.id,
+            raft.term,
         )
         raise ProposalDropped
     elif kind is MessageType.TIMEOUT_NOW:
         raft.logger.debug(
-            f"{raft.id:x} [term {raft.term} state {ROLE_NAMES[raft.role]}] ignored"
-            f" MsgTimeoutNow from {message.from_:x}"
+            "member %d is already campaigning, so it ignores the leadership transfer"
+            " from member %d",
+            raft.id,
+            message.from_,
         )
 
 

@@ -130,28 +130,16 @@ def decode_conf_change(entry: Entry) -> Change:
 
 
 def describe_conf_change(change: Change) -> str:
-    """Format a change for the log."""
-    singles = [_describe_single(single) for single in as_v2(change).changes]
-    if isinstance(change, ConfChange):
-        return singles[0]
-    name = _TRANSITION_NAMES[change.transition]
-    return " ".join([f"transition:{name}", *(f"changes:{{{s}}}" for s in singles)])
+    """Format a membership change for the log: `add voter 4, remove member 1`."""
+    steps = [f"{_ACTIONS[one.type]} {one.node_id}" for one in as_v2(change).changes]
+    return ", ".join(steps) or "complete the joint change"
 
 
-def _describe_single(single: ConfChangeSingle) -> str:
-    return f"type:{_TYPE_NAMES[single.type]} node_id:{single.node_id}"
-
-
-_TYPE_NAMES = {
-    ConfChangeType.ADD_NODE: "ConfChangeAddNode",
-    ConfChangeType.REMOVE_NODE: "ConfChangeRemoveNode",
-    ConfChangeType.UPDATE_NODE: "ConfChangeUpdateNode",
-    ConfChangeType.ADD_LEARNER_NODE: "ConfChangeAddLearnerNode",
-}
-_TRANSITION_NAMES = {
-    ConfChangeTransition.AUTO: "ConfChangeTransitionAuto",
-    ConfChangeTransition.JOINT_IMPLICIT: "ConfChangeTransitionJointImplicit",
-    ConfChangeTransition.JOINT_EXPLICIT: "ConfChangeTransitionJointExplicit",
+_ACTIONS = {
+    ConfChangeType.ADD_NODE: "add voter",
+    ConfChangeType.REMOVE_NODE: "remove member",
+    ConfChangeType.UPDATE_NODE: "update member",
+    ConfChangeType.ADD_LEARNER_NODE: "add learner",
 }
 
 
@@ -179,7 +167,7 @@ class _Draft:
             elif change.type is ConfChangeType.REMOVE_NODE:
                 self.remove(change.node_id)
         if not self.incoming:
-            raise ConfChangeError("removed all voters")
+            raise ConfChangeError("the change would leave the cluster without a voter")
 
     def make_voter(self, node: int) -> None:
         progress = self.progress.get(node)
@@ -252,30 +240,28 @@ def check_invariants(configuration: Configuration, progress: ProgressMap) -> Non
     c = configuration
     members = c.incoming | c.outgoing | c.learners | c.learners_next
     for node in sorted(members - progress.keys()):
-        raise ConfChangeError(f"no progress for {node}")
+        raise ConfChangeError(f"member {node} has no replication state")
     for node in sorted(progress.keys() - members):
-        raise ConfChangeError(f"progress for {node}, which is not a member")
+        raise ConfChangeError(f"{node} has replication state, but is not a member")
     for node in sorted(c.learners_next):
         if node not in c.outgoing:
-            raise ConfChangeError(f"{node} is in LearnersNext, but not Voters[1]")
+            raise ConfChangeError(f"future learner {node} is no outgoing voter")
         if progress[node].is_learner:
             raise ConfChangeError(
-                f"{node} is in LearnersNext, but is already marked as learner"
+                f"future learner {node} is treated as a learner too early"
             )
     for node in sorted(c.learners):
         if node in c.outgoing:
-            raise ConfChangeError(f"{node} is in Learners and Voters[1]")
+            raise ConfChangeError(f"learner {node} is also an outgoing voter")
         if node in c.incoming:
-            raise ConfChangeError(f"{node} is in Learners and Voters[0]")
+            raise ConfChangeError(f"learner {node} is also a voter")
         if not progress[node].is_learner:
-            raise ConfChangeError(
-                f"{node} is in Learners, but is not marked as learner"
-            )
+            raise ConfChangeError(f"learner {node} is treated as a voter")
     if not c.joint:
         if c.learners_next:
-            raise ConfChangeError("LearnersNext must be nil when not joint")
+            raise ConfChangeError("only a joint change can have future learners")
         if c.auto_leave:
-            raise ConfChangeError("AutoLeave must be false when not joint")
+            raise ConfChangeError("only a joint change can complete automatically")
 
 
 @frozen(slots=True)
@@ -312,12 +298,14 @@ class Changer:
         """
         draft = self._draft()
         if draft.outgoing:
-            raise ConfChangeError("can't apply simple config change in joint config")
+            raise ConfChangeError(
+                "the change of voters in progress must be completed first"
+            )
         before = set(draft.incoming)
         draft.apply(changes)
         if len(before ^ draft.incoming) > 1:
             raise ConfChangeError(
-                "more than one voter changed without entering joint config"
+                "changing several voters at once takes a joint configuration"
             )
         return draft.finish()
 
@@ -331,9 +319,9 @@ class Changer:
         """
         draft = self._draft()
         if draft.outgoing:
-            raise ConfChangeError("config is already joint")
+            raise ConfChangeError("only one joint change can be in progress at a time")
         if not draft.incoming:
-            raise ConfChangeError("can't make a zero-voter config joint")
+            raise ConfChangeError("a joint change needs existing voters to start from")
         draft.outgoing = set(draft.incoming)
         draft.apply(changes)
         draft.auto_leave = auto_leave
@@ -347,7 +335,7 @@ class Changer:
         """
         draft = self._draft()
         if not draft.outgoing:
-            raise ConfChangeError("can't leave a non-joint config")
+            raise ConfChangeError("there is no joint change to complete")
         for node in draft.learners_next:
             draft.learners.add(node)
             draft.progress[node].is_learner = True

@@ -17,21 +17,21 @@ class ProposalDropped(Exception):
     """Nothing was appended: there is no leader, or it accepts no proposals now."""
 
     def __str__(self) -> str:
-        return "raft proposal dropped"
+        return "no leader accepts the proposal now"
 
 
 class PeerNotFound(Exception):
     """A response came from a node that is not a member."""
 
     def __str__(self) -> str:
-        return "raft: cannot step as peer not found"
+        return "the response comes from outside the cluster"
 
 
 class LocalMessage(Exception):
     """A message that only the node itself may send came from outside."""
 
     def __str__(self) -> str:
-        return "raft: cannot step raft local message"
+        return "a member's internal message arrived from the network"
 
 
 def _silent() -> RaftLogger:

@@ -24,11 +24,12 @@ TRANSFER_CONTEXT = b"CampaignTransfer"
 """The context of vote requests in a leadership transfer."""
 
 VOTE_NAMES = {
-    MessageType.VOTE: "MsgVote",
-    MessageType.VOTE_RESP: "MsgVoteResp",
-    MessageType.PRE_VOTE: "MsgPreVote",
-    MessageType.PRE_VOTE_RESP: "MsgPreVoteResp",
+    MessageType.VOTE: "vote",
+    MessageType.VOTE_RESP: "vote",
+    MessageType.PRE_VOTE: "pre-vote",
+    MessageType.PRE_VOTE_RESP: "pre-vote",
 }
+"""What the log calls the subject of each type of vote request and response."""
 
 _SCAN_BYTES = 1 << 20
 """Bytes of log read at a time when searching for membership changes."""
@@ -52,19 +53,23 @@ def response_type(request: MessageType) -> MessageType:
 def hup(raft: Raft, campaign: Campaign) -> None:
     """Start a campaign, unless the member must not."""
     if raft.role is Role.LEADER:
-        raft.logger.debug(f"{raft.id:x} ignoring MsgHup because already leader")
+        raft.logger.debug("member %d leads, so it needs no election", raft.id)
         return
     if not raft.promotable:
-        raft.logger.warning(f"{raft.id:x} is unpromotable and can not campaign")
+        raft.logger.warning(
+            "member %d holds no election: it is not a voter, or is installing a"
+            " snapshot",
+            raft.id,
+        )
         return
     if _has_unapplied_conf_change(raft):
         # The configuration known here, and with it the quorum, may be outdated.
         raft.logger.warning(
-            f"{raft.id:x} cannot campaign at term {raft.term} since there are still"
-            " pending configuration changes to apply"
+            "member %d postpones its election until it has applied a committed"
+            " membership change",
+            raft.id,
         )
         return
-    raft.logger.info(f"{raft.id:x} is starting a new election at term {raft.term}")
     start_campaign(raft, campaign)
 
 
@@ -97,9 +102,15 @@ def start_campaign(raft: Raft, campaign: Campaign) -> None:
             # Counted once it is durable, like every vote.
             raft.send(Message(response_type(kind), to=node, term=term))
             continue
-        raft.logger.info(
-            f"{raft.id:x} [logterm: {last_term}, index: {last_index}] sent"
-            f" {VOTE_NAMES[kind]} request to {node:x} at term {raft.term}"
+        raft.logger.debug(
+            "member %d asks member %d for a %s for term %d; its own log ends at index"
+            " %d of term %d",
+            raft.id,
+            node,
+            VOTE_NAMES[kind],
+            term,
+            last_index,
+            last_term,
         )
         raft.send(
             Message(
@@ -121,9 +132,14 @@ def refuse_in_lease(raft: Raft, message: Message) -> bool:
     if message.context == TRANSFER_CONTEXT or not raft.in_lease:
         return False
     remaining = raft.config.election_tick - raft.election_elapsed
-    raft.logger.info(
-        f"{_voter(raft)} ignored {_request(raft, message)}: lease is not expired"
-        f" (remaining ticks: {remaining})"
+    raft.logger.debug(
+        "member %d still hears from leader %d, so it ignores requests like member"
+        " %d's for a %s for %d more ticks",
+        raft.id,
+        raft.leader,
+        message.from_,
+        VOTE_NAMES[message.type],
+        remaining,
     )
     return True
 
@@ -136,7 +152,6 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         or (message.type is MessageType.PRE_VOTE and message.term > raft.term)
     )
     if can_vote and raft.log.is_up_to_date(message.index, message.log_term):
-        raft.logger.info(f"{_voter(raft)} cast {_request(raft, message, 'for')}")
         # With the candidate's term, which differs from this member's in a pre-vote.
         raft.send(
             Message(response_type(message.type), to=message.from_, term=message.term)
@@ -144,13 +159,41 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         if message.type is MessageType.VOTE:
             raft.election_elapsed = 0
             raft.vote = message.from_
+            raft.logger.info(
+                "member %d votes for member %d as the leader of term %d",
+                raft.id,
+                message.from_,
+                message.term,
+            )
+        else:
+            raft.logger.debug(
+                "member %d would vote for member %d in term %d",
+                raft.id,
+                message.from_,
+                message.term,
+            )
     else:
         reject_vote(raft, message)
 
 
 def reject_vote(raft: Raft, message: Message) -> None:
     """Reject a vote request, with this member's term."""
-    raft.logger.info(f"{_voter(raft)} rejected {_request(raft, message)}")
+    raft.logger.debug(
+        "member %d refuses member %d a %s for term %d. The candidate's log ends at"
+        " index %d of term %d, and its own at index %d of term %d; it is in term %d,"
+        " with leader %d and a vote for member %d (0 means none)",
+        raft.id,
+        message.from_,
+        VOTE_NAMES[message.type],
+        message.term,
+        message.index,
+        message.log_term,
+        raft.log.last_index(),
+        raft.log.last_term(),
+        raft.term,
+        raft.leader,
+        raft.vote,
+    )
     raft.send(
         Message(
             response_type(message.type),
@@ -163,26 +206,15 @@ def reject_vote(raft: Raft, message: Message) -> None:
 
 def poll(raft: Raft, node: int, kind: MessageType, granted: bool) -> VoteResult:
     """Count a vote, and return the state of the election."""
-    what = VOTE_NAMES[kind] if granted else f"{VOTE_NAMES[kind]} rejection"
-    raft.logger.info(f"{raft.id:x} received {what} from {node:x} at term {raft.term}")
     raft.tracker.record_vote(node, granted)
     yes, no, result = raft.tracker.tally()
-    raft.logger.info(
-        f"{raft.id:x} has received {yes} {VOTE_NAMES[kind]} votes and {no} vote"
-        " rejections"
+    raft.logger.debug(
+        "member %d is %s the %s of member %d: %d in favour and %d against so far",
+        raft.id,
+        "granted" if granted else "refused",
+        VOTE_NAMES[kind],
+        node,
+        yes,
+        no,
     )
     return result
-
-
-def _voter(raft: Raft) -> str:
-    return (
-        f"{raft.id:x} [logterm: {raft.log.last_term()}, index:"
-        f" {raft.log.last_index()}, vote: {raft.vote:x}]"
-    )
-
-
-def _request(raft: Raft, message: Message, preposition: str = "from") -> str:
-    return (
-        f"{VOTE_NAMES[message.type]} {preposition} {message.from_:x} [logterm:"
-        f" {message.log_term}, index: {message.index}] at term {raft.term}"
-    )

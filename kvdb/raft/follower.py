@@ -35,17 +35,18 @@ def step_follower(raft: Raft, message: Message) -> None:
     elif kind is MessageType.PROP:
         _forward_proposal(raft, message)
     elif kind is MessageType.TRANSFER_LEADER:
-        _forward(raft, message, "leader transfer msg")
+        _forward(raft, message, "a request to transfer leadership")
     elif kind is MessageType.READ_INDEX:
-        _forward(raft, message, "index reading msg")
+        _forward(raft, message, "a request for a read barrier")
     elif kind is MessageType.READ_INDEX_RESP:
         raft.read_states.append(ReadState(message.index, message.context))
     elif kind is MessageType.FORGET_LEADER:
         _forget_leader(raft)
     elif kind is MessageType.TIMEOUT_NOW:
-        raft.logger.info(
-            f"{raft.id:x} [term {raft.term}] received MsgTimeoutNow from"
-            f" {message.from_:x} and starts an election to get leadership."
+        raft.logger.debug(
+            "member %d campaigns at once, because leader %d is handing over to it",
+            raft.id,
+            message.from_,
         )
         # No pre-vote: the leader requested this election.
         hup(raft, Campaign.TRANSFER)
@@ -58,14 +59,15 @@ def _hear_leader(raft: Raft, message: Message) -> None:
 
 def _forward_proposal(raft: Raft, message: Message) -> None:
     if raft.leader == NO_NODE:
-        raft.logger.info(
-            f"{raft.id:x} no leader at term {raft.term}; dropping proposal"
+        raft.logger.debug(
+            "member %d drops a proposal: it knows no leader to forward it to", raft.id
         )
         raise ProposalDropped
     if raft.config.disable_proposal_forwarding:
-        raft.logger.info(
-            f"{raft.id:x} not forwarding to leader {raft.leader:x} at term"
-            f" {raft.term}; dropping proposal"
+        raft.logger.debug(
+            "member %d drops a proposal: forwarding is turned off, and member %d leads",
+            raft.id,
+            raft.leader,
         )
         raise ProposalDropped
     message.to = raft.leader
@@ -74,7 +76,9 @@ def _forward_proposal(raft: Raft, message: Message) -> None:
 
 def _forward(raft: Raft, message: Message, what: str) -> None:
     if raft.leader == NO_NODE:
-        raft.logger.info(f"{raft.id:x} no leader at term {raft.term}; dropping {what}")
+        raft.logger.debug(
+            "member %d drops %s: it knows no leader to forward it to", raft.id, what
+        )
         return
     message.to = raft.leader
     message.term = 0
@@ -84,11 +88,18 @@ def _forward(raft: Raft, message: Message, what: str) -> None:
 def _forget_leader(raft: Raft) -> None:
     if raft.read_only.option is ReadOnlyOption.LEASE_BASED:
         # A lease requires that followers remember the leader until it expires.
-        raft.logger.error("ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
+        raft.logger.error(
+            "member %d must keep following its leader: lease-based reads depend on"
+            " that",
+            raft.id,
+        )
         return
     if raft.leader != NO_NODE:
-        raft.logger.info(
-            f"{raft.id:x} forgetting leader {raft.leader:x} at term {raft.term}"
+        raft.logger.debug(
+            "member %d no longer counts on member %d as the leader of term %d",
+            raft.id,
+            raft.leader,
+            raft.term,
         )
         raft.leader = NO_NODE
 
@@ -114,9 +125,12 @@ def handle_append(raft: Raft, message: Message) -> None:
         return
     log.check_committed(message.index, message.log_term)
     raft.logger.debug(
-        f"{raft.id:x} [logterm: {log.term_or_zero(message.index)}, index:"
-        f" {message.index}] rejected MsgApp [logterm: {message.log_term}, index:"
-        f" {message.index}] from {to:x}"
+        "member %d refuses entries from leader %d: they follow index %d of term %d,"
+        " which its log does not have",
+        raft.id,
+        to,
+        message.index,
+        message.log_term,
     )
     # Do not step back one index at a time (paper, section 5.3, end): entries with a
     # higher term than the leader's at this index cannot be in its log, so skip them
@@ -149,10 +163,14 @@ def handle_snapshot(raft: Raft, message: Message) -> None:
     snapshot = message.snapshot or Snapshot()
     raft.log.check_committed(snapshot.index, snapshot.term)
     restored = restore(raft, snapshot)
-    word = "restored" if restored else "ignored"
-    raft.logger.info(
-        f"{raft.id:x} [commit: {raft.log.committed}] {word} snapshot [index:"
-        f" {snapshot.index}, term: {snapshot.term}]"
+    raft.logger.debug(
+        "member %d %s the snapshot up to index %d from leader %d; its commit index is"
+        " now %d",
+        raft.id,
+        "accepts" if restored else "does not use",
+        snapshot.index,
+        message.from_,
+        raft.log.committed,
     )
     index = raft.log.last_index() if restored else raft.log.committed
     raft.send(Message(MessageType.APP_RESP, to=message.from_, index=index))
@@ -169,38 +187,39 @@ def restore(raft: Raft, snapshot: Snapshot) -> bool:
         return False
     if raft.role is not Role.FOLLOWER:
         raft.logger.warning(
-            f"{raft.id:x} attempted to restore snapshot as leader; should never happen"
+            "member %d discards a snapshot and steps down: only a follower can"
+            " install one. This is a bug in kvdb",
+            raft.id,
         )
         raft.become_follower(raft.term + 1, NO_NODE)
         return False
     state = snapshot.conf_state
     if raft.id not in (*state.voters, *state.learners, *state.voters_outgoing):
         raft.logger.warning(
-            f"{raft.id:x} attempted to restore snapshot but it is not in the"
-            f" ConfState {state}; should never happen"
+            "member %d discards the snapshot up to index %d, whose membership does"
+            " not include it",
+            raft.id,
+            snapshot.index,
         )
         return False
     if log.matches(snapshot.index, snapshot.term):
         # The log already has all entries of the snapshot: only advance the commit
         # index.
         raft.logger.info(
-            f"{_describe_end(raft)} fast-forwarded commit to snapshot [index:"
-            f" {snapshot.index}, term: {snapshot.term}]"
+            "member %d needs no snapshot: its log already has the entries up to index"
+            " %d",
+            raft.id,
+            snapshot.index,
         )
         log.commit_to(snapshot.index)
         return False
     log.restore(snapshot)
     switch_to(raft, *restore_configuration(raft.tracker, log.last_index(), state))
     raft.logger.info(
-        f"{_describe_end(raft)} restored snapshot [index: {snapshot.index}, term:"
-        f" {snapshot.term}]"
+        "member %d replaces its log with the leader's snapshot up to index %d of term"
+        " %d",
+        raft.id,
+        snapshot.index,
+        snapshot.term,
     )
     return True
-
-
-def _describe_end(raft: Raft) -> str:
-    log = raft.log
-    return (
-        f"{raft.id:x} [commit: {log.committed}, lastindex: {log.last_index()},"
-        f" lastterm: {log.last_term()}]"
-    )

@@ -45,7 +45,11 @@ def step_leader(raft: Raft, message: Message) -> None:
         return
     progress = raft.tracker.progress.get(message.from_)
     if progress is None:
-        raft.logger.debug(f"{raft.id:x} no progress available for {message.from_:x}")
+        raft.logger.debug(
+            "leader %d ignores a message about member %d, which is not in the cluster",
+            raft.id,
+            message.from_,
+        )
         return
     about_member(raft, message, progress)
 
@@ -57,7 +61,10 @@ def _beat(raft: Raft, message: Message) -> None:
 def _check_quorum(raft: Raft, message: Message) -> None:
     if not raft.tracker.quorum_active():
         raft.logger.warning(
-            f"{raft.id:x} stepped down to follower since quorum is not active"
+            "member %d gives up leadership of term %d: it has not heard from a"
+            " majority of the voters for an election timeout",
+            raft.id,
+            raft.term,
         )
         raft.become_follower(raft.term, NO_NODE)
     for node, progress in raft.tracker.progress.items():
@@ -69,14 +76,15 @@ def _check_quorum(raft: Raft, message: Message) -> None:
 
 
 def _propose(raft: Raft, message: Message) -> None:
-    assert message.entries, f"{raft.id:x} stepped empty MsgProp"
+    assert message.entries, "a proposal must contain at least one entry"
     if raft.id not in raft.tracker.progress:
         # Removed from the cluster: it leads only until another member is elected.
         raise ProposalDropped
     if raft.transferee != NO_NODE:
         raft.logger.debug(
-            f"{raft.id:x} [term {raft.term}] transfer leadership to"
-            f" {raft.transferee:x} is in progress; dropping proposal"
+            "leader %d drops a proposal while it hands over to member %d",
+            raft.id,
+            raft.transferee,
         )
         raise ProposalDropped
     entries = list(message.entries)
@@ -102,21 +110,20 @@ def _admit_conf_change(raft: Raft, entry: Entry) -> bool:
     configuration = raft.tracker.configuration
     leaves = not as_v2(change).changes
     if raft.pending_conf_index > raft.log.applied:
-        reason = (
-            f"possible unapplied conf change at index {raft.pending_conf_index}"
-            f" (applied to {raft.log.applied})"
-        )
+        reason = f"it must first apply its log up to index {raft.pending_conf_index}"
     elif configuration.joint and not leaves:
-        reason = "must transition out of joint config first"
+        reason = "the previous change of voters is not complete"
     elif not configuration.joint and leaves:
-        reason = "not in joint state; refusing empty conf change"
+        reason = "there is no change of voters to complete"
     else:
         return True
     if raft.config.disable_conf_change_validation:
         return True
     raft.logger.info(
-        f"{raft.id:x} ignoring conf change {describe_conf_change(change)} at config"
-        f" {configuration}: {reason}"
+        "leader %d refuses a membership change (%s): %s",
+        raft.id,
+        describe_conf_change(change),
+        reason,
     )
     return False
 
@@ -131,9 +138,12 @@ def _append_response(raft: Raft, message: Message, progress: Progress) -> None:
     elif message.index > raft.log.last_index():
         # The logs cannot match at an index that the leader does not have.
         raft.logger.error(
-            f"{raft.id:x} ignored MsgAppResp from {message.from_:x} for index"
-            f" {message.index}, which is beyond its own log [lastindex:"
-            f" {raft.log.last_index()}]"
+            "leader %d ignores member %d's acknowledgement of index %d: its own log"
+            " ends at index %d",
+            raft.id,
+            message.from_,
+            message.index,
+            raft.log.last_index(),
         )
     elif progress.maybe_update(message.index) or (
         # A probe without new entries still shows where the logs match.
@@ -145,9 +155,13 @@ def _append_response(raft: Raft, message: Message, progress: Progress) -> None:
 def _append_rejected(raft: Raft, message: Message, progress: Progress) -> None:
     node = message.from_
     raft.logger.debug(
-        f"{raft.id:x} received MsgAppResp(rejected, hint: (index"
-        f" {message.reject_hint}, term {message.log_term})) from {node:x} for index"
-        f" {message.index}"
+        "leader %d learns that member %d lacks its entry at index %d; their logs may"
+        " agree up to index %d of term %d",
+        raft.id,
+        node,
+        message.index,
+        message.reject_hint,
+        message.log_term,
     )
     probe = message.reject_hint
     if message.log_term > 0:
@@ -156,7 +170,12 @@ def _append_rejected(raft: Raft, message: Message, progress: Progress) -> None:
         # hint's up to there.
         probe, _ = raft.log.find_conflict_by_term(probe, message.log_term)
     if progress.maybe_decrease(message.index, probe):
-        raft.logger.debug(f"{raft.id:x} decreased progress of {node:x} to [{progress}]")
+        raft.logger.debug(
+            "leader %d goes back to index %d for member %d",
+            raft.id,
+            progress.next,
+            node,
+        )
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
         send_append(raft, node)
@@ -170,8 +189,11 @@ def _append_accepted(raft: Raft, message: Message, progress: Progress) -> None:
         if progress.match + 1 >= raft.log.first_index():
             # Caught up by a snapshot, of this leader or another: continue with the log.
             raft.logger.debug(
-                f"{raft.id:x} recovered from needing snapshot, resumed sending"
-                f" replication messages to {node:x} [{progress}]"
+                "leader %d sends entries to member %d again, which has caught up to"
+                " index %d",
+                raft.id,
+                node,
+                progress.match,
             )
             progress.become_probe()
             progress.become_replicate()
@@ -187,8 +209,10 @@ def _append_accepted(raft: Raft, message: Message, progress: Progress) -> None:
         while send_append(raft, node, send_if_empty=False):
             pass
     if node == raft.transferee and progress.match == raft.log.last_index():
-        raft.logger.info(
-            f"{raft.id:x} sent MsgTimeoutNow to {node:x} after received MsgAppResp"
+        raft.logger.debug(
+            "leader %d asks member %d to campaign, now that it has the whole log",
+            raft.id,
+            node,
         )
         send_timeout_now(raft, node)
 
@@ -207,13 +231,17 @@ def _snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
         return
     if message.reject:
         progress.pending_snapshot = 0
-        word = "failed"
+        outcome = "could not deliver"
     else:
-        word = "succeeded"
+        outcome = "has delivered"
     progress.become_probe()
     raft.logger.debug(
-        f"{raft.id:x} snapshot {word}, resumed sending replication messages to"
-        f" {message.from_:x} [{progress}]"
+        "leader %d %s its snapshot to member %d, and will next try entries from index"
+        " %d",
+        raft.id,
+        outcome,
+        message.from_,
+        progress.next,
     )
     # Wait for the member's response, or the next heartbeat's, before the next append.
     progress.append_paused = True
@@ -224,44 +252,44 @@ def _unreachable(raft: Raft, message: Message, progress: Progress) -> None:
         # Messages in flight may be lost.
         progress.become_probe()
     raft.logger.debug(
-        f"{raft.id:x} failed to send message to {message.from_:x} because it is"
-        f" unreachable [{progress}]"
+        "leader %d may have lost messages to member %d, whose log is confirmed up to"
+        " index %d",
+        raft.id,
+        message.from_,
+        progress.match,
     )
 
 
 def _transfer_leader(raft: Raft, message: Message, progress: Progress) -> None:
     to = message.from_
     if progress.is_learner:
-        raft.logger.debug(f"{to:x} is learner. Ignored transferring leadership")
+        raft.logger.debug(
+            "leader %d cannot hand over to member %d, which has no vote", raft.id, to
+        )
         return
     if raft.transferee == to:
-        raft.logger.info(
-            f"{raft.id:x} [term {raft.term}] transfer leadership to {to:x} is in"
-            f" progress, ignores request to same node {to:x}"
-        )
+        raft.logger.debug("leader %d is already handing over to member %d", raft.id, to)
         return
     if raft.transferee != NO_NODE:
         raft.logger.info(
-            f"{raft.id:x} [term {raft.term}] abort previous transferring leadership"
-            f" to {raft.transferee:x}"
+            "leader %d cancels its handover to member %d", raft.id, raft.transferee
         )
         raft.transferee = NO_NODE
     if to == raft.id:
         raft.logger.debug(
-            f"{raft.id:x} is already leader. Ignored transferring leadership to self"
+            "leader %d was asked to hand over to itself, and keeps leading", raft.id
         )
         return
-    raft.logger.info(
-        f"{raft.id:x} [term {raft.term}] starts to transfer leadership to {to:x}"
-    )
+    raft.logger.info("leader %d hands over leadership to member %d", raft.id, to)
     # The transfer must complete within one election timeout.
     raft.election_elapsed = 0
     raft.transferee = to
     if progress.match == raft.log.last_index():
         send_timeout_now(raft, to)
-        raft.logger.info(
-            f"{raft.id:x} sends MsgTimeoutNow to {to:x} immediately as {to:x} already"
-            " has up-to-date log"
+        raft.logger.debug(
+            "leader %d asks member %d to campaign, since it has the whole log",
+            raft.id,
+            to,
         )
     else:
         send_append(raft, to)

@@ -96,10 +96,8 @@ class RaftLog:
 
     def __str__(self) -> str:
         return (
-            f"committed={self.committed}, applied={self.applied},"
-            f" applying={self.applying}, unstable.offset={self.unstable.offset},"
-            f" unstable.offsetInProgress={self.unstable.offset_in_progress},"
-            f" len(unstable.Entries)={len(self.unstable.entries)}"
+            f"a log that ends at index {self.last_index()}, committed up to"
+            f" {self.committed} and applied up to {self.applied}"
         )
 
     # Reading.
@@ -207,7 +205,8 @@ class RaftLog:
         if entries:
             before = entries[0].index - 1
             assert before >= self.committed, (
-                f"after({before}) is out of range [committed({self.committed})]"
+                f"an append after index {before} would overwrite entries that are"
+                f" committed up to {self.committed}"
             )
             self.unstable.truncate_and_append(entries)
         return self.last_index()
@@ -230,8 +229,8 @@ class RaftLog:
             self.check_held(entries[:held])
         if conflict:
             assert conflict > self.committed, (
-                f"entry {conflict} conflict with committed entry"
-                f" [committed({self.committed})]"
+                f"the leader's log differs at index {conflict}, but this log is"
+                f" committed up to {self.committed}"
             )
             self.append(entries[conflict - (prev_index + 1) :])
         self.commit_to(min(commit, last_new))
@@ -248,9 +247,12 @@ class RaftLog:
                 return entry.index
             if not self.matches(entry.index, entry.term):
                 self.logger.info(
-                    f"found conflict at index {entry.index} [existing term:"
-                    f" {self.term_or_zero(entry.index)}, conflicting term:"
-                    f" {entry.term}]"
+                    "the uncommitted entries from index %d on are replaced by the"
+                    " leader's: that entry is of term %d here, and of term %d on the"
+                    " leader",
+                    entry.index,
+                    self.term_or_zero(entry.index),
+                    entry.term,
                 )
                 return entry.index
         return 0
@@ -327,8 +329,8 @@ class RaftLog:
             last = self.last_index()
             if index > last:
                 raise AcknowledgedLost(
-                    f"tocommit({index}) is out of range [lastIndex({last})]. Was the"
-                    " raft log corrupted, truncated, or lost?"
+                    f"the leader counts on this member having the entries up to index"
+                    f" {index}, but its log ends at index {last}"
                 )
             self.committed = index
 
@@ -345,9 +347,10 @@ class RaftLog:
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the log by a snapshot."""
-        self.logger.info(
-            f"log [{self}] starts to restore snapshot [index: {snapshot.index},"
-            f" term: {snapshot.term}]"
+        self.logger.debug(
+            "the log, committed up to index %d, gives way to a snapshot up to index %d",
+            self.committed,
+            snapshot.index,
         )
         self.committed = snapshot.index
         self.unstable.restore(snapshot)
@@ -384,8 +387,8 @@ class RaftLog:
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
         """Record that entries up to `index`, of `size` bytes, were handed out."""
         assert index <= self.committed, (
-            f"applying({index}) is out of range [prevApplying({self.applying}),"
-            f" committed({self.committed})]"
+            f"index {index} was handed out to be applied, but the log is committed"
+            f" only up to {self.committed}"
         )
         self.applying = index
         self.applying_size += size
@@ -398,8 +401,8 @@ class RaftLog:
     def applied_to(self, index: int, size: int) -> None:
         """Record that entries up to `index`, of `size` bytes, are applied."""
         assert self.applied <= index <= self.committed, (
-            f"applied({index}) is out of range [prevApplied({self.applied}),"
-            f" committed({self.committed})]"
+            f"index {index} is reported as applied, but must lie between the applied"
+            f" index {self.applied} and the commit index {self.committed}"
         )
         self.applied = index
         self.applying = max(self.applying, index)

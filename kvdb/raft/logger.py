@@ -1,8 +1,13 @@
 """
 The logger interface of the Raft core.
 
-The core is given its logger, so that tests can compare its messages with the expected
-ones, and a node can forward them to its own log.
+The core is given its logger, so that tests can record its messages and a member can
+forward them to its own log.
+
+Each call passes a `%` template and its values separately, so that a message that is not
+logged is never formatted.  Messages are for operators: they name members by their
+decimal ids.  The pump logs each change of role, so during an election the core logs
+only the member's vote at level `info`.
 """
 
 from __future__ import annotations
@@ -11,28 +16,28 @@ from typing import Protocol
 
 
 class RaftLogger(Protocol):
-    """Five levels; each call logs one line."""
+    """Receives the core's log messages.  Each call is one line: `text % values`."""
 
-    def routine(self, text: str) -> None:
-        """Messages of every busy turn; etcd logs them as `info`."""
+    def routine(self, text: str, *values: object) -> None:
+        """Log a detail that may occur in every busy turn, and only tests record."""
 
-    def debug(self, text: str) -> None:
-        """Details for studying a trace."""
+    def debug(self, text: str, *values: object) -> None:
+        """Log a detail, such as one step of an election."""
 
-    def info(self, text: str) -> None:
-        """Elections, conflicts, snapshots, membership changes."""
+    def info(self, text: str, *values: object) -> None:
+        """Log a vote, a handover, a log conflict, a snapshot or a new membership."""
 
-    def warning(self, text: str) -> None:
-        """Events that should be rare."""
+    def warning(self, text: str, *values: object) -> None:
+        """Log an event that should be rare, such as the loss of a majority."""
 
-    def error(self, text: str) -> None:
-        """Events that should never happen."""
+    def error(self, text: str, *values: object) -> None:
+        """Log an event that should never happen."""
 
 
 class SilentLogger:
-    """Discards all messages."""
+    """A `RaftLogger` that discards all messages."""
 
-    def debug(self, text: str) -> None:
+    def debug(self, text: str, *values: object) -> None:
         """Discard a message."""
 
     routine = info = warning = error = debug

@@ -13,7 +13,7 @@ from kvdb.raft.progress import ProgressMap
 from kvdb.raft.raft import Raft
 from kvdb.raft.read_index import answer_confirmed_reads, release_postponed_reads
 from kvdb.raft.replication import broadcast_append, maybe_commit, send_append
-from kvdb.raft.tracker import Configuration
+from kvdb.raft.tracker import Configuration, describe_members
 
 
 def apply_conf_change(raft: Raft, change: Change) -> ConfState:
@@ -31,7 +31,9 @@ def switch_to(
 ) -> ConfState:
     """Put `configuration` into effect, and return it as stored in snapshots."""
     raft.tracker.install(configuration, progress)
-    raft.logger.info(f"{raft.id:x} switched to configuration {configuration}")
+    raft.logger.info(
+        "member %d now has the membership: %s", raft.id, describe_members(configuration)
+    )
     state = configuration.conf_state()
     own = raft.tracker.progress.get(raft.id)
     raft.is_learner = own is not None and own.is_learner

@@ -149,7 +149,7 @@ class Progress:
             if count > 0:
                 self.append_paused = True
         else:
-            raise AssertionError(f"entries sent in {self.state.value}")
+            raise AssertionError("entries were sent to a member that awaits a snapshot")
 
     def can_bump_commit(self, commit: int) -> bool:
         """Whether the member could commit more if it received `commit`."""

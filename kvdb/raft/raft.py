@@ -157,8 +157,11 @@ class Raft:
         """
         if not self._take_in(payload_size(entries)):
             self.logger.warning(
-                f"{self.id:x} appending new entries to log would exceed uncommitted"
-                " entry size limit; dropping proposal"
+                "leader %d drops a proposal: %d bytes already wait to be committed,"
+                " and the limit is %d",
+                self.id,
+                self.uncommitted_size,
+                self.config.max_uncommitted_entries_size,
             )
             return False
         index = self.log.last_index()
@@ -217,7 +220,7 @@ class Raft:
         self._reset(term)
         self.leader = leader
         self.role = Role.FOLLOWER
-        self.logger.info(f"{self.id:x} became follower at term {self.term}")
+        self.logger.debug("member %d is a follower in term %d", self.id, self.term)
 
     def become_candidate(self) -> None:
         """Start an election in a new term, with the member's own vote."""
@@ -225,7 +228,9 @@ class Raft:
         self._reset(self.term + 1)
         self.vote = self.id
         self.role = Role.CANDIDATE
-        self.logger.info(f"{self.id:x} became candidate at term {self.term}")
+        self.logger.debug(
+            "member %d opens term %d and asks for votes", self.id, self.term
+        )
 
     def become_pre_candidate(self) -> None:
         """Start a pre-vote; term and vote do not change."""
@@ -233,7 +238,9 @@ class Raft:
         self.tracker.votes.clear()
         self.leader = NO_NODE
         self.role = Role.PRE_CANDIDATE
-        self.logger.info(f"{self.id:x} became pre-candidate at term {self.term}")
+        self.logger.debug(
+            "member %d checks whether it could win term %d", self.id, self.term + 1
+        )
 
     def become_leader(self) -> None:
         """Lead this term, and append an empty entry to it."""
@@ -248,4 +255,6 @@ class Raft:
         # current entries are applied.
         self.pending_conf_index = self.log.last_index()
         self.append_entries([Entry(0, 0)])
-        self.logger.info(f"{self.id:x} became leader at term {self.term}")
+        self.logger.debug(
+            "member %d has won the election of term %d", self.id, self.term
+        )

@@ -64,27 +64,30 @@ def send_append(raft: Raft, to: int, *, send_if_empty: bool = True) -> bool:
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
     if not progress.recent_active:
         raft.logger.debug(
-            f"ignore sending snapshot to {to:x} since it is not recently active"
+            "leader %d holds back a snapshot until member %d responds again",
+            raft.id,
+            to,
         )
         return False
     try:
         snapshot = raft.log.snapshot()
     except SnapshotTemporarilyUnavailable:
         raft.logger.debug(
-            f"{raft.id:x} failed to send snapshot to {to:x} because snapshot is"
-            " temporarily unavailable"
+            "leader %d has no snapshot ready for member %d, and will try again",
+            raft.id,
+            to,
         )
         return False
-    assert snapshot.index > 0, "need non-empty snapshot"
+    assert snapshot.index > 0, "a snapshot to send must cover at least one entry"
     raft.logger.debug(
-        f"{raft.id:x} [firstindex: {raft.log.first_index()}, commit:"
-        f" {raft.log.committed}] sent snapshot[index: {snapshot.index}, term:"
-        f" {snapshot.term}] to {to:x} [{progress}]"
+        "leader %d sends member %d a snapshot up to index %d in place of entries: its"
+        " log starts at index %d",
+        raft.id,
+        to,
+        snapshot.index,
+        raft.log.first_index(),
     )
     progress.become_snapshot(snapshot.index)
-    raft.logger.debug(
-        f"{raft.id:x} paused sending replication messages to {to:x} [{progress}]"
-    )
     raft.send(Message(MessageType.SNAP, to=to, snapshot=snapshot))
     return True
 

@@ -96,11 +96,14 @@ def new_raft(config: Config, storage: LogReader) -> Raft:
         raft.log.applied_to(config.applied, 0)
     raft.become_follower(raft.term, NO_NODE)
     log = raft.log
-    peers = ",".join(f"{node:x}" for node in sorted(raft.tracker.configuration.voters))
     raft.logger.info(
-        f"newRaft {raft.id:x} [peers: [{peers}], term: {raft.term}, commit:"
-        f" {log.committed}, applied: {log.applied}, lastindex: {log.last_index()},"
-        f" lastterm: {log.last_term()}]"
+        "member %d starts in term %d; its log ends at index %d, is committed up to %d"
+        " and applied up to %d",
+        raft.id,
+        raft.term,
+        log.last_index(),
+        log.committed,
+        log.applied,
     )
     return raft
 
@@ -110,8 +113,8 @@ def _load(raft: Raft, hard_state: HardState) -> None:
         return
     log = raft.log
     assert log.committed <= hard_state.commit <= log.last_index(), (
-        f"{raft.id:x} state.commit {hard_state.commit} is out of range"
-        f" [{log.committed}, {log.last_index()}]"
+        f"the stored commit index {hard_state.commit} lies outside the log, which"
+        f" covers the indexes {log.committed} to {log.last_index()}"
     )
     log.committed = hard_state.commit
     raft.term = hard_state.term
@@ -186,9 +189,13 @@ def _meet_higher_term(raft: Raft, message: Message) -> bool:
         return True  # its term has not begun
     if kind is MessageType.PRE_VOTE_RESP and not message.reject:
         return True  # has the term of the request
-    raft.logger.info(
-        f"{raft.id:x} [term: {raft.term}] received a {message_name(kind)} message with"
-        f" higher term from {message.from_:x} [term: {message.term}]"
+    raft.logger.debug(
+        "member %d leaves term %d: member %d is already in term %d (%s)",
+        raft.id,
+        raft.term,
+        message.from_,
+        message.term,
+        kind.name,
     )
     leader = message.from_ if kind in _FROM_LEADER else NO_NODE
     raft.become_follower(message.term, leader)
@@ -214,16 +221,24 @@ def _meet_lower_term(raft: Raft, message: Message) -> None:
         # The entry may have been replaced since by one of another term; a snapshot has
         # not.
         if message.index != 0:
-            raft.logger.info(
-                f"{raft.id:x} [term: {raft.term}] ignored entry appends from a"
-                f" {message_name(kind)} message with lower term [term: {message.term}]"
+            raft.logger.debug(
+                "member %d does not count a log write of term %d as durable: its"
+                " entries may have been replaced by term %d",
+                raft.id,
+                message.term,
+                raft.term,
             )
         if message.snapshot is not None:
             _snapshot_applied(raft, message.snapshot)
     else:
-        raft.logger.info(
-            f"{raft.id:x} [term: {raft.term}] ignored a {message_name(kind)} message"
-            f" with lower term from {message.from_:x} [term: {message.term}]"
+        raft.logger.debug(
+            "member %d, in term %d, discards an outdated %s that member %d sent in"
+            " term %d",
+            raft.id,
+            raft.term,
+            kind.name,
+            message.from_,
+            message.term,
         )
 
 
@@ -266,18 +281,18 @@ def _leave_joint(raft: Raft) -> None:
     Propose to leave the joint configuration; a dropped proposal is retried when the
     next entries are applied.
     """
-    configuration = raft.tracker.configuration
     entry = Entry(0, 0, EntryType.CONF_CHANGE_V2)
     message = Message(MessageType.PROP, from_=raft.id, entries=[entry])
     try:
         step(raft, message)
-    except ProposalDropped as error:
+    except ProposalDropped:
         raft.logger.debug(
-            "not initiating automatic transition out of joint configuration"
-            f" {configuration}: {error}"
+            "leader %d cannot complete the membership change yet, and will try again",
+            raft.id,
         )
     else:
         raft.logger.info(
-            "initiating automatic transition out of joint configuration"
-            f" {configuration}"
+            "leader %d proposes to complete the membership change, so that only the"
+            " new voters count",
+            raft.id,
         )

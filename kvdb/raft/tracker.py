@@ -22,6 +22,22 @@ def describe_ids(ids: Iterable[int]) -> str:
     return "(" + " ".join(f"{node:x}" for node in sorted(ids)) + ")"
 
 
+def describe_members(configuration: Configuration) -> str:
+    """Format a membership for the log: `voters 1, 2, 10; learners 4`."""
+    groups = {
+        "voters": configuration.incoming,
+        "outgoing voters": configuration.outgoing,
+        "learners": configuration.learners,
+        "future learners": configuration.learners_next,
+    }
+    parts = [
+        f"{name} {', '.join(map(str, sorted(ids)))}"
+        for name, ids in groups.items()
+        if ids
+    ]
+    return "; ".join(parts) or "no members yet"
+
+
 @frozen(slots=True)
 class Configuration:
     """

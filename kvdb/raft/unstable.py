@@ -65,18 +65,25 @@ class Unstable:
         held = self.term(index)
         if held is None:
             self.logger.routine(
-                f"entry at index {index} missing from unstable log; ignoring"
+                "the write up to index %d is reported, but that entry no longer waits"
+                " for the disk",
+                index,
             )
             return
         if index < self.offset:
             self.logger.routine(
-                f"entry at index {index} matched unstable snapshot; ignoring"
+                "the write up to index %d is reported, but a snapshot has taken its"
+                " place",
+                index,
             )
             return
         if held != term:
             self.logger.routine(
-                f"entry at (index,term)=({index},{term}) mismatched with entry at"
-                f" ({index},{held}) in unstable log; ignoring"
+                "the write up to index %d of term %d is reported, but that entry is"
+                " now of term %d",
+                index,
+                term,
+                held,
             )
             return
         del self.entries[: index + 1 - self.offset]
@@ -103,12 +110,18 @@ class Unstable:
         if first == self.end:
             self.entries.extend(entries)
         elif first <= self.offset:
-            self.logger.info(f"replace the unstable entries from index {first}")
+            self.logger.debug(
+                "all entries that wait for the disk give way to new ones from index %d",
+                first,
+            )
             self.entries = list(entries)
             self.offset = first
             self.offset_in_progress = first
         else:
-            self.logger.info(f"truncate the unstable entries before index {first}")
+            self.logger.debug(
+                "the entries that wait for the disk are overwritten from index %d on",
+                first,
+            )
             self.entries = [*self.entries[: first - self.offset], *entries]
             self.offset_in_progress = min(self.offset_in_progress, first)
         self.end = entries[-1].index + 1

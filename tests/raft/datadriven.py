@@ -1,12 +1,16 @@
 """
 The runner of the data-driven tests::
 
-    python -m tests.raft.datadriven [--ignore-logs] PATH...
+    python -m tests.raft.datadriven [--compare-logs] PATH...
 
 A path is a file, or a directory whose `.txt` files are run recursively. For each file
 the number of cases is printed, and a diff for each case whose output differs. The exit
 status is 0 if all agree, 1 if any differs, 2 if a file cannot be run: it is missing,
 violates the format of `tests.raft.casefile`, or has an unknown command.
+
+Log lines are left out of the comparison, because the cases of etcd's raft library have
+that library's wording; `--compare-logs` includes them.  Everything else is compared,
+errors after a translation (`tests.raft.foreign_errors`).
 
 There are three languages, which are recognized by their commands:
 
@@ -51,6 +55,7 @@ from tests.raft.descriptions import (
     describe_progress_map,
     parse_changes,
 )
+from tests.raft.foreign_errors import in_our_words
 from tests.raft.interaction import Interaction
 
 ALL_AGREE: Final = 0
@@ -344,14 +349,14 @@ class FileResult:
         return "\n".join(lines)
 
 
-def run_file(path: Path, *, ignore_logs: bool = False) -> FileResult:
+def run_file(path: Path, *, ignore_logs: bool = True) -> FileResult:
     """Run all cases of the file at `path`."""
     result = FileResult(path)
     try:
         text = path.read_text(encoding="utf-8")
         for case, output in run_cases(read_cases(text)):
             result.cases += 1
-            expected, actual = case.expected, output
+            expected, actual = in_our_words(case.expected), output
             if ignore_logs:
                 expected, actual = without_logs(expected), without_logs(actual)
             if expected != actual:
@@ -391,7 +396,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--ignore-logs",
         action="store_true",
-        help="compare outputs without their log lines",
+        default=True,
+        help="compare outputs without their log lines (the default)",
+    )
+    parser.add_argument(
+        "--compare-logs",
+        action="store_false",
+        dest="ignore_logs",
+        help="compare the log lines too",
     )
     parser.add_argument("paths", nargs="+", type=Path, metavar="PATH")
     options = parser.parse_args(arguments)

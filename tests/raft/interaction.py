@@ -71,9 +71,9 @@ _CORE_ERRORS: dict[type[Exception], str | None] = {
     PeerNotFound: None,
     LocalMessage: None,
     CommandFailed: None,
-    LogCompacted: "requested index is unavailable due to compaction",
-    LogUnavailable: "requested entry at index is unavailable",
-    SnapshotTemporarilyUnavailable: "snapshot is temporarily unavailable",
+    LogCompacted: "the entry has been compacted",
+    LogUnavailable: "the log ends before that entry",
+    SnapshotTemporarilyUnavailable: "no snapshot is ready now",
 }
 """The expected errors of commands, with a text for those that have none."""
 
@@ -218,7 +218,7 @@ class Interaction:
             return
         if len(changes) != 1 or transition is not ConfChangeTransition.AUTO:
             raise CommandFailed(
-                "v1 conf change can only have one operation and no transition"
+                "the older form takes exactly one change, without a transition"
             )
         raw.propose_conf_change(ConfChange(changes[0].type, changes[0].node_id))
 
@@ -255,10 +255,7 @@ class Interaction:
         """Report to one node that messages to another were lost."""
         nodes = self.named_nodes(case)
         if len(nodes) != 2:
-            raise CommandFailed(
-                "must specify exactly two node indexes: node on which to report, and"
-                " reported node"
-            )
+            raise CommandFailed("name the reporting node and the unreachable one")
         nodes[0].raw.report_unreachable(nodes[1].id)
 
     def send_snapshot(self, case: Case) -> None:

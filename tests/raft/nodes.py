@@ -135,7 +135,7 @@ class NewNodes:
             return None
         # A log starts after its snapshot, and the first entry must not have index 1.
         if self.index <= 1:
-            raise CommandFailed("index must be specified as > 1 due to bootstrap")
+            raise CommandFailed("the initial snapshot needs an index above 1")
         conf_state = ConfState(self.voters, self.learners)
         return Snapshot(self.index, 1, conf_state, self.content)
 

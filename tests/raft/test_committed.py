@@ -108,7 +108,9 @@ class ContradictingLeader(SynchronousTestCase):
 
     def test_a_heartbeat_that_commits_missing_entries(self) -> None:
         node = member()
-        with self.assertRaisesRegex(AcknowledgedLost, "tocommit.11. is out of range"):
+        with self.assertRaisesRegex(
+            AcknowledgedLost, "up to index 11, but its log ends"
+        ):
             node.step(Message(MessageType.HEARTBEAT, 1, 2, 9, commit=11))
         self.assertEqual(node.raft.log.committed, COMMITTED)
 

@@ -290,17 +290,21 @@ class Invariants(SynchronousTestCase):
         one, two = frozenset({1}), frozenset({2})
         both = one | two
         cases = [
-            (Configuration(both), {}, "no progress for 2"),
-            (Configuration(one, learners_next=one), {}, "not Voters"),
+            (Configuration(both), {}, "2 has no replication state"),
+            (Configuration(one, learners_next=one), {}, "is no outgoing voter"),
             (
                 Configuration(two, one, learners_next=one),
                 {1: True, 2: False},
-                "already",
+                "too early",
             ),
-            (Configuration(two, one, learners=one), {1: True, 2: False}, "Voters.1."),
-            (Configuration(both, learners=two), {2: True}, "Voters.0."),
-            (Configuration(one, learners=two), {2: False}, "not marked as learner"),
-            (Configuration(one, auto_leave=True), {}, "AutoLeave"),
+            (
+                Configuration(two, one, learners=one),
+                {1: True, 2: False},
+                "also an outgoing voter",
+            ),
+            (Configuration(both, learners=two), {2: True}, "also a voter"),
+            (Configuration(one, learners=two), {2: False}, "treated as a voter"),
+            (Configuration(one, auto_leave=True), {}, "complete automatically"),
         ]
         inflights = Tracker(MAX_INFLIGHT).new_inflights()
         for configuration, learners, message in cases:

@@ -90,7 +90,8 @@ def _file_test(path: Path) -> Callable[[SynchronousTestCase], None]:
                 f"{path} not found: make conformance RAFT=DIR takes a checkout of"
                 " etcd-io/raft"
             )
-        result = run_file(path)
+        # Only our own cases have the log lines in our wording.
+        result = run_file(path, ignore_logs=OWN not in path.parents)
         self.assertEqual((result.error, "\n".join(result.diffs)), ("", ""))
         self.assertGreater(result.cases, 0)
 
@@ -268,7 +269,7 @@ class Runner(SynchronousTestCase):
 
     def check(self, text: str) -> None:
         """All cases in `text` have the expected output."""
-        status, output = self.run_main(self.write(text))
+        status, output = self.run_main("--compare-logs", self.write(text))
         self.assertEqual(status, 0, output)
 
     def test_the_number_of_cases_is_printed(self) -> None:
@@ -375,7 +376,7 @@ class Runner(SynchronousTestCase):
         self.assertEqual(status, 0)
 
     def test_logs_can_be_ignored(self) -> None:
-        """In the expected and in the actual output, and only on request."""
+        """In the expected and in the actual output, unless they are asked for."""
         text = """\
             add-nodes 1 voters=(1) index=2
             ----
@@ -395,9 +396,16 @@ class Runner(SynchronousTestCase):
         self.assertEqual(
             self.run_main("--ignore-logs", path), (0, f"{path}: 3 cases\n")
         )
-        self.assertEqual(self.run_main(path)[0], 1)
+        self.assertEqual(self.run_main(path)[0], 0)
+        self.assertEqual(self.run_main("--compare-logs", path)[0], 1)
         other = self.write(text.replace("Term:1", "Term:2"))
         self.assertEqual(self.run_main("--ignore-logs", other)[0], 1)
+
+    def test_foreign_errors_are_compared_by_their_meaning(self) -> None:
+        """An error in the library's words matches only the same error of ours."""
+        for expected, status in (("it is non-joint", 0), ("it is already joint", 1)):
+            path = self.write(f"leave-joint\n----\n{expected}\n")
+            self.assertEqual(self.run_main(path)[0], status)
 
     def test_output_is_kept_after_an_error(self) -> None:
         """At the log level `none`, only errors are printed."""
@@ -405,7 +413,7 @@ class Runner(SynchronousTestCase):
             """\
             add-nodes 1 index=1
             ----
-            index must be specified as > 1 due to bootstrap
+            the initial snapshot needs an index above 1
 
             log-level None
             ----
@@ -413,11 +421,11 @@ class Runner(SynchronousTestCase):
 
             add-nodes 1 index=1
             ----
-            index must be specified as > 1 due to bootstrap
+            the initial snapshot needs an index above 1
 
             stabilize log-level=loud
             ----
-            log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]
+            choose a log level from [DEBUG INFO WARN ERROR FATAL NONE]
 
             add-nodes 2 \\
               voters=(1 2) \\

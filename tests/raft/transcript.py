@@ -37,7 +37,7 @@ class Transcript:
     def set_level(self, name: str) -> None:
         """Set the level by `name`, ignoring case."""
         if name.upper() not in LEVELS:
-            raise CommandFailed(f"log levels must be either of {describe_list(LEVELS)}")
+            raise CommandFailed(f"choose a log level from {describe_list(LEVELS)}")
         self.level = LEVELS.index(name.upper())
 
     def write(self, text: str) -> None:
@@ -64,24 +64,25 @@ class Transcript:
                 lines = inner.removesuffix("\n").split("\n")
                 self._text.append("".join(f"{INDENT}{line}\n" for line in lines))
 
-    def _log(self, level: str, text: str) -> None:
+    def _log(self, level: str, text: str, values: tuple[object, ...]) -> None:
+        line = text % values  # at every level, so that a wrong template fails
         if self.level <= LEVELS.index(level):
-            self.write(f"{level} {text}\n")
+            self.write(f"{level} {line}\n")
 
-    def debug(self, text: str) -> None:
-        """See `RaftLogger`, as for all below."""
-        self._log("DEBUG", text)
+    def debug(self, text: str, *values: object) -> None:
+        """Log a detail."""
+        self._log("DEBUG", text, values)
 
-    def info(self, text: str) -> None:
+    def info(self, text: str, *values: object) -> None:
         """Log an event."""
-        self._log("INFO", text)
+        self._log("INFO", text, values)
 
     routine = info
 
-    def warning(self, text: str) -> None:
+    def warning(self, text: str, *values: object) -> None:
         """Log an unusual event."""
-        self._log("WARN", text)
+        self._log("WARN", text, values)
 
-    def error(self, text: str) -> None:
+    def error(self, text: str, *values: object) -> None:
         """Log an error."""
-        self._log("ERROR", text)
+        self._log("ERROR", text, values)
