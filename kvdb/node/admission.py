@@ -8,7 +8,7 @@ So is a founder whose release starts a cluster at another revision than this mem
 
 from __future__ import annotations
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from kvdb.node.peer_starts import PeerStarts
 from kvdb.node.pump import PumpObserver
@@ -55,6 +55,10 @@ class Admission(PumpObserver):
             f" {self.identity.node_id} has data that a later release began: see"
             " docs/operating/upgrades.md, 'New clusters'",
         )
+
+    def cluster_learned(self, cluster_id: int) -> None:
+        """Admit only peers of the cluster `cluster_id`, which was just joined."""
+        self.identity = evolve(self.identity, cluster_id=cluster_id)
 
     def instance_of(self, node_id: int) -> int:
         """

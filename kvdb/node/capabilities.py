@@ -23,7 +23,8 @@ from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb.database import NotCapable, Unavailable
-from kvdb.node.pump import NOT_ADDED, RETRY, PumpObserver
+from kvdb.node.explanations import NOT_ADDED, RETRY
+from kvdb.node.pump import PumpObserver
 from kvdb.store.commands import Command, Compact
 from kvdb.store.releases import FOUNDING_FORMAT, MAX_VERSION, STRICT_COMPACTION, since
 from kvdb.store.store import Store

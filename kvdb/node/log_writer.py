@@ -122,8 +122,8 @@ class LogWriter:
     clock: IReactorTime
     slow_seconds: float
     sync_interval: float = 0.0
-    room: Callable[[], int] | None = None
-    takes_from_reserve: Callable[[Sequence[Entry]], bool] = lambda _: False
+    room: Callable[[], int] = field(kw_only=True)
+    takes_from_reserve: Callable[[Sequence[Entry]], bool] = field(kw_only=True)
     full: DiskFull | None = None
     durations: Histogram = field(factory=Histogram)
     _hard_state: HardState = field(init=False)
@@ -247,7 +247,7 @@ class LogWriter:
             self.log.reset(job.snapshot.index, job.snapshot.term, self._hard_state)
             job.snapshot = None
             job.must_sync = job.is_urgent = True
-        if job.entries and self.room is not None:
+        if job.entries:
             self._take_room(job.entries, self.room)
         if job.entries or job.must_sync:
             self.log.append(job.entries, self._hard_state)

@@ -86,9 +86,9 @@ class Membership(PumpObserver):
     network: MemberNetwork
     capabilities: Capabilities
     removed: Callable[[], None]
-    moves: dict[int, Move] = field(factory=dict)
-    pump: Pump = field(init=False)
-    leadership: Leadership = field(init=False)
+    moves: dict[int, Move]
+    pump: Pump
+    leadership: Leadership
     promoted: set[int] = field(factory=set)
     _members: Mapping[int, Member] | None = None
     _warned_of: str = ""

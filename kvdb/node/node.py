@@ -6,6 +6,8 @@ connections.  It refuses what the member's health rules out, and passes every ot
 to the part that is responsible for it.
 """
 
+# ruff: noqa: PLW0108 - lambdas here defer the look-up of parts that do not exist yet
+
 from __future__ import annotations
 
 import random
@@ -128,6 +130,7 @@ class Node(PumpObserver):
     more_warnings: Callable[[], Iterable[str]] = lambda: ()
     moves: dict[int, Move] = field(factory=dict)
     forget_moves: Callable[[], None] = lambda: None
+    _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
     _has_flushed_accounts: bool = False
 
@@ -136,18 +139,11 @@ class Node(PumpObserver):
         self.network = network
         self.store = store = self.replica.store
         self.capabilities = Capabilities(self.identity.node_id, store, network.versions)
-        self.membership = Membership(
-            self.identity,
-            store,
-            network,
-            self.capabilities,
-            self._removed,
-            self.moves,
-        )
         self.admission = Admission(
             self.identity, store, PeerStarts(self.replica.log, self.fail)
         )
-        self.snapshots = Snapshots(store, network, self.membership.replaced)
+        # The pump calls the snapshots and the reports, which are constructed with the
+        # pump.  The lambdas look those two up when they are called.
         self.pump = Pump(
             clock=self.clock,
             random=self.random,
@@ -159,8 +155,9 @@ class Node(PumpObserver):
             stop=self.stop,
             time_of_day=self.time_of_day,
             apply_change=self._apply_change,
-            install=self.snapshots.install,
-            send_snapshot=self.snapshots.send,
+            install=lambda snapshot: self.snapshots.install(snapshot),
+            send_snapshot=lambda message: self.snapshots.send(message),
+            full_voters=lambda: self.reports.full_voters(),
             check=self.capabilities.check,
             health=self.health,
         )
@@ -171,6 +168,23 @@ class Node(PumpObserver):
             self.pump, lambda: list(network.connected()), self._diverged
         )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
+        self.membership = Membership(
+            self.identity,
+            store,
+            network,
+            self.capabilities,
+            self._removed,
+            self.moves,
+            self.pump,
+            self.leadership,
+        )
+        self.snapshots = Snapshots(
+            store,
+            network,
+            self.membership.replaced,
+            self.pump,
+            self.reports.store_bytes,
+        )
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
@@ -189,11 +203,7 @@ class Node(PumpObserver):
             self.reports,
             self.forget_moves,
         )
-        self.membership.pump = self.snapshots.pump = self.pump
-        self.pump.gate.full_voters = self.reports.full_voters
-        self.snapshots.store_bytes_of = self.reports.store_bytes
-        self.membership.leadership = self.leadership
-        self.pump.observers = (
+        self._observers = (
             # First, since the others act on the conditions that it finds.
             self.monitor,
             self.admission,
@@ -221,8 +231,12 @@ class Node(PumpObserver):
         self._term_at_start = self.pump.term
         self._has_flushed_accounts = self.store.accounts.state.is_enabled
         self.membership.start()
-        self.pump.start()
+        self.pump.start(self._observers)
         self.monitor.refresh()
+
+    def set_client_url(self, url: str) -> None:
+        """Announce to the other members that this member serves clients at `url`."""
+        self.reports.set_client_url(url)
 
     def _caught_up(self) -> None:
         # If it has voted since its start, the cluster was waiting for a leader.  A new
@@ -465,7 +479,7 @@ class Node(PumpObserver):
     def cluster_learned(self, cluster_id: int) -> None:
         """A joining node has learned its cluster's id."""
         self.identity = evolve(self.identity, cluster_id=cluster_id)
-        self.membership.identity = self.admission.identity = self.identity
+        self.admission.cluster_learned(cluster_id)
         self._record(cluster_id=cluster_id)
 
     # Events of the pump.

@@ -22,6 +22,8 @@ Rules:
 * a violated invariant stops the node: `stop` is called, and nothing is retried.
 """
 
+# ruff: noqa: PLC0414 - the texts in `explanations` stay importable from this module
+
 from __future__ import annotations
 
 import random
@@ -39,10 +41,7 @@ from twisted.python.failure import Failure
 from kvdb.database import (
     Completion,
     DatabaseError,
-    NoLeader,
-    NoSpace,
     Stopping,
-    TimedOut,
     TooLong,
     Unavailable,
 )
@@ -50,6 +49,11 @@ from kvdb.health import Ability, Health
 from kvdb.node.applier import Applier
 from kvdb.node.batching import Batching
 from kvdb.node.disk_health import DiskHealth
+from kvdb.node.explanations import NO_LEADER as NO_LEADER
+from kvdb.node.explanations import NOT_ADDED as NOT_ADDED
+from kvdb.node.explanations import REMEDIES as REMEDIES
+from kvdb.node.explanations import RETRY as RETRY
+from kvdb.node.explanations import log_fatal_error, timeout_error
 from kvdb.node.forwarded_proposals import ForwardedProposals
 from kvdb.node.log_bound import LogBound
 from kvdb.node.log_writer import LogWriter
@@ -60,9 +64,9 @@ from kvdb.node.reads import Reads
 from kvdb.node.replica import Replica
 from kvdb.node.settings import NodeSettings
 from kvdb.node.timestamps import time_ms_of
+from kvdb.node.write_admission import WriteAdmission
 from kvdb.node.write_gate import WriteGate
 from kvdb.raft.config import PeerNotFound, ProposalDropped
-from kvdb.raft.log import AcknowledgedLost, CommittedConflict
 from kvdb.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -81,10 +85,8 @@ from kvdb.raft.status import Status
 from kvdb.raft.step import Config
 from kvdb.store.command_codec import encode_command
 from kvdb.store.commands import Command, Outcome, Put, may_be_long
-from kvdb.store.engine.base import EngineError
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
-from kvdb.store.store_state import STORE_FORMAT
 from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.wal.log import WriteAheadLog
@@ -111,29 +113,6 @@ MAX_READYS_PER_TURN: Final = 16
 
 MISSED_HEARTBEATS: Final = 3
 """Missed heartbeats after which a follower doubts that its leader works."""
-
-REMEDIES: Final[dict[type, str]] = {
-    CommittedConflict: (
-        "Only one can be right, so a majority of the members has lost durable data: a"
-        " data directory was restored from an older copy, or a disk lost what it had"
-        " confirmed.  Keep {log} and the store beside it unchanged, stop the other"
-        " members, and see docs/operating/procedures.md, 'Conflicting members'"
-    ),
-    AcknowledgedLost: (
-        "{log} has lost entries that this member had acknowledged: it was restored"
-        " from an older copy, or its disk lost what it had confirmed.  Start this"
-        " member with its original directory; or remove it, and add it under a new id"
-        " with an empty data directory"
-    ),
-}
-"""What to do when durable data was lost."""
-
-NOT_ADDED: Final = (
-    "this member waits to join: it was not added to the cluster yet, or no member"
-    " reaches its peer URL"
-)
-NO_LEADER: Final = "no leader is known: no majority of the members can be reached"
-RETRY: Final = "Try again."
 
 
 class PumpObserver:
@@ -182,8 +161,8 @@ class Pump:
     install: Callable[[Snapshot], None]
     send_snapshot: Callable[[Message], None]
     check: Callable[[Command], None]
+    full_voters: Callable[[], Sequence[int]]
     health: Health
-    observers: Sequence[PumpObserver] = ()
     core_log: NodeRaftLogger = field(factory=NodeRaftLogger)
     store: Store = field(init=False)
     log: WriteAheadLog = field(init=False)
@@ -200,7 +179,9 @@ class Pump:
     running: bool = False
     leader_changes: int = 0
     _last_leader: int = NO_NODE
-    _on_applied: Sequence[Callable[[int, int], None]] = ()
+    _admission: WriteAdmission = field(init=False)
+    _observers: Sequence[PumpObserver] = field(init=False)
+    _on_applied: Sequence[Callable[[int, int], None]] = field(init=False)
     _advancing: bool = False
     _turn_call: IDelayedCall | None = None
     _ticking: LoopingCall | None = None
@@ -215,7 +196,9 @@ class Pump:
         self.disk = DiskHealth(self.replica, self.settings)
         warnings = RateLimitedLog(self.clock, log)
         self.log_bound = LogBound(self.replica, self.settings, self.disk)
-        self.gate = WriteGate(self.store, self.disk, self.log_bound, warnings)
+        self.gate = WriteGate(
+            self.store, self.disk, self.log_bound, warnings, self.full_voters
+        )
         self.applier = Applier(
             self.store,
             self.proposals,
@@ -236,6 +219,14 @@ class Pump:
             sync_interval=self.settings.sync_interval,
             room=self.disk.room,
             takes_from_reserve=self.disk.takes_from_reserve,
+        )
+        self._admission = WriteAdmission(
+            store=self.store,
+            proposals=self.proposals,
+            writer=self.writer,
+            disk=self.disk,
+            gate=self.gate,
+            check_capability=self.check,
         )
         self.raw_node = RawNode(self._config(), self.replica)
 
@@ -260,12 +251,19 @@ class Pump:
 
     # Running.
 
-    def start(self) -> None:
-        """Start ticking."""
+    def start(self, observers: Sequence[PumpObserver]) -> None:
+        """
+        Start ticking and processing requests.
+
+        @param observers: notified of each event, in this order.  They are not passed to
+            the constructor, because most of them are constructed with the pump.
+        """
         self.running = True
+        self._observers = observers
+        # For speed, skip the observers that ignore `applied`, the most frequent event.
         self._on_applied = [
             one.applied
-            for one in self.observers
+            for one in observers
             if type(one).applied is not PumpObserver.applied
         ]
         self.disk.check()
@@ -299,15 +297,7 @@ class Pump:
         """Stop the node after a fatal error."""
         if not self.running:
             return
-        why = str(failure.value)
-        remedy = REMEDIES.get(type(failure.value))
-        if failure.check(EngineError):  # its message has the remedy
-            log.critical("the node stops: {why}", why=why)
-        elif remedy is None:
-            log.failure("the node stops: {error}", failure, error=failure.value)
-        else:
-            why = f"{why}.  {remedy.format(log=self.log.directory)}"
-            log.critical("the node stops: {why}", why=why)
+        why = log_fatal_error(failure, self.log.directory)
         self.halt("the node has failed and is stopping")
         self.stop(why, 1)
 
@@ -348,11 +338,11 @@ class Pump:
             # A member that could not write its vote must not campaign, so its election
             # timer does not advance.
             self.raw_node.tick()
-        self.proposals.expire(now, self.why_not())
+        self.proposals.expire(now, self._timeout_error())
         self.reads.ask_again(now, self._read_index, all_rounds=False)
-        self.reads.expire(now, self.why_not())
+        self.reads.expire(now, self._timeout_error())
         self.forwarded.expire(now)
-        for observer in self.observers:
+        for observer in self._observers:
             observer.ticked()
         self.wake()
 
@@ -407,26 +397,14 @@ class Pump:
         """Why this member's disk takes no more data, if so."""
         return self.writer.full or self.disk.full
 
-    def why_not(self) -> Unavailable:
-        """Why requests are not completed."""
-        if self.writer.full is not None:
-            return Unavailable(str(self.writer.full), RETRY)
-        if not self.store.members:
-            return Unavailable(NOT_ADDED, RETRY)
-        if self.leader == NO_NODE:
-            return NoLeader(NO_LEADER, RETRY)
-        if self.gate.why_slow:
-            return Unavailable(self.gate.why_slow, RETRY)
-        why = f"the leader, member {self.leader}, did not respond in time"
-        return TimedOut(why, RETRY)
+    def _timeout_error(self) -> Unavailable:
+        return timeout_error(self.leader, self.store, self.writer, self.gate)
 
     # Inputs.
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
         try:
-            if self.store.format_version < STORE_FORMAT:
-                self.check(command)
-            sequence = self._next_sequence(command)
+            sequence = self._admission.admit(command, is_running=self.running)
         except DatabaseError as error:
             caller.errback(error)
             return
@@ -459,7 +437,7 @@ class Pump:
         """
         done: Deferred[Outcome] = Deferred()
         try:
-            sequence = self._next_sequence()
+            sequence = self._admission.admit(None, is_running=self.running)
         except DatabaseError as error:
             return fail(error)
         time_ms = time_ms_of(self.time_of_day())
@@ -473,23 +451,6 @@ class Pump:
         )
         self.wake()
         return done
-
-    def _next_sequence(self, command: Command | None = None) -> int:
-        if not self.running:
-            self.proposals.failed["stopping"] += 1
-            raise Stopping
-        if self.writer.full is not None:
-            self.proposals.failed["no-space"] += 1
-            raise NoSpace(
-                str(self.writer.full), "Free some space, or ask another member."
-            )
-        if command is not None and (self.disk.full or self.gate.others_full):
-            try:
-                self.gate.check(command)
-            except NoSpace:
-                self.proposals.failed["no-space"] += 1
-                raise
-        return self.proposals.next_sequence()
 
     def read_for(self, caller: Completion[None]) -> None:
         if not self.running:
@@ -748,7 +709,7 @@ class Pump:
         self.reads.ask_again(self.clock.seconds(), self._read_index, all_rounds=True)
         if not self.leading:
             self.batching.stop()
-        for observer in self.observers:
+        for observer in self._observers:
             observer.leader_changed()
 
     def _deliver(self, responses: Sequence[Message]) -> None:

@@ -74,6 +74,10 @@ class Reports:
     _heard: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
 
+    def set_client_url(self, url: str) -> None:
+        """Include `url`, at which this member serves clients, in its future reports."""
+        self.client_url = url
+
     def own(self) -> MemberReport:
         """This member's report."""
         pump = self.pump

@@ -63,12 +63,12 @@ class Snapshots(PumpObserver):
     store: Store
     network: SnapshotNetwork
     installed: Callable[[], None]
-    pump: Pump = field(init=False)
+    pump: Pump
+    store_bytes_of: Callable[[int], int]
     count_sent: int = 0
     count_failed: int = 0
     count_installed: int = 0
     _received: tuple[Snapshot, SnapshotReceiver] | None = None
-    store_bytes_of: Callable[[int], int] = lambda _: 0
     _incoming: Incoming | None = None
     _no_room_until: float = 0.0
     _pause: float = 1.0

@@ -11,7 +11,8 @@ from attrs import evolve
 from kvdb import __version__
 from kvdb.database import MemberStatus, NodeStatus
 from kvdb.health import from_bits
-from kvdb.node.pump import NOT_ADDED, Pump
+from kvdb.node.explanations import NOT_ADDED
+from kvdb.node.pump import Pump
 from kvdb.node.reports import Reports, own_role
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status

@@ -50,7 +50,7 @@ class WriteGate:
     _disk: DiskHealth
     _log_bound: LogBound
     _warnings: RateLimitedLog
-    full_voters: Callable[[], Sequence[int]] = tuple
+    full_voters: Callable[[], Sequence[int]]
     others_full: str = ""
     allowance: float = math.inf
     is_stalled: bool = False

@@ -42,7 +42,7 @@ UPGRADED = {1: 6, 2: 6, 3: 6}
 def serve(*nodes: Node) -> None:
     """These members serve clients, so they record where."""
     for node in nodes:
-        node.reports.client_url = f"http://client:{node.pump.node_id}"
+        node.set_client_url(f"http://client:{node.pump.node_id}")
 
 
 class Upgrades(SynchronousTestCase):

@@ -65,6 +65,8 @@ class WriterTests(SynchronousTestCase):
             self.failures.append,
             self.clock,
             slow_seconds=0.5,
+            room=lambda: 1 << 40,
+            takes_from_reserve=lambda entries: False,
         )
 
     def submit(

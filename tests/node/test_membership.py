@@ -44,7 +44,7 @@ class Records(SynchronousTestCase):
     def serve(self, cluster: Cluster) -> None:
         """All members serve clients."""
         for node in cluster.nodes():
-            node.reports.client_url = f"http://client:{node.pump.node_id}"
+            node.set_client_url(f"http://client:{node.pump.node_id}")
 
     def recorded(self, node: Node) -> list[tuple[str, tuple[str, ...]]]:
         return [(m.name, m.client_urls) for m in node.members().values()]
