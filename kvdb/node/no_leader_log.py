@@ -1,12 +1,12 @@
 """
-Log messages while no leader is known.
+Warnings in the log while a member knows no leader.
 
-A member that cannot win an election keeps campaigning, and the core logs each attempt,
-several lines a second.  Operators need to know what they can act on: which members are
-needed, and which of them this one reaches; or that it is waiting to be added.
+A member that cannot win an election keeps campaigning, and its attempts do not say why
+they fail.  Operators need to know what they can act on: which members are needed, and
+which of them this one reaches; or that it is waiting to be added.
 
 Rules: the message is logged after a while, then at long intervals, and when a leader is
-known again; meanwhile the core's attempts are logged at level `debug`.
+known again; meanwhile the core's `info` lines are logged at level `debug`.
 """
 
 from __future__ import annotations
@@ -23,16 +23,20 @@ from kvdb.raft.messages import NO_NODE
 log = Logger(namespace="kvdb.node")
 
 PATIENCE: Final = 3
-"""Election timeouts without a leader until it is logged: a normal election ends
-sooner."""
+"""
+Election timeouts without a leader before a warning is logged.  A normal election ends
+sooner.
+"""
 
 REPEAT_SECONDS: Final = 60.0
-"""Seconds between repeated messages."""
+"""Seconds between repetitions of the warning that no leader is known."""
 
 
 @define(slots=True, eq=False)
 class NoLeaderLog(PumpObserver):
     """
+    Warns while this member knows no leader, and says which voters it reaches.
+
     @ivar voters: returns the ids of the voters.
     @ivar connected: returns the ids of the members that this one is connected to.
     @ivar url: this member's peer URL.
@@ -55,12 +59,12 @@ class NoLeaderLog(PumpObserver):
         elif now >= self._next:
             self._next = now + REPEAT_SECONDS
             if not self.voters():
-                self._tell_not_added()
+                self._warn_not_added()
                 return
             self.pump.core_log.repeats = True
-            self._tell(now - self._since)
+            self._warn_no_leader(now - self._since)
 
-    def _tell(self, seconds: float) -> None:
+    def _warn_no_leader(self, seconds: float) -> None:
         voters = sorted(self.voters())
         reached = sorted({*self.connected()} & {*voters})
         log.warn(
@@ -73,7 +77,7 @@ class NoLeaderLog(PumpObserver):
             reached=", ".join(map(str, reached)) or "none of the others",
         )
 
-    def _tell_not_added(self) -> None:
+    def _warn_not_added(self) -> None:
         log.warn(
             "{why}.  Add it by POST /{node} with the body {url} to any member, or"
             " kvdbctl member add {node} {url}",

@@ -27,13 +27,16 @@ __all__ = [
 ]
 
 Dial = Callable[[str], IStreamClientEndpoint]
-"""Returns the endpoint that reaches a peer URL."""
+"""A function that returns the endpoint for connecting to a peer URL."""
 
 MAX_PORT_DIGITS: Final = 8
-"""Digits of a port that earlier releases accepted: they allow leading zeros."""
+"""
+The most digits in the port of a peer URL.  It exceeds five because earlier releases
+accepted leading zeros.
+"""
 
 DIAL_SECONDS: Final = 3.0
-"""How long to wait for a TCP connection."""
+"""Seconds to wait for a TCP connection to another member."""
 
 
 def parse_peer_url(url: str) -> tuple[str, int]:
@@ -43,7 +46,7 @@ def parse_peer_url(url: str) -> tuple[str, int]:
     New URLs are checked before, and more strictly (`url_problem`): earlier releases
     accepted more, and such members are still dialled.
 
-    @raise ValueError: it cannot be dialled.
+    @raise ValueError: the URL cannot be dialled.
     """
     scheme, host, port = read_url(url)
     if (
@@ -67,15 +70,17 @@ def url_of(scheme: str, host: str, port: int) -> str:
 
 
 def is_secured(url: str) -> bool:
-    """Whether members use TLS at that URL."""
+    """
+    Whether the peer URL `url` requires TLS, that is, whether its scheme is `https`.
+    """
     return read_url(url)[0] == "https"
 
 
 def tcp_dial(reactor: IReactorTCP, timeout: float = DIAL_SECONDS) -> Dial:
     """
-    Dial over plain TCP.
+    Create a `Dial` that connects to members over plain TCP.
 
-    @param timeout: for one attempt to connect, in seconds.
+    @param timeout: the seconds that one attempt to connect may take.
     """
 
     def dial(url: str) -> IStreamClientEndpoint:

@@ -15,17 +15,25 @@ from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.store.peer_urls import read_url
 
 Authenticator = Callable[[Any, int, str], Refusal | None]
-"""Given the transport, the claimed id and that member's URL: None if the other side may
-use that id."""
+"""
+A function that checks a dialling peer's identity.  Given the transport, the claimed
+member id and that member's URL, it returns a `Refusal`, or None to accept the peer.
+"""
 
 
 def accept_any(transport: Any, node_id: int, url: str) -> Refusal | None:
-    """Without certificates: the network is trusted."""
+    """
+    Accept every peer's claimed id: the `Authenticator` for a trusted network without
+    certificates.
+    """
     return None
 
 
 def verify_certificate(transport: Any, node_id: int, url: str) -> Refusal | None:
-    """Require a certificate that is valid for the host in the member's URL."""
+    """
+    Refuse a dialling peer unless its TLS certificate is valid for the host in `url`,
+    the URL of the member that it claims to be.
+    """
     from kvdb.certificates import valid_for
     from kvdb.tls.transport import names_of
 

@@ -45,13 +45,15 @@ TRAVELLING: Final = {
         MessageType.PRE_VOTE_RESP,
     )
 }
-"""The types that are sent between members, by their numbers."""
+"""
+The Raft message types that may be sent between members, by their numbers on the wire.
+"""
 
 FRAME_SOFT_BYTES: Final = 2**20
 """A frame of messages is closed once it holds this many bytes."""
 
 MAX_CONTEXT_BYTES: Final = 2**16 - 1
-"""The longest context of a message."""
+"""The maximum size of a Raft message's `context`, whose length is sent in two bytes."""
 
 _FIXED: Final = struct.Struct(">BBHII7Q")
 _SNAPSHOT: Final = struct.Struct(">QQBHHHHI")
@@ -68,7 +70,7 @@ def encode_frames(messages: Sequence[Message]) -> Iterable[tuple[bytes, int]]:
     @raise ValueError: a message is longer than a frame may be, or is of a type that is
         never sent.
     """
-    if len(messages) == 1:  # as most are
+    if len(messages) == 1:  # for speed: the common case needs no generator or join
         return ((encode_message(messages[0]), 1),)
     return _fill_frames(messages)
 
@@ -89,8 +91,10 @@ def _fill_frames(messages: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
 
 def encode_message(message: Message) -> bytes:
     """
-    @raise ValueError: it is longer than a frame may be, or of a type that is never
-        sent.
+    Encode one Raft message for the body of a frame.
+
+    @raise ValueError: the message is longer than a frame may be, or is of a type that
+        is never sent.
     """
     kind = message.type
     if kind not in TRAVELLING or message.responses or message.vote:
@@ -166,7 +170,10 @@ def decode_messages(body: bytes) -> list[Message]:
 
 
 def _decode_message(body: bytes, offset: int) -> tuple[Message, int]:
-    """The message at `offset`, and the offset after it."""
+    """
+    Decode the message at `offset` of a frame's body; return it and the offset of its
+    end.
+    """
     start, size = offset + _FIXED.size, len(body)
     if size < start:
         raise ProtocolError(f"a message truncated after {len(body) - offset} bytes")
@@ -208,7 +215,9 @@ def _decode_message(body: bytes, offset: int) -> tuple[Message, int]:
 
 
 def _decode_entries(body: bytes, offset: int, count: int, length: int) -> list[Entry]:
-    """`count` entries, whose records take `length` bytes from `offset` on."""
+    """
+    Decode `count` log entries, which must take exactly `length` bytes from `offset` on.
+    """
     try:
         entries = decode_entries(body, offset, count)
     except BadRecord as error:
@@ -219,7 +228,10 @@ def _decode_entries(body: bytes, offset: int, count: int, length: int) -> list[E
 
 
 def _decode_snapshot(body: bytes, offset: int) -> tuple[Snapshot, int]:
-    """The snapshot at `offset`, and the offset after it."""
+    """
+    Decode the description of a snapshot at `offset`; return it and the offset of its
+    end.
+    """
     start = offset + _SNAPSHOT.size
     if len(body) < start:
         raise ProtocolError("a snapshot truncated within its fixed part")

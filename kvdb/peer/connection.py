@@ -21,7 +21,7 @@ Rules:
   TCP discard the frame.
 * A connection is not used again after a protocol error.
 
-It decides nothing: its `Owner` judges who may connect.
+A connection has no policy of its own: its `Owner` decides who may connect.
 """
 
 from __future__ import annotations
@@ -62,14 +62,17 @@ MAX_QUEUE_BYTES: Final = 64 * 2**20
 """Bytes of entries that may wait to be written to one member; more are dropped."""
 
 MAX_CONTROL_BYTES: Final = 2**20
-"""Bytes of heartbeats, votes, reads and responses that may wait as well; more are
-dropped."""
+"""
+Bytes of heartbeats, votes, reads and responses that may wait to be written to one
+member, apart from entries; more are dropped.
+"""
 
 
 @frozen(slots=True)
 class PeerSettings:
     """
-    Times in seconds, sizes in bytes.
+    The timeouts (in seconds), queue sizes (in bytes) and protocol versions of
+    connections between members.
 
     @ivar ping_seconds: interval at which connections are checked, and PINGs sent.
     @ivar silence_seconds: silence after which a peer is disconnected.
@@ -77,13 +80,13 @@ class PeerSettings:
     @ivar close_seconds: how long the other side has to read a final frame.
     @ivar retry_first_seconds: approximate delay before a lost connection is dialled
         again; each failure doubles it.
-    @ivar retry_most_seconds: the maximum of that delay.
+    @ivar retry_most_seconds: the longest delay before a member is dialled again.
     @ivar snapshot_progress_seconds: time without progress after which a snapshot is
         aborted.
     @ivar snapshot_install_seconds: how long the receiver may take to install a snapshot
         that it has received completely.
     @ivar min_version: the lowest protocol version to use.
-    @ivar max_version: the highest.
+    @ivar max_version: the highest protocol version to use.
     """
 
     ping_seconds: float = 1.0
@@ -101,7 +104,7 @@ class PeerSettings:
 
 
 class ConnectionState(enum.Enum):
-    """The state of a connection."""
+    """Whether a connection between members is in its handshake, open, or closing."""
 
     GREETING = "greeting"
     OPEN = "open"
@@ -109,71 +112,96 @@ class ConnectionState(enum.Enum):
 
 
 class Channel(Protocol):
-    """The purpose of an open connection."""
+    """
+    The handler of an open peer connection's frames, such as a stream of messages or a
+    snapshot transfer.
+    """
 
     def opened(self, connection: PeerConnection) -> None:
-        """The handshake is done."""
+        """Start using `connection`, whose handshake has succeeded."""
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
         """
-        A frame was received that does not concern the connection itself.
+        Handle a received frame other than those of the handshake and PING.
 
-        @raise ProtocolError: it is not allowed now.
+        @raise ProtocolError: the frame is not allowed now.
         """
 
     def tick(self, now: float) -> None:
-        """About `ping_seconds` have passed; `now` is in seconds."""
+        """
+        Do the channel's periodic work.  Called about every `ping_seconds` with the
+        current time in seconds.
+        """
 
     def closed(self, reason: str, ours: bool) -> None:
         """
-        The connection is gone; also called when it never opened.
+        Handle the end of the connection, even if its handshake never succeeded.
 
-        @param ours: this side closed it, or was asked to: it did not fail.
+        @param ours: True if the connection ended deliberately, by this side's choice or
+            by a refusal; False if it failed.
         """
 
 
 class Owner(Protocol):
-    """What a connection requires from its creator."""
+    """What a `PeerConnection` requires from the service that created it."""
 
     @property
     def settings(self) -> PeerSettings:
-        """Times and sizes."""
+        """The timeouts and queue sizes for connections between members."""
 
     def now(self) -> float:
-        """The time, in seconds."""
+        """The current time of the member's clock, in seconds."""
 
     def greeting(self, target: int, purpose: Purpose) -> Hello:
-        """This node's HELLO to node `target`."""
+        """
+        Create the HELLO with which this member introduces itself to member `target`.
+        """
 
     def judge(self, mine: Hello, theirs: Hello) -> Refusal | None:
-        """Why the peer that sent `theirs` is refused; None if it is not."""
+        """
+        Check the handshake of the peer that sent `theirs`; return a `Refusal`, or None
+        to accept the peer.
+        """
 
     def verify(self, connection: PeerConnection, theirs: Hello) -> Refusal | None:
-        """Verify the identity of a peer that dialled; None if it is valid."""
+        """
+        Verify the identity of a peer that dialled this member; return a `Refusal`, or
+        None if the identity is valid.
+        """
 
     def channel_for(self, connection: PeerConnection, hello: Hello) -> Channel:
-        """The channel of a connection that a peer made."""
+        """
+        Create the `Channel` for an incoming connection, according to the purpose in its
+        HELLO.
+        """
 
     def connection_made(self, connection: PeerConnection) -> None:
-        """A connection was made."""
+        """
+        Start tracking a new connection, so that it gets ticks and is closed at
+        shutdown.
+        """
 
     def connection_gone(self, connection: PeerConnection) -> None:
-        """A connection is gone."""
+        """Stop tracking a connection that has closed."""
 
     def refused(self, peer_id: int, refusal: Refusal) -> None:
-        """A member that was dialled refused this node."""
+        """Handle the refusal that member `peer_id` sent when this member dialled it."""
 
     def warn(self, who: str, what: str) -> None:
-        """Log a fault of the other side, unless it repeats the last one."""
+        """
+        Log the fault `what` of the peer `who`, unless it repeats that peer's last
+        fault.
+        """
 
 
 class PeerConnection(FrameProtocol):
     """
-    The common part of both sides; `DialledConnection` and `AcceptedConnection` differ
-    in the handshake.
+    A connection between two members, with its keep-alive and orderly close.  The
+    subclasses `DialledConnection` and `AcceptedConnection` implement the two sides of
+    the handshake.
 
-    @ivar hello: the other side's, once received.
-    @ivar version: the negotiated protocol version, after that.
+    @ivar hello: the other side's HELLO, once received.
+    @ivar version: the negotiated protocol version; 0 until the connection is open.
     """
 
     def __init__(self, owner: Owner, channel: Channel | None = None) -> None:
@@ -187,16 +215,19 @@ class PeerConnection(FrameProtocol):
         self._last_received = 0.0
         self._sent_since_tick = False
         self._fault = ""
-        self._ours = False
+        self._ended_deliberately = False
 
     @property
     def host(self) -> str:
-        """The address of the other side."""
+        """The network address of the other side of the connection, without its port."""
         peer = self.transport.getPeer()
         return str(getattr(peer, "host", peer))
 
     def connectionMade(self) -> None:
-        """Begin the handshake."""
+        """
+        Set the socket's options, start the handshake's timeout, and register with the
+        owner.
+        """
         if ITCPTransport.providedBy(self.transport):
             self.transport.setTcpNoDelay(True)
             bound_unsent(self.transport)
@@ -206,21 +237,21 @@ class PeerConnection(FrameProtocol):
         self._owner.connection_made(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Notify the owner and the channel."""
+        """Notify the owner and the channel that the connection has closed."""
         self.finished = True
         self.state = ConnectionState.CLOSING
         self._owner.connection_gone(self)
         if self._channel is not None:
             fault = self._fault or of_lost(self.transport, reason)
-            self._channel.closed(fault, self._ours)
+            self._channel.closed(fault, self._ended_deliberately)
 
     def dataReceived(self, data: bytes) -> None:
-        """Record when data last arrived."""
+        """Parse received bytes into frames, and record that the peer is not silent."""
         self._last_received = self._owner.now()
         super().dataReceived(data)
 
     def send_frame(self, kind: FrameType, body: bytes = b"") -> None:
-        """Record that no PING is needed."""
+        """Send one frame, which makes a PING at the next tick unnecessary."""
         self._sent_since_tick = True
         super().send_frame(kind, body)
 
@@ -237,18 +268,21 @@ class PeerConnection(FrameProtocol):
             self._channel.frame_received(kind, body)
 
     def greeted(self, theirs: Hello) -> None:
-        """The other side's HELLO was received: refuse it, or `open`."""
+        """Handle the other side's HELLO, by calling either `refuse` or `open`."""
         raise NotImplementedError
 
     def refused(self, refusal: Refusal) -> None:
-        """The other side refuses this node."""
+        """Close the connection, because the other side has refused this member."""
         self.note(f"it refuses this node: {refusal.text}")
-        self._ours = True
+        self._ended_deliberately = True
         self._end()
         self.transport.loseConnection()
 
     def tick(self, now: float) -> None:
-        """Send a PING if needed; disconnect a side that is silent."""
+        """
+        Send a PING if the connection is idle, and abort it if the peer is silent or a
+        deadline has passed.
+        """
         settings = self._owner.settings
         if self.state is not ConnectionState.OPEN:
             if now >= self._deadline:
@@ -257,6 +291,7 @@ class PeerConnection(FrameProtocol):
                 self.abort()
             return
         silent = now - self._last_received
+        # While this side has paused reading, silence says nothing about the peer.
         if silent >= settings.silence_seconds and not self.held:
             self.note(f"silent for {settings.silence_seconds:g} s")
             self.abort()
@@ -268,18 +303,24 @@ class PeerConnection(FrameProtocol):
         self._channel.tick(now)
 
     def note(self, fault: str) -> None:
-        """Record why the connection ends, for the channel."""
+        """
+        Record why the connection is ending; the reason is later passed to
+        `Channel.closed`.
+        """
         self._fault = fault
 
     def close(self) -> None:
-        """Close it once all written data is sent."""
+        """Close the connection once all written data is sent."""
         if self.state is not ConnectionState.CLOSING:
-            self._ours = True
+            self._ended_deliberately = True
             self._end()
             self.transport.loseConnection()
 
     def abort(self) -> None:
-        """Close it immediately, after a fault of the other side or of the network."""
+        """
+        Close the connection immediately, after a fault of the other side or of the
+        network.
+        """
         if self.state is not ConnectionState.CLOSING:
             self._end()
         self.transport.abortConnection()
@@ -288,43 +329,52 @@ class PeerConnection(FrameProtocol):
         """Send a final frame, and let the other side close the connection."""
         if self.state is not ConnectionState.CLOSING:
             self.send_frame(kind, body)
-            self._ours = True
+            self._ended_deliberately = True
             self._end()
 
     def refuse(self, refusal: Refusal) -> None:
-        """Refuse the other side, with the reason."""
+        """Send `refusal` to the other side as the connection's final frame."""
         if self.state is not ConnectionState.CLOSING:
             self.note(f"refused: {refusal.text}")
             self.part(FrameType.REFUSE, encode_refusal(refusal))
 
     def protocol_broken(self, error: ProtocolError) -> None:
-        """Abort the connection."""
+        """Abort the connection, because the other side has violated the protocol."""
         self.note(f"it broke the protocol: {error.reason}")
         self.abort()
 
     def open(self, mine: Hello, theirs: Hello) -> None:
-        """The handshake is done: accept all frames from now on."""
+        """
+        Complete the handshake: fix the protocol version, allow frames of full size, and
+        notify the channel.
+        """
         version = negotiate(mine, theirs)
         assert version is not None, "a peer without a common version is refused"
         assert self._channel is not None, "an open connection has a channel"
         self.version = version
         self.state = ConnectionState.OPEN
+        # Only now, so that an unknown client cannot make this member buffer a large
+        # frame.
         self.parser.max_body = MAX_FRAME_BYTES
         self._channel.opened(self)
 
     def _end(self) -> None:
-        """Ignore further input, and let written data be sent."""
+        """
+        Enter the closing state, in which input is ignored and written data is still
+        sent.
+        """
         self.state = ConnectionState.CLOSING
         self.finished = True
         self._deadline = self._owner.now() + self._owner.settings.close_seconds
         self.transport.unregisterProducer()  # type: ignore[attr-defined]
         if self.held:
+            # Read again, or the other side's close would go unnoticed.
             self.transport.resumeProducing()  # type: ignore[attr-defined]
 
 
 class DialledConnection(PeerConnection):
     """
-    A connection that this node made.
+    A connection that this member opened to another member.
 
     @ivar target: the id of the member that was dialled.
     """
@@ -337,13 +387,16 @@ class DialledConnection(PeerConnection):
         self._purpose = purpose
 
     def connectionMade(self) -> None:
-        """Send a HELLO first."""
+        """Start the handshake by sending this member's HELLO."""
         super().connectionMade()
         self._mine = self._owner.greeting(self.target, self._purpose)
         self.send_frame(FrameType.HELLO, encode_hello(self._mine))
 
     def greeted(self, theirs: Hello) -> None:
-        """The response must come from the member that was dialled."""
+        """
+        Open the connection if the HELLO comes from the member that was dialled and the
+        owner accepts it.
+        """
         responder = theirs.identity.node_id
         if responder != self.target:
             raise ProtocolError(f"it answers as member {responder}")
@@ -355,12 +408,18 @@ class DialledConnection(PeerConnection):
             self.open(self._mine, theirs)
 
     def refused(self, refusal: Refusal) -> None:
-        """Act upon the refusal: it comes from an address in the membership."""
+        """
+        Close the connection and pass the refusal to the owner, which can trust it
+        because this member chose the address.
+        """
         super().refused(refusal)
         self._owner.refused(self.target, refusal)
 
     def protocol_broken(self, error: ProtocolError) -> None:
-        """Explain the most common cause."""
+        """
+        Abort the connection.  If the first response is not a frame, report that the
+        peer URL probably names a wrong port.
+        """
         if self.state is ConnectionState.GREETING and isinstance(error, FrameTooLong):
             error = ProtocolError(
                 "the other side is not a kvdb peer: check that its peer URL is not the"
@@ -370,22 +429,34 @@ class DialledConnection(PeerConnection):
 
 
 class AcceptedConnection(PeerConnection):
-    """A connection made by a peer, or by another program."""
+    """
+    An incoming connection on the peer port, from another member or from any other
+    program.
+    """
 
     @property
     def who(self) -> str:
-        """The other side and its address, for the log."""
+        """
+        A description of the connecting peer for the log: its address, and its member id
+        if known.
+        """
         if self.hello is None:
             return self.host
         return f"member {self.hello.identity.node_id} at {self.host}"
 
     def note(self, fault: str) -> None:
-        """Log it too: before the handshake there is no channel to notify."""
+        """
+        Record why the connection is ending, and log the reason, since before the
+        handshake no channel exists to report it.
+        """
         super().note(fault)
         self._owner.warn(self.who, fault)
 
     def greeted(self, theirs: Hello) -> None:
-        """Respond with a HELLO, or refuse."""
+        """
+        Check the connecting peer's HELLO, and respond with this member's HELLO or with
+        a refusal.
+        """
         self.hello = theirs
         mine = self._owner.greeting(theirs.identity.node_id, theirs.purpose)
         # Verify first: `judge` may learn the cluster id from the peer.
@@ -399,15 +470,19 @@ class AcceptedConnection(PeerConnection):
 
     def refused(self, refusal: Refusal) -> None:
         """
-        Only log it: any program that finds this port could send that, and a node stops
-        when it learns that it was removed.
+        Log a refusal and close the connection, without notifying the owner.  Any
+        program that finds the peer port could send a refusal, and a member stops when
+        it believes that it was removed.
         """
         if self.state is ConnectionState.GREETING:
             raise ProtocolError("a REFUSE frame before a HELLO")
         super().refused(refusal)
 
     def protocol_broken(self, error: ProtocolError) -> None:
-        """Respond to HTTP clients in HTTP."""
+        """
+        End the connection after a protocol error.  A client whose first bytes are not a
+        frame gets an HTTP error that explains what the port is for.
+        """
         if self.state is ConnectionState.GREETING and isinstance(error, FrameTooLong):
             self.note(
                 "it speaks TLS, and this member's peer URL is not https://"
@@ -415,14 +490,17 @@ class AcceptedConnection(PeerConnection):
                 else "it is not a kvdb peer; sent an HTTP error"
             )
             self.transport.write(NOT_A_PEER_RESPONSE)
-            self._ours = True
+            self._ended_deliberately = True
             self._end()
         else:
             super().protocol_broken(error)
 
 
 class QuietFactory(Factory):
-    """A factory that logs nothing.  If `build` returns None, the socket is closed."""
+    """
+    A Twisted factory that creates protocols with `build` and logs nothing.  If `build`
+    returns None, the socket is closed.
+    """
 
     noisy = False
 

@@ -1,5 +1,5 @@
 """
-Tells a copy of a running member from that member after a restart.
+Distinguishes a copy of a running member from that member after a restart.
 
 Both have the member's data directory with one more start (`kvdb.wal.starts`).  If the
 copy were admitted, the original would be refused from then on, as the older one.
@@ -10,7 +10,8 @@ Rules:
 * an open connection proves nothing: a machine that lost its power closes none.  So the
   member is dialled anew.  If the connected start responds, it has run at the same time
   as the newcomer, which is then refused for good;
-* if the newcomer responds, or the connected start falls silent, it is judged as usual.
+* if the newcomer responds, or the connected start falls silent, the newcomer is
+  checked like any other peer.
 """
 
 from __future__ import annotations
@@ -26,46 +27,57 @@ from kvdb.peer.handshake import MemberIdentity, Refusal, RefusalCode
 from kvdb.wal.starts import Start
 
 MAX_COPIES: Final = 256
-"""Starts of copies that are remembered."""
+"""
+The most refused copies of members that are remembered; the oldest is forgotten first.
+"""
 
 
 @define(slots=True, eq=False)
 class Probe:
-    """A `Channel` for nothing but its handshake, which tells who responds."""
+    """
+    A `Channel` that only completes the handshake, to find out which process responds at
+    a member's URL.
+    """
 
-    _responded: Callable[[MemberIdentity], None]
-    _ended: Callable[[], None]
+    _on_response: Callable[[MemberIdentity], None]
+    _on_close: Callable[[], None]
 
     def opened(self, connection: PeerConnection) -> None:
         assert connection.hello is not None, "it was greeted"
         connection.close()
-        self._responded(connection.hello.identity)
+        self._on_response(connection.hello.identity)
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """There are none."""
+        """Ignore the frame: a probe closes its connection right after the handshake."""
 
     def tick(self, now: float) -> None:
-        """Nothing to do."""
+        """Do nothing: a probe has no periodic work."""
 
     def closed(self, reason: str, ours: bool) -> None:
-        self._ended()
+        self._on_close()
 
 
 @define(slots=True, eq=False)
 class Copies:
     """
-    @ivar connections: all of this node.
-    @ivar dial: connects a probe to a member; closes it if that fails.
+    Refuses a process that runs on a copy of a connected member's data directory.
+
+    @ivar connections: all peer connections of this member.
+    @ivar dial: connects a probe to a member, and closes the probe if that fails.
     """
 
     connections: Collection[PeerConnection]
     dial: Callable[[int, Probe], None]
     _refused: dict[Start, Refusal] = field(factory=dict)
-    _probed: set[int] = field(factory=set)
+    _probes_in_flight: set[int] = field(factory=set)
 
     def judge(self, peer: MemberIdentity, host: str) -> Refusal | None:
-        """Why a peer that has dialled from `host` is refused; None if it is not."""
+        """
+        Refuse a peer that dialled from `host` if it is a known copy, or if another
+        process with its data directory is still connected; otherwise return None.
+        """
         start, node = peer.starts.newest, peer.node_id
+        # Earlier releases send no starts, so their copies cannot be recognized.
         if start is None:
             return None
         if start in self._refused:
@@ -73,11 +85,11 @@ class Copies:
         connected = self._connected(peer)
         if not connected or start in connected.values():
             return None
-        if node not in self._probed:
-            self._probed.add(node)
+        if node not in self._probes_in_flight:
+            self._probes_in_flight.add(node)
             probe = Probe(
-                lambda found: self._responded(found, start, host),
-                lambda: self._probed.discard(node),
+                lambda found: self._on_response(found, start, host),
+                lambda: self._probes_in_flight.discard(node),
             )
             self.dial(node, probe)
         return Refusal(
@@ -87,7 +99,10 @@ class Copies:
         )
 
     def _connected(self, peer: MemberIdentity) -> dict[PeerConnection, Start | None]:
-        """The open connections with that data directory, and their starts."""
+        """
+        The open connections from processes with the member id and data directory of
+        `peer`, each with the start that its process reported.
+        """
         return {
             one: one.hello.identity.starts.newest
             for one in self.connections
@@ -97,11 +112,14 @@ class Copies:
             and one.hello.identity.instance_id == peer.instance_id
         }
 
-    def _responded(self, found: MemberIdentity, newcomer: Start, host: str) -> None:
+    def _on_response(self, found: MemberIdentity, newcomer: Start, host: str) -> None:
         running = found.starts.newest
         for connection, start in self._connected(found).items():
+            # Another start now responds at the member's URL, so this connection is left
+            # over from a process that is gone.
             if start != running:
                 connection.abort()
+        # The responder is the newcomer or a later start of it: a restart, not a copy.
         if found.starts.remembers(newcomer):
             return
         self._refused[newcomer] = Refusal(

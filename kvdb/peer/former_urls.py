@@ -23,8 +23,11 @@ from kvdb.wal.moves import InvalidMoves, Move, MovesFile
 @define(slots=True, eq=False)
 class FormerURLs:
     """
-    @ivar file: keeps them; None for nowhere.
-    @ivar failed: gets the errors of its disk.
+    Remembers the previous peer URL of each member whose URL has changed, until the
+    member is reached at the new one.
+
+    @ivar file: stores the former URLs across restarts; None keeps them only in memory.
+    @ivar failed: is called with errors from writing the file.
     """
 
     file: MovesFile | None = None
@@ -37,22 +40,31 @@ class FormerURLs:
                 self._moves = self.file.read()
 
     def of(self, node: int) -> tuple[str, ...]:
-        """The former URL of a member, if it has one."""
+        """
+        The former peer URLs at which member `node` may still listen; empty if there are
+        none.
+        """
         return self._moves[node].old if node in self._moves else ()
 
     def changed(self, before: Mapping[int, str], urls: Mapping[int, str]) -> None:
-        """The members had other URLs, or the same."""
+        """
+        Remember the old URL of each member whose URL differs between `before` and
+        `urls`, and forget members that are gone.
+        """
         moves = {node: move for node, move in self._moves.items() if node in urls}
         for node, url in urls.items():
             if before.get(node, url) != url:
                 moves[node] = Move(self.of(node) or (before[node],), url)
-        self._keep(moves)
+        self._save(moves)
 
     def reached(self, node: int) -> None:
-        """A member was reached at its URL."""
-        self._keep({n: move for n, move in self._moves.items() if n != node})
+        """
+        Forget the former URL of member `node`, which has been reached at its current
+        URL.
+        """
+        self._save({n: move for n, move in self._moves.items() if n != node})
 
-    def _keep(self, moves: dict[int, Move]) -> None:
+    def _save(self, moves: dict[int, Move]) -> None:
         before, self._moves = self._moves, moves
         if self.file is None or moves == before:
             return
@@ -62,7 +74,7 @@ class FormerURLs:
             else:
                 self.file.remove()
         except DiskFull:
-            pass  # they are known until a restart
+            pass  # The URLs are only hints, and stay in memory until a restart.
         except Exception:
             # Called by connections, which cannot handle the error.
             self.failed(Failure())

@@ -30,17 +30,28 @@ from kvdb.immediate_write import write
 HEADER: Final = struct.Struct(">IBI")
 
 MAX_FRAME_BYTES: Final = 17 * 2**20
-"""The longest body: one entry of 16 MiB, and the data around it."""
+"""
+The maximum size of a frame's body: enough for one entry of 16 MiB and the message
+around it.
+"""
 
 MAX_HELLO_BYTES: Final = 4096
-"""The longest body before the other side is known to be a member."""
+"""
+The maximum size of a frame's body until the handshake has shown that the other side is
+a member.
+"""
 
 _TLS_HANDSHAKE: Final = 0x1603
-"""The first bytes of a TLS handshake (RFC 8446, section 5.1): no frame is that long."""
+"""
+The first two bytes of a TLS handshake (RFC 8446, section 5.1).  No valid frame starts
+with them, because its length would exceed the limit.
+"""
 
 
 class FrameType(enum.IntEnum):
-    """The types of frames; the numbers are those on the wire."""
+    """
+    The types of frames between members.  The values are the numbers sent on the wire.
+    """
 
     HELLO = 1
     REFUSE = 2
@@ -55,7 +66,7 @@ class FrameType(enum.IntEnum):
 
 class ProtocolError(Exception):
     """
-    The other side violated the protocol.
+    The other side of a peer connection violated the protocol between members.
 
     @ivar reason: what was wrong, for the log.
     """
@@ -69,7 +80,8 @@ class FrameTooLong(ProtocolError):
     """
     A frame's header announces a body longer than the limit.
 
-    @ivar is_tls: it is the beginning of a TLS handshake.
+    @ivar is_tls: whether the supposed header is really the beginning of a TLS
+        handshake.
     """
 
     def __init__(self, length: int, limit: int) -> None:
@@ -80,11 +92,16 @@ class FrameTooLong(ProtocolError):
 _TYPES: Final = {
     int(kind): (kind, cast(int, value(bytes([kind])))) for kind in FrameType
 }
-"""Each type by its number, with the checksum of the type byte."""
+"""
+Each `FrameType` by its number, with the CRC-32C of the type byte, from which a frame's
+checksum continues.
+"""
 
 
 def encode_frame(kind: FrameType, body: bytes = b"") -> bytes:
     """
+    Encode a frame: a header with length, type and checksum, followed by `body`.
+
     @raise ValueError: the body is longer than `MAX_FRAME_BYTES`.
     """
     if len(body) > MAX_FRAME_BYTES:
@@ -108,10 +125,10 @@ class FrameParser:
         self._offset = 0
 
     def feed(self, data: bytes) -> None:
-        """Add received data."""
+        """Add received bytes to the buffer from which `next` takes frames."""
         buffer = self._buffer
         if self._offset == len(buffer):
-            self._buffer = data
+            self._buffer = data  # for speed: nothing is left over, so copy nothing
         elif isinstance(buffer, bytearray):
             del buffer[: self._offset]
             buffer += data
@@ -131,6 +148,7 @@ class FrameParser:
         if len(buffer) < start:
             return None
         length, number, checksum = HEADER.unpack_from(buffer, self._offset)
+        # Refuse before the body arrives, so that a false length cannot fill memory.
         if length > self.max_body:
             raise FrameTooLong(length, self.max_body)
         end = start + length
@@ -148,10 +166,10 @@ class FrameParser:
 
 class FrameProtocol(Protocol):
     """
-    Frames over a transport.
+    A Twisted protocol that sends and receives checksummed frames.
 
-    @ivar finished: received data is ignored.
-    @ivar held: frames wait, and no more data is read, until `release`.
+    @ivar finished: whether further received data is ignored.
+    @ivar held: whether reading and the delivery of frames are paused until `release`.
     """
 
     transport: ITCPTransport
@@ -168,31 +186,37 @@ class FrameProtocol(Protocol):
             self._deliver()
 
     def hold(self) -> None:
-        """Deliver no frame until `release`; the other side will wait."""
+        """
+        Stop reading and delivering frames until `release`, so that TCP slows the sender
+        down.
+        """
         self.held = True
         self.transport.pauseProducing()  # type: ignore[attr-defined]
 
     def release(self) -> None:
-        """Undo `hold`."""
+        """Resume reading and delivering frames after `hold`."""
         if self.held and not self.finished:
             self.held = False
             self.transport.resumeProducing()  # type: ignore[attr-defined]
             self._deliver()
 
     def send_frame(self, kind: FrameType, body: bytes = b"") -> None:
-        """Send one frame."""
+        """Encode one frame and write it to the transport."""
         write(self.transport, encode_frame(kind, body))
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
         """
-        A whole frame with a valid checksum was received.
+        Handle a whole frame whose checksum is valid.  Subclasses implement this method.
 
-        @raise ProtocolError: it is not allowed now.
+        @raise ProtocolError: the frame is not allowed now.
         """
         raise NotImplementedError
 
     def protocol_broken(self, error: ProtocolError) -> None:
-        """The other side violated the protocol: close the connection."""
+        """
+        Close the connection, because the other side has violated the protocol.
+        Subclasses implement this method.
+        """
         raise NotImplementedError
 
     def _deliver(self) -> None:

@@ -2,7 +2,7 @@
 The handshake: the first frame in each direction, and the reasons for a refusal.
 
 The side that dialled sends a `Hello`; the other responds with its own, or with
-a `Refusal`.  The side that dialled may refuse the response likewise.  The layouts of
+a `Refusal`.  The side that dialled may in turn refuse the response.  The layouts of
 both are in docs/internals/protocol.md.
 
 Rules:
@@ -43,10 +43,10 @@ from kvdb.wal.starts import (
 PEER_MAGIC: Final = b"kvdbpeer"
 
 NO_CLUSTER: Final = 0
-"""The cluster id of a joining node that has not learned its cluster's."""
+"""The cluster id that a joining member uses until it has learned the real one."""
 
 MAX_REFUSAL_BYTES: Final = 1024
-"""The longest text of a refusal; the rest is cut off."""
+"""The maximum size of a refusal's text on the wire; longer text is cut off."""
 
 NOT_A_PEER_TEXT: Final = (
     b"This is the port on which the members of a kvdb cluster talk to each"
@@ -60,14 +60,17 @@ NOT_A_PEER_RESPONSE: Final = (
     b"Connection: close\r\n"
     b"\r\n%b" % (len(NOT_A_PEER_TEXT), NOT_A_PEER_TEXT)
 )
-"""The response to HTTP clients."""
+"""The HTTP 400 response for a client that connects to the peer port by mistake."""
 
 _HELLO: Final = struct.Struct(">8sHHQQQQBH")
 _REFUSAL: Final = struct.Struct(">HH")
 
 
 class Purpose(enum.IntEnum):
-    """What a connection is for; the numbers are those on the wire."""
+    """
+    Whether a peer connection carries Raft messages or a snapshot.  The values are the
+    numbers sent on the wire.
+    """
 
     MESSAGES = 1
     SNAPSHOT = 2
@@ -77,7 +80,10 @@ class RefusalCode(enum.IntEnum):
     """Why a peer is refused; the numbers are those on the wire."""
 
     OTHER = 0
-    """A reason of a later version: only its text is known here."""
+    """
+    A reason for refusal that only a later release knows; the refusal's text explains
+    it.
+    """
     WRONG_CLUSTER = 1
     UNKNOWN_MEMBER = 2
     REMOVED_MEMBER = 3
@@ -92,7 +98,7 @@ class RefusalCode(enum.IntEnum):
 @frozen(slots=True)
 class Refusal:
     """
-    Why a peer is refused.
+    The reason why a member refuses a connection with a peer.
 
     @ivar text: the reason and the remedy, as an error message.
     """
@@ -104,12 +110,13 @@ class Refusal:
 @frozen(slots=True)
 class MemberIdentity:
     """
-    How a node identifies itself.
+    How a member identifies itself in the handshake.
 
-    @ivar cluster_id: `NO_CLUSTER` while it is joining.
-    @ivar url: where its peers reach it.
-    @ivar starts: those of its data directory; empty from a release that does not send
-        them.
+    @ivar cluster_id: the id of the member's cluster; `NO_CLUSTER` while the member is
+        joining.
+    @ivar url: the peer URL at which the member listens.
+    @ivar starts: the starts recorded in the member's data directory; empty from a
+        release that does not send them.
     """
 
     node_id: int
@@ -121,7 +128,10 @@ class MemberIdentity:
 
 @frozen(slots=True)
 class Hello:
-    """The first frame in each direction: `identity` is its sender's."""
+    """
+    The first frame that each side of a peer connection sends: the sender's identity,
+    the member it wants to reach, and the protocol versions it speaks.
+    """
 
     identity: MemberIdentity
     target: int
@@ -131,11 +141,11 @@ class Hello:
 
 
 class PeerPolicy(Protocol):
-    """Decides which peers this node accepts."""
+    """Decides which peers this member accepts connections with."""
 
     def judge(self, hello: Hello) -> Refusal | None:
         """
-        Why the peer that sent `hello` is refused; None admits it.
+        Check the peer that sent `hello`; return a `Refusal`, or None to admit the peer.
 
         Called at every handshake, on both sides, and again for every open connection
         when the membership changes.
@@ -143,7 +153,11 @@ class PeerPolicy(Protocol):
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """@raise ValueError: the sender's URL is too long."""
+    """
+    Encode the body of a HELLO frame.
+
+    @raise ValueError: the sender's URL is too long.
+    """
     identity = hello.identity
     url = identity.url.encode("ascii")
     if len(url) > MAX_URL_BYTES:
@@ -164,7 +178,11 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(body: bytes) -> Hello:
-    """@raise ProtocolError: it is invalid."""
+    """
+    Decode the body of a HELLO frame.
+
+    @raise ProtocolError: the body is invalid.
+    """
     if not body.startswith(PEER_MAGIC):
         raise ProtocolError("a HELLO without the magic number of kvdb peers")
     if len(body) < _HELLO.size:
@@ -187,6 +205,7 @@ def decode_hello(body: bytes) -> Hello:
     if len(encoded) < length:
         raise ProtocolError("a HELLO with a truncated URL")
     starts = Starts()
+    # Releases that speak only earlier versions end their HELLO after the URL.
     if high >= STARTS_VERSION:
         try:
             starts = decode_starts(body[_HELLO.size + length :])
@@ -197,33 +216,41 @@ def decode_hello(body: bytes) -> Hello:
 
 
 def encode_refusal(refusal: Refusal) -> bytes:
-    """The body of a REFUSE frame."""
+    """Encode the body of a REFUSE frame."""
     text = refusal.text.encode()[:MAX_REFUSAL_BYTES]
     return _REFUSAL.pack(refusal.code, len(text)) + text
 
 
 def decode_refusal(body: bytes) -> Refusal:
-    """@raise ProtocolError: it is truncated or too long."""
+    """
+    Decode the body of a REFUSE frame.
+
+    @raise ProtocolError: the body is truncated, or its text is too long.
+    """
     if len(body) < _REFUSAL.size:
         raise ProtocolError(f"a REFUSE of {len(body)} bytes")
     number, length = _REFUSAL.unpack_from(body)
     text = body[_REFUSAL.size :][:length]
     if len(text) < length or length > MAX_REFUSAL_BYTES:
         raise ProtocolError(f"a REFUSE with a text of {length} bytes")
+    # A later release may send a code that is unknown here; its text still helps.
     known = number in RefusalCode._value2member_map_
     code = RefusalCode(number) if known else RefusalCode.OTHER
     return Refusal(code, text.decode("utf-8", "replace"))
 
 
 def negotiate(mine: Hello, theirs: Hello) -> int | None:
-    """The highest version that both sides support, or None."""
+    """The highest protocol version that both sides of a handshake support, or None."""
     version = min(mine.max_version, theirs.max_version)
     low = max(mine.min_version, theirs.min_version)
     return version if version >= low else None
 
 
 def version_refusal(mine: Hello, theirs: Hello) -> Refusal:
-    """The refusal of a peer with which `negotiate` finds no version."""
+    """
+    Create the refusal for a peer that has no protocol version in common with this
+    member.
+    """
     return Refusal(
         RefusalCode.UNSUPPORTED_VERSION,
         f"member {mine.identity.node_id} speaks peer protocol versions"
@@ -241,7 +268,8 @@ def admit(
     starts: Mapping[int, PeerStart],
 ) -> Refusal | None:
     """
-    The rules by which a node with a known membership admits peers.
+    Check a peer's HELLO against the known membership; return a `Refusal`, or None to
+    admit the peer.
 
     A node id that is neither a member here nor removed is admitted if it knows the
     cluster's id: it has that from a member, so this node is the one that is behind, and
@@ -262,16 +290,20 @@ def admit(
         return _removed_member(peer)
     if peer.node_id not in instances:
         return _unknown_member(peer) if peer.cluster_id == NO_CLUSTER else None
+    # A member with a new data directory has forgotten its votes, and could vote twice
+    # in one term.
     if instances[peer.node_id] not in (NO_INSTANCE, peer.instance_id):
         return _wrong_instance(peer)
-    met = starts.get(peer.node_id)
+    # An older copy of the directory has lost votes and acknowledged entries too. A peer
+    # of an earlier release sends no starts, and cannot be checked.
+    last_seen = starts.get(peer.node_id)
     if (
-        met is not None
-        and met.instance_id == peer.instance_id
+        last_seen is not None
+        and last_seen.instance_id == peer.instance_id
         and peer.starts.count
-        and not peer.starts.remembers(met.start)
+        and not peer.starts.remembers(last_seen.start)
     ):
-        return _rolled_back(peer, local, met)
+        return _rolled_back(peer, local, last_seen)
     return None
 
 
@@ -323,14 +355,14 @@ def _wrong_instance(peer: MemberIdentity) -> Refusal:
 
 
 def _rolled_back(
-    peer: MemberIdentity, local: MemberIdentity, met: PeerStart
+    peer: MemberIdentity, local: MemberIdentity, last_seen: PeerStart
 ) -> Refusal:
     return Refusal(
         RefusalCode.ROLLED_BACK,
         f"the data directory of member {peer.node_id} is an older copy of itself:"
-        f" member {local.node_id} has seen its start {met.start.number}, which is not"
-        " recorded there.  Votes and writes that it acknowledged since are lost, so"
-        " it cannot rejoin: start it with its original directory, or remove it"
+        f" member {local.node_id} has seen its start {last_seen.start.number},"
+        " which is not recorded there.  Votes and writes that it acknowledged since are"
+        " lost, so it cannot rejoin: start it with its original directory, or remove it"
         f" (DELETE /{peer.node_id}), add it under a new id (POST /ID with the body"
         f" {peer.url}) and start it with that --id, --join and an empty --data-dir",
     )

@@ -61,18 +61,25 @@ from kvdb.store.releases import JUDGED_VERSION, REPORT_VERSION
 from kvdb.telemetry.histogram import Histogram
 
 BULK: Final = frozenset({MessageType.APP, MessageType.PROP})
-"""Messages that carry entries.  Appends without entries are included, so that appends
-stay in order."""
+"""
+The message types that carry entries, and are queued behind all other messages.  Appends
+without entries are included, so that appends stay in order.
+"""
 
 FORWARDED: Final = frozenset(
     {MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER}
 )
-"""Requests that a follower forwards to its leader unchanged: they name the original
-sender, or the next leader."""
+"""
+The message types that a follower forwards to its leader unchanged.  Their `from_` names
+the original sender or the next leader, so it may differ from the connection's peer.
+"""
 
 
 def _comparable(report: MemberReport, connection: PeerConnection) -> MemberReport:
-    """Remove the hashes if the two members compute them differently."""
+    """
+    Return `report` without its state hashes if the peer's protocol version computes
+    them differently, since they would falsely show a divergence.
+    """
     return (
         report if connection.version >= JUDGED_VERSION else evolve(report, windows=())
     )
@@ -84,7 +91,7 @@ def back_off(attempts: int, first: float, most: float, random: Random) -> float:
 
     @param attempts: failures since the last established connection.
     @param first: the longest delay before the first attempt.
-    @param most: the maximum that it grows to.
+    @param most: the limit to which the delay grows.
     """
     longest = min(most, first * float(2 ** min(attempts, 30)))
     return longest * (0.5 + random.random() / 2)
@@ -92,9 +99,10 @@ def back_off(attempts: int, first: float, most: float, random: Random) -> float:
 
 class _Queue:
     """
-    Frames that wait to be written: one of any size, or several within the bound.
+    Frames that wait to be written to a member: one of any size, or several within
+    `max_bytes`.
 
-    @ivar size_bytes: of their bodies.
+    @ivar size_bytes: the total size of the queued frames' bodies.
     """
 
     def __init__(self, max_bytes: int) -> None:
@@ -114,7 +122,7 @@ class _Queue:
         return True
 
     def get(self) -> tuple[bytes, int]:
-        """Remove and return the oldest frame."""
+        """Remove the oldest frame; return its body and the number of messages in it."""
         body, count = self._frames.popleft()
         self.size_bytes -= len(body)
         return body, count
@@ -128,7 +136,7 @@ class _Queue:
 
 
 class LinkOwner(Owner, Protocol):
-    """What a link requires from its creator."""
+    """What a `Link` requires from the service that created it."""
 
     clock: IReactorTime
     random: Random
@@ -136,40 +144,50 @@ class LinkOwner(Owner, Protocol):
     former_urls: FormerURLs
 
     def report(self) -> MemberReport:
-        """This node's report."""
+        """The status report that this member sends to its peers."""
 
     def link_opened(self, link: Link) -> None:
-        """Messages can be sent."""
+        """Handle the opening of `link`, over which messages can now be sent."""
 
     def link_has_room(self, link: Link) -> None:
-        """The queues are empty, and the transport accepts more."""
+        """
+        Handle the end of congestion on `link`: its queues are empty, and its transport
+        accepts data again.
+        """
 
     def link_lost(self, link: Link) -> None:
-        """The open connection was lost, and not closed by this node."""
+        """
+        Handle the failure of the open connection of `link`, in which messages may have
+        been lost.
+        """
 
     def nobody_listens(self, link: Link) -> None:
-        """That member's machine refused a connection."""
+        """
+        Handle a TCP connection refusal from the machine of the member that `link`
+        dials.
+        """
 
     def dropped(self, link: Link) -> None:
-        """Messages to that member were dropped."""
+        """Handle the dropping of messages that `link` could neither send nor queue."""
 
 
 @implementer(IPushProducer)
 class Link:
     """
-    The connection to one member.
+    The outgoing connection over which this member sends messages to one other member.
+    It is dialled again whenever it is lost.
 
     @ivar node_id: the member's id.
-    @ivar url: its URL in the membership, where it is dialled.
-    @ivar other_url: where it says that it listens, while it is connected to this node;
-        dialled by turns with `url`, at which it may listen from its next start, and
-        with its former URL.
-    @ivar dialled_url: where it was dialled last.
+    @ivar url: the member's URL in the membership.
+    @ivar other_url: the URL that the member announced on its own connection to this
+        member, while that lasts.  Attempts to dial alternate between `url`, this URL
+        and the member's former URL.
+    @ivar dialled_url: the URL of the latest attempt to dial.
     @ivar version: the protocol version last negotiated with that member, on a
         connection in either direction; 0 if none was.
-    @ivar messages_sent: total number given to the transport.
-    @ivar messages_dropped: total number dropped.
-    @ivar bytes_sent: total size of the bodies of their frames.
+    @ivar messages_sent: the total number of messages given to the transport.
+    @ivar messages_dropped: the total number of messages dropped.
+    @ivar bytes_sent: the total size of the bodies of the message frames sent.
     """
 
     def __init__(self, owner: LinkOwner, node_id: int, url: str) -> None:
@@ -188,30 +206,36 @@ class Link:
         self._stopped = False
         self._attempts = 0
         self._opened_at = 0.0
-        self._open: PeerConnection | None = None
+        self._open_connection: PeerConnection | None = None
         self._dialled: PeerConnection | None = None
         self._connecting: Deferred[IProtocol] | None = None
         self._retry: IDelayedCall | None = None
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that wait to be written."""
+        """The bytes of messages that wait in this link's queues to be written."""
         return self._control.size_bytes + self._bulk.size_bytes
 
     @property
     def is_open(self) -> bool:
-        """Whether messages can be sent now."""
-        return self._open is not None and self._open.state is ConnectionState.OPEN
+        """
+        Whether the link is connected and past its handshake, so that messages can be
+        sent.
+        """
+        return (
+            self._open_connection is not None
+            and self._open_connection.state is ConnectionState.OPEN
+        )
 
     @property
     def round_trip_seconds(self) -> float | None:
         """The round-trip time to the member; None if unknown."""
-        if self._open is None:
+        if self._open_connection is None:
             return None
-        return round_trip_seconds(self._open.transport)
+        return round_trip_seconds(self._open_connection.transport)
 
     def start(self) -> None:
-        """Dial, and dial again whenever the connection is lost."""
+        """Dial the member, and dial again whenever the connection is lost."""
         self._dial()
 
     def stop(self) -> None:
@@ -226,24 +250,29 @@ class Link:
             self._connecting.cancel()
 
     def hurry(self) -> None:
-        """The member is known to run: dial it without delay."""
+        """Dial the member at once if the link is waiting to retry."""
         if self._retry is not None:
             self._retry.reset(0)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Write `messages`, or queue them, or drop them."""
+        """
+        Send `messages` to the member.  They are queued if the transport is full, and
+        dropped if the queue is full too or the link is not open.
+        """
         if not self.is_open:
             self._drop(len(messages))
             return
         if self._paused:
-            self._put(self._control, [m for m in messages if m.type not in BULK])
-            self._put(self._bulk, [m for m in messages if m.type in BULK])
+            self._enqueue(self._control, [m for m in messages if m.type not in BULK])
+            self._enqueue(self._bulk, [m for m in messages if m.type in BULK])
             return
         written = 0
         for body, count in encode_frames(messages):
             self._write(body, count)
             written += count
             if self._paused:
+                # The transport filled up midway. Queue the rest, so that memory stays
+                # bounded and heartbeats can overtake entries.
                 if written < len(messages):
                     self.send(messages[written:])
                 return
@@ -258,7 +287,7 @@ class Link:
             self._write(body, count)
         return True
 
-    def _put(self, queue: _Queue, messages: Sequence[Message]) -> None:
+    def _enqueue(self, queue: _Queue, messages: Sequence[Message]) -> None:
         left = len(messages)
         for body, count in encode_frames(messages):
             if not queue.put(body, count):
@@ -267,11 +296,14 @@ class Link:
             left -= count
 
     def pauseProducing(self) -> None:
-        """The transport's buffer is full."""
+        """Queue further messages, because the transport's buffer is full."""
         self._paused = True
 
     def resumeProducing(self) -> None:
-        """The transport has written its buffer."""
+        """
+        Write queued messages, those without entries first, because the transport
+        accepts data again.
+        """
         self._paused = False
         while not self._paused:
             if self._control:
@@ -283,11 +315,13 @@ class Link:
                 return
 
     def stopProducing(self) -> None:
-        """The transport is gone; `closed` follows."""
+        """
+        Do nothing when the transport goes away: `closed` is called next, and cleans up.
+        """
 
     def opened(self, connection: PeerConnection) -> None:
-        """The handshake is done."""
-        self._open = connection
+        """Start sending over `connection`, whose handshake has succeeded."""
+        self._open_connection = connection
         self.version = connection.version
         self._opened_at = self._owner.now()
         connection.transport.registerProducer(  # type: ignore[attr-defined]
@@ -297,41 +331,58 @@ class Link:
         self._send_report()
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """@raise ProtocolError: always; messages arrive on another connection."""
+        """
+        Reject any frame: a link only sends, and the member's messages arrive on another
+        connection.
+
+        @raise ProtocolError: always.
+        """
         raise ProtocolError(f"a {kind.name} frame in the wrong direction")
 
     def tick(self, now: float) -> None:
-        """Send a report."""
+        """Send this member's periodic status report to the peer."""
         self._send_report()
 
     def closed(self, reason: str, ours: bool) -> None:
-        """Drop the queued messages, and dial again."""
-        was_open = self._open is not None
-        self._dialled = self._open = None
+        """
+        Drop the queued messages and dial again, because the link's connection has
+        closed.
+        """
+        was_open = self._open_connection is not None
+        self._dialled = self._open_connection = None
         self._paused = False
-        waited = self._control.clear() + self._bulk.clear()
-        held = self._owner.now() - self._opened_at
-        did_hold = was_open and held >= self._owner.settings.retry_most_seconds
-        if did_hold:
+        discarded = self._control.clear() + self._bulk.clear()
+        open_seconds = self._owner.now() - self._opened_at
+        was_stable = (
+            was_open and open_seconds >= self._owner.settings.retry_most_seconds
+        )
+        # Only a connection that lasted resets the back-off. Otherwise a peer that
+        # accepts and then closes would be dialled in a tight loop.
+        if was_stable:
             self._attempts = 0
-        self.messages_dropped += waited
+        self.messages_dropped += discarded
         if was_open and not ours:
             self._owner.link_lost(self)
-        self._dial_later(reason, at_once=did_hold)
+        self._dial_later(reason, at_once=was_stable)
 
     def _write(self, body: bytes, count: int) -> None:
-        assert self._open is not None, "frames are written while it is open"
+        assert self._open_connection is not None, "frames are written while it is open"
         self.messages_sent += count
         self.bytes_sent += len(body)
-        self._open.send_frame(FrameType.MESSAGES, body)
+        self._open_connection.send_frame(FrameType.MESSAGES, body)
 
     def _send_report(self) -> None:
         # A peer that does not read has no use for the newest report.
         if self.is_open and not self._paused:
-            assert self._open is not None, "an open link without a connection"
-            if self._open.version >= REPORT_VERSION:
-                report = _comparable(self._owner.report(), self._open)
-                self._open.send_frame(FrameType.REPORT, encode_report(report))
+            assert self._open_connection is not None, (
+                "an open link without a connection"
+            )
+            # An earlier release would treat the unknown frame as a protocol error.
+            if self._open_connection.version >= REPORT_VERSION:
+                report = _comparable(self._owner.report(), self._open_connection)
+                self._open_connection.send_frame(
+                    FrameType.REPORT, encode_report(report)
+                )
 
     def _drop(self, count: int) -> None:
         self.messages_dropped += count
@@ -347,7 +398,7 @@ class Link:
         self.dialled_url = urls[self._attempts % len(urls)]
         try:
             endpoint = self._owner.dial(self.dialled_url)
-        except ValueError as error:  # an earlier release may have accepted it
+        except ValueError as error:  # an invalid URL that an earlier release stored
             self._dial_later(str(error))
             return
         self._connecting = endpoint.connect(QuietFactory(lambda: connection))
@@ -386,7 +437,8 @@ class Link:
 
 class Inbox:
     """
-    The messages that one member sends here.
+    The receiving end of the connection over which one other member sends messages and
+    reports to this member.
 
     @param receive: called with the messages of each frame.
     @param reported: called with that member's reports.
@@ -412,11 +464,16 @@ class Inbox:
         self._lost = lost
 
     def opened(self, connection: PeerConnection) -> None:
-        """The handshake is done."""
+        """Remember the incoming connection, whose handshake has succeeded."""
         self.connection = connection
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """@raise ProtocolError: that member may not send it."""
+        """
+        Decode a frame of messages or a report from the peer, validate it, and deliver
+        its content.
+
+        @raise ProtocolError: the frame is invalid, or the peer may not send it.
+        """
         if kind is FrameType.REPORT:
             assert self.connection is not None, "a frame before the handshake"
             report = _comparable(decode_report(body), self.connection)
@@ -431,17 +488,21 @@ class Inbox:
         self._receive(self.node_id, messages)
 
     def tick(self, now: float) -> None:
-        """Nothing to do."""
+        """Do nothing: an inbox has no periodic work."""
 
     def closed(self, reason: str, ours: bool) -> None:
-        """The connection is gone, or was replaced by a newer one."""
+        """
+        Report that the incoming connection has closed, or was replaced by a newer one.
+        """
         self._lost(self, ours)
 
     def _check(self, message: Message) -> None:
         kind, sender = message.type, message.from_
         if message.to != self._own_id:
             raise ProtocolError(f"a {kind.name} for member {message.to}")
+        # Otherwise one member could vote or acknowledge in the name of another.
         if sender != self.node_id and kind not in FORWARDED:
             raise ProtocolError(f"a {kind.name} in the name of member {sender}")
+        # The core would discard its log for a state that the store never received.
         if kind is MessageType.SNAP:
             raise ProtocolError("a SNAP among messages, without its data")

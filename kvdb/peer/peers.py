@@ -6,7 +6,7 @@ the `Service` that the node uses; its `PeerHandler` is the node.
 
 Rules:
 
-* It decides nothing: its handler knows who may connect and what a message means.
+* `Peers` has no policy: its handler knows who may connect and what a message means.
 * One timer serves all connections.  Time, sockets and randomness are supplied by the
   caller: a simulator supplies its own.
 * A member has one inbox, the newest.
@@ -70,79 +70,102 @@ from kvdb.raft.messages import Message
 from kvdb.telemetry.histogram import Histogram
 
 MAX_HANDSHAKES: Final = 64
-"""Connections whose handshake is not done; with one more, the oldest is closed."""
+"""
+The most incoming peer connections that may be in their handshake at once; one more
+closes the oldest.
+"""
 
 MAX_ACCEPTED: Final = 512
-"""Open connections that others made; more are closed."""
+"""The most incoming connections on the peer port; further ones are closed at once."""
 
 MAX_LINKS: Final = 256
-"""Nodes that are dialled; beyond that, peers that are not members are not dialled
-back."""
+"""
+The number of outgoing links beyond which a peer that is not in the membership is no
+longer dialled back.
+"""
 
 MAX_WARNINGS: Final = 256
-"""Peers whose last logged fault is remembered."""
+"""
+The most peers whose last logged fault is remembered in order to suppress repeated
+warnings.
+"""
 
 Listen = Callable[[IProtocolFactory], IListeningPort]
-"""Makes a factory listen at the node's own peer URL; raises `CannotListenError` if that
-fails."""
+"""
+A function that listens with a factory at this member's own peer URL, or raises
+`CannotListenError`.
+"""
 
 log = Logger(namespace="kvdb.peer")
 
 
 class PeerHandler(PeerPolicy, Protocol):
-    """The node, as its connections see it."""
+    """
+    The callbacks through which `Peers` delivers messages and connection events to the
+    node.
+    """
 
     @property
     def identity(self) -> MemberIdentity:
-        """How the node identifies itself."""
+        """
+        The ids and the URL with which this member identifies itself in handshakes.
+        """
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         """
-        Messages for this node, at least one, in order, from member `sender`.
+        Handle one or more Raft messages from member `sender`, in the order sent.
 
         They have that member's id as their sender, except for those in `FORWARDED`.
         """
 
     def report(self) -> MemberReport:
-        """This node's report; called for each member, each second."""
+        """
+        Create this member's status report.  Called about once a second for each peer.
+        """
 
     def report_received(self, sender: int, report: MemberReport) -> None:
-        """A member's report; arrives about once a second."""
+        """Handle the status report that member `sender` sends about once a second."""
 
     def connected(self, node_id: int) -> None:
-        """Messages to that member are sent from now on."""
+        """
+        Handle a new connection to member `node_id`, to which messages can now be sent.
+        """
 
     def has_room(self, node_id: int) -> None:
         """
-        The connection to that member accepts data again, after its buffer was full.
+        Handle the end of congestion: the connection to member `node_id` accepts data
+        again after its buffer was full.
         """
 
     def process_gone(self, node_id: int) -> None:
         """
-        That member has disconnected, and its port is closed: its process has exited.
-        Called repeatedly while that lasts.
+        Handle the exit of member `node_id`'s process, inferred from its disconnection
+        and its closed port.  Called repeatedly while the port stays closed.
         """
 
     def unreachable(self, node_id: int) -> None:
         """
-        Messages to that member were dropped, or may have been lost.  Called in a later
+        Handle the possible loss of messages to member `node_id`.  Called in a later
         turn than the loss, and once for all losses of a turn.
         """
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
-        """That member refuses this node; called at each attempt."""
+        """
+        Handle member `node_id`'s refusal of this member.  Called at each attempt to
+        connect.
+        """
 
     def cluster_learned(self, cluster_id: int) -> None:
         """
-        This node, which was joining, has connected to a member of its cluster;
-        `identity` must contain the cluster's id when this returns.
+        Adopt the cluster id that this joining member has learned from a peer.
+        `identity` must contain the id when this method returns.
         """
 
     def begin_snapshot(self, message: Message) -> SnapshotSink:
         """
-        A member sends a snapshot, which `message` announces.
+        Return the sink that stores the incoming snapshot which `message` announces.
 
-        @raise SnapshotRefused: it is not accepted.
+        @raise SnapshotRefused: this member does not accept the snapshot.
         """
 
 
@@ -151,12 +174,12 @@ class PeerStatus:
     """
     The state of the connections with one peer.
 
-    @ivar is_member: whether it is in the membership of this node.
-    @ivar is_connected: whether messages to it are sent.
+    @ivar is_member: whether the peer is in the membership known to this member.
+    @ivar is_connected: whether messages can be sent to the peer.
     @ivar queued_bytes: bytes that wait to be written.
     @ivar bytes_sent, bytes_received: total size of message frames.
-    @ivar round_trip_seconds: None if unknown.
-    @ivar round_trips: what that was at each ping.
+    @ivar round_trip_seconds: the current round-trip time; None if unknown.
+    @ivar round_trips: a histogram of the round-trip time, sampled every `ping_seconds`.
     """
 
     url: str
@@ -173,7 +196,8 @@ class PeerStatus:
 
 class Peers(Service):
     """
-    The other members.
+    The service that keeps this member connected to the other members, and carries
+    messages and snapshots between them.
 
     @ivar port: the listening port, while the service runs.
     """
@@ -190,6 +214,8 @@ class Peers(Service):
         former_urls: FormerURLs | None = None,
     ) -> None:
         """
+        Prepare the service, which neither listens nor dials until `startService`.
+
         @param random: randomizes the delays between attempts to connect.
         @param dial: returns the endpoint for a member's URL.
         @param authenticator: verifies the identity of a peer that dialled.
@@ -207,38 +233,39 @@ class Peers(Service):
         self._members: dict[int, str] = {}
         self._links: dict[int, Link] = {}
         self._inboxes: dict[int, Inbox] = {}
-        self._received: dict[int, int] = {}
+        self._earlier_bytes_received: dict[int, int] = {}
         self._connections: dict[PeerConnection, None] = {}
         self._copies = Copies(self._connections, self._probe)
         self._probing: list[Deferred[Any]] = []
         self._unreachable: dict[int, None] = {}
         self._warned: dict[str, str] = {}
-        self._reporting: IDelayedCall | None = None
-        self._ticking: IDelayedCall | None = None
-        self._gone: Deferred[None] | None = None
+        self._unreachable_call: IDelayedCall | None = None
+        self._tick_call: IDelayedCall | None = None
+        self._all_closed: Deferred[None] | None = None
 
     # The service.
 
     def startService(self) -> None:
         """
-        Listen, and dial the members.
+        Listen on the peer port, and dial the other members.
 
-        @raise CannotListenError: as `Listen`; nothing was started.
+        @raise CannotListenError: the peer port cannot be opened; nothing was started.
         """
         self.port = self._listen(QuietFactory(self.accept))
         super().startService()
-        self._ticking = self.clock.callLater(self.settings.ping_seconds, self._tick)
+        self._tick_call = self.clock.callLater(self.settings.ping_seconds, self._tick)
         for link in list(self._links.values()):
             link.start()
 
     def stopService(self) -> Deferred[None]:
         """
-        Close everything.  Fires once all connections are gone, which takes little more
-        than `settings.close_seconds` if a peer does not respond.
+        Close the peer port and all connections.  The Deferred fires once they are gone,
+        which takes little more than `settings.close_seconds` if a peer does not
+        respond.
         """
         super().stopService()
         gone: Deferred[None] = Deferred()
-        self._gone = gone
+        self._all_closed = gone
         self.transfers.stop()
         for connecting in list(self._probing):
             connecting.cancel()
@@ -246,39 +273,42 @@ class Peers(Service):
             link.stop()
         for connection in list(self._connections):
             connection.close()
-        if self._reporting is not None:
-            self._reporting.cancel()
-            self._reporting = None
+        if self._unreachable_call is not None:
+            self._unreachable_call.cancel()
+            self._unreachable_call = None
         port, self.port = self.port, None
         waiting: list[Deferred[Any]] = [gone]
         if port is not None:
             waiting.append(maybeDeferred(port.stopListening))
-        self._fire_if_gone()
+        self._fire_if_all_closed()
         return gatherResults(waiting, consumeErrors=True).addBoth(self._stopped)
 
     # Calls by the node.
 
     def set_members(self, urls: Mapping[int, str]) -> None:
         """
-        Replace the membership; the handler judges every connected peer again.
+        Replace the membership: dial new members, stop dialling removed ones, and check
+        again whether each connected peer is admitted.
 
         @param urls: peer URLs by node id; this node's own is ignored.
         """
         own_id = self._handler.identity.node_id
         self.former_urls.changed(self._members, urls)
         self._members = {n: url for n, url in sorted(urls.items()) if n != own_id}
-        self._judge_again()
+        self._recheck_connected_peers()
         for node, link in list(self._links.items()):
             new_url = self._members.get(node, link.url)
+            # Keep an open connection: the member listens at its old URL until it
+            # restarts, and learns of the change over this connection.
             if new_url != link.url and link.is_open:
                 link.url = new_url
             elif new_url != link.url or (
                 node not in self._members and node not in self._inboxes
             ):
-                self._cut(node)
+                self._remove_link(node)
         for node, url in self._members.items():
             if node not in self._links:
-                self._reach(node, url)
+                self._add_link(node, url)
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
         """
@@ -295,12 +325,12 @@ class Peers(Service):
 
     def send_now(self, message: Message) -> bool:
         """
-        Write one message to the connection with its receiver; unlike with `send` it is
-        then never dropped on this side while the connection lasts.
+        Write one message straight to the connection with its receiver.  Unlike `send`,
+        this method never queues the message or drops it later.
 
-        @return: whether it was written.  If not (no connection, or its buffer is full),
-            the handler is not notified.
-        @raise ValueError: as for `send`.
+        @return: whether the message was written.  If not (no connection, or its buffer
+            is full), the handler is not notified.
+        @raise ValueError: the message is of a type that is never sent, or is too long.
         """
         link = self._links.get(message.to)
         return link is not None and link.send_now(message)
@@ -322,7 +352,7 @@ class Peers(Service):
         return self.transfers.send(to, url, message, chunks)
 
     def connected(self) -> list[int]:
-        """The ids of the peers that messages are sent to now."""
+        """The sorted ids of the peers to which this member has an open link."""
         return [node for node in sorted(self._links) if self._links[node].is_open]
 
     def versions(self) -> dict[int, int]:
@@ -330,7 +360,9 @@ class Peers(Service):
         return {n: link.version for n, link in self._links.items() if link.version}
 
     def status(self) -> dict[int, PeerStatus]:
-        """The status of each peer, in the order of their ids."""
+        """
+        The state of the connections with each peer, by member id in ascending order.
+        """
         return {
             node: PeerStatus(
                 link.url,
@@ -350,11 +382,13 @@ class Peers(Service):
     # Calls by connections and links, see Owner and LinkOwner.
 
     def now(self) -> float:
-        """The time, in seconds."""
+        """The current time of the member's clock, in seconds."""
         return self.clock.seconds()
 
     def greeting(self, target: int, purpose: Purpose) -> Hello:
-        """This node's HELLO to node `target`."""
+        """
+        Create the HELLO with which this member introduces itself to member `target`.
+        """
         identity, settings = self._handler.identity, self.settings
         return Hello(
             identity, target, purpose, settings.min_version, settings.max_version
@@ -362,7 +396,9 @@ class Peers(Service):
 
     def judge(self, mine: Hello, theirs: Hello) -> Refusal | None:
         """
-        Why the peer is refused, or None; a joining node learns its cluster's id here.
+        Check a peer's protocol versions and membership; return a `Refusal`, or None to
+        accept the peer.  A joining member learns its cluster's id from an accepted
+        peer.
         """
         if negotiate(mine, theirs) is None:
             return version_refusal(mine, theirs)
@@ -388,7 +424,10 @@ class Peers(Service):
         return refusal
 
     def channel_for(self, connection: PeerConnection, hello: Hello) -> Channel:
-        """The channel of a connection that a peer made."""
+        """
+        Create the handler for an incoming connection: a snapshot receiver, or an
+        `Inbox` that replaces the peer's previous one.
+        """
         peer, own_id = hello.identity, self._handler.identity.node_id
         if hello.purpose is Purpose.SNAPSHOT:
             return SnapshotStreamReceiver(
@@ -399,6 +438,8 @@ class Peers(Service):
                 self._handler.begin_snapshot,
             )
         older = self._inboxes.get(peer.node_id)
+        # The peer dials again only when it has given up its previous connection, which
+        # would otherwise linger until it times out.
         if older is not None and older.connection is not None:
             older.connection.close()
         inbox = Inbox(
@@ -413,30 +454,34 @@ class Peers(Service):
         link = self._links.get(peer.node_id)
         if link is not None:
             link.hurry()
+        # This member may be behind and not know the peer yet. Dial back, or the
+        # responses that let it catch up could not be sent.
         elif len(self._links) < MAX_LINKS:
-            link = self._reach(peer.node_id, peer.url)
+            link = self._add_link(peer.node_id, peer.url)
         if link is not None:
             link.other_url = peer.url
             link.version = min(self.settings.max_version, hello.max_version)
         return inbox
 
     def connection_made(self, connection: PeerConnection) -> None:
-        """Track a connection."""
+        """Start tracking a new connection, or close it if the service has stopped."""
         self._connections[connection] = None
         if not self.running:
             connection.close()
 
     def connection_gone(self, connection: PeerConnection) -> None:
-        """Forget a connection."""
+        """Stop tracking a closed connection; the last one completes `stopService`."""
         self._connections.pop(connection, None)
-        self._fire_if_gone()
+        self._fire_if_all_closed()
 
     def report(self) -> MemberReport:
-        """This node's report."""
+        """The status report that this member sends to its peers."""
         return self._handler.report()
 
     def link_opened(self, link: Link) -> None:
-        """Messages can be sent."""
+        """
+        Log that `link` has connected, and notify the handler that messages can be sent.
+        """
         self._warned.pop(f"member {link.node_id}", None)
         if link.dialled_url == link.url:
             self.former_urls.reached(link.node_id)
@@ -448,34 +493,45 @@ class Peers(Service):
         self._handler.connected(link.node_id)
 
     def link_has_room(self, link: Link) -> None:
-        """Its buffer was full, and is empty again."""
+        """
+        Notify the handler that `link` accepts data again after its buffer was full.
+        """
         if self.running:
             self._handler.has_room(link.node_id)
 
     def link_lost(self, link: Link) -> None:
-        """An open connection was lost, with the data in it."""
+        """
+        Report the member of `link` as unreachable, because its connection failed and
+        may have lost messages.
+        """
         if self.running:
             self._report_unreachable(link.node_id)
 
     def nobody_listens(self, link: Link) -> None:
         """
-        That member's port is closed.  A firewall may report the same for a member that
-        is still connected to this node.
+        Notify the handler that the process of `link`'s member has exited, because its
+        port is closed.  A member that is still connected to this one is exempt, since a
+        firewall can also refuse connections.
         """
         if self.running and link.node_id not in self._inboxes:
             self._handler.process_gone(link.node_id)
 
     def dropped(self, link: Link) -> None:
-        """Messages were dropped."""
+        """
+        Report the member of `link` as unreachable, because messages to it were dropped.
+        """
         self._report_unreachable(link.node_id)
 
     def refused(self, peer_id: int, refusal: Refusal) -> None:
-        """A member refused this node."""
+        """Notify the handler that member `peer_id` has refused this member."""
         if self.running:
             self._handler.refused(peer_id, refusal)
 
     def warn(self, who: str, what: str) -> None:
-        """Log a fault of the other side, unless it repeats the last one."""
+        """
+        Log the fault `what` of the peer `who`, unless it repeats that peer's last
+        fault.
+        """
         if self._warned.pop(who, None) != what:
             log.warn("{who}: {what}", who=who, what=what)
         self._warned[who] = what
@@ -486,17 +542,20 @@ class Peers(Service):
 
     def accept(self) -> AcceptedConnection | None:
         """
-        A connection for a client that has dialled this node, if the bound allows it.
+        Create the protocol for an incoming connection on the peer port; return None if
+        the service has stopped or has `MAX_ACCEPTED` connections.
         """
         accepted = [c for c in self._connections if isinstance(c, AcceptedConnection)]
         if not self.running or len(accepted) >= MAX_ACCEPTED:
             return None
         greeting = [c for c in accepted if c.state is ConnectionState.GREETING]
+        # Close the oldest rather than the newest, so that idle clients cannot lock
+        # members out.
         if len(greeting) >= MAX_HANDSHAKES:
             greeting[0].abort()
         return AcceptedConnection(self)
 
-    def _reach(self, node: int, url: str) -> Link:
+    def _add_link(self, node: int, url: str) -> Link:
         link = self._links[node] = Link(self, node, url)
         inbox = self._inboxes.get(node)
         if inbox is not None and inbox.connection is not None:
@@ -519,15 +578,19 @@ class Peers(Service):
         connecting.addErrback(lambda f: probe.closed(f.getErrorMessage(), False))
         connecting.addCallback(lambda _: self._probing.remove(connecting))
 
-    def _cut(self, node: int) -> None:
+    def _remove_link(self, node: int) -> None:
         self._links.pop(node).stop()
-        self._received.pop(node, None)
+        self._earlier_bytes_received.pop(node, None)
 
     def _bytes_received(self, node: int) -> int:
         inbox = self._inboxes.get(node)
-        return self._received.get(node, 0) if inbox is None else inbox.bytes_received
+        return (
+            self._earlier_bytes_received.get(node, 0)
+            if inbox is None
+            else inbox.bytes_received
+        )
 
-    def _judge_again(self) -> None:
+    def _recheck_connected_peers(self) -> None:
         for connection in list(self._connections):
             hello = connection.hello
             if hello is not None and connection.state is ConnectionState.OPEN:
@@ -539,14 +602,15 @@ class Peers(Service):
 
     def _inbox_lost(self, inbox: Inbox, ours: bool) -> None:
         node = inbox.node_id
+        # The peer's newer connection has replaced this inbox, and must stay.
         if self._inboxes.get(node) is not inbox:
             return
         del self._inboxes[node]
         if node in self._links:
             self._links[node].other_url = None
-            self._received[node] = inbox.bytes_received
+            self._earlier_bytes_received[node] = inbox.bytes_received
         if node not in self._members and node in self._links:
-            self._cut(node)
+            self._remove_link(node)
         if self.running and not ours:
             link = self._links.get(node)
             if link is not None:
@@ -554,18 +618,19 @@ class Peers(Service):
 
     def _report_unreachable(self, node: int) -> None:
         self._unreachable[node] = None
-        if self._reporting is None and self.running:
-            self._reporting = self.clock.callLater(0, self._report)
+        # Notify in a later turn, so that the handler is not re-entered while it sends.
+        if self._unreachable_call is None and self.running:
+            self._unreachable_call = self.clock.callLater(0, self._deliver_unreachable)
 
-    def _report(self) -> None:
-        self._reporting = None
+    def _deliver_unreachable(self) -> None:
+        self._unreachable_call = None
         nodes = sorted(self._unreachable)
         self._unreachable.clear()
         for node in nodes:
             self._handler.unreachable(node)
 
     def _tick(self) -> None:
-        self._ticking = self.clock.callLater(self.settings.ping_seconds, self._tick)
+        self._tick_call = self.clock.callLater(self.settings.ping_seconds, self._tick)
         now = self.clock.seconds()
         for connection in list(self._connections):
             connection.tick(now)
@@ -573,13 +638,13 @@ class Peers(Service):
             if seconds := link.round_trip_seconds:
                 link.round_trips.observe(seconds)
 
-    def _fire_if_gone(self) -> None:
-        if self._gone is not None and not self._connections:
-            gone, self._gone = self._gone, None
+    def _fire_if_all_closed(self) -> None:
+        if self._all_closed is not None and not self._connections:
+            gone, self._all_closed = self._all_closed, None
             gone.callback(None)
 
     def _stopped(self, result: object) -> Any:
-        if self._ticking is not None:
-            self._ticking.cancel()
-            self._ticking = None
+        if self._tick_call is not None:
+            self._tick_call.cancel()
+            self._tick_call = None
         return result

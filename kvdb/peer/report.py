@@ -4,7 +4,7 @@ version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
 guide leadership transfers, and the refusal of writes for lack of space.  The leader's
-commit index tells a follower whether it keeps up.  Everything else is only displayed.
+commit index shows a follower whether it keeps up.  Everything else is only displayed.
 A report may be a second old.
 """
 
@@ -19,13 +19,19 @@ from attrs import frozen
 from kvdb.peer.framing import ProtocolError
 
 ROLES: Final = ("follower", "candidate", "leader", "learner")
-"""By their numbers; a pre-candidate is reported as a candidate."""
+"""
+The names of the roles in a report, indexed by their numbers on the wire.  A
+pre-candidate is reported as a candidate.
+"""
 
 MAX_REPORTED_BYTES: Final = 255
-"""Length of a release's name, and of the clients' URL."""
+"""
+The maximum size of the release version and of the client URL in a report; longer text
+is cut off.
+"""
 
 MAX_LISTED: Final = 255
-"""Number of links, and of windows."""
+"""The most connected members, and the most hash windows, that one report lists."""
 
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
@@ -42,7 +48,9 @@ _NUMBERS: Final = (
     "store_bytes",
     "log_bytes",
 )
-"""The fields that follow the role, in their order on the wire."""
+"""
+The integer fields of `MemberReport` that follow the role, in their order on the wire.
+"""
 
 _FIXED: Final = struct.Struct(f">B{len(_NUMBERS)}Q")
 _ID: Final = struct.Struct(">Q")
@@ -53,14 +61,18 @@ _WINDOW: Final = struct.Struct(">QQ")
 @frozen(slots=True, kw_only=True)
 class MemberReport:
     """
-    @ivar leader: 0 while none is known.
-    @ivar client_url: where it serves clients; empty until it does.
-    @ivar links: ids of the members that it is connected to.
-    @ivar windows: last index and hash of the newest whole windows.
-    @ivar takes_writes: whether its disk does: it is not full, and it responds.
-    @ivar syncs_first: whether it syncs writes before it acknowledges them.
-    @ivar is_full: whether it refuses writes that add data.
-    @ivar conditions: one bit for each of its conditions (`kvdb.health`).
+    The status that a member sends to each of its peers about once a second.
+
+    @ivar leader: the id of the leader that the member knows; 0 for none.
+    @ivar client_url: the URL at which the member serves clients; empty until it
+        listens.
+    @ivar links: the ids of the peers that the member is connected to.
+    @ivar windows: the last index and the hash of each of the newest complete windows of
+        applied entries, which members compare to detect divergence.
+    @ivar takes_writes: whether the member's disk responds and is not full.
+    @ivar syncs_first: whether the member syncs writes before it acknowledges them.
+    @ivar is_full: whether the member refuses writes that add data.
+    @ivar conditions: one bit for each health condition of the member (`kvdb.health`).
     """
 
     role: str
@@ -83,7 +95,7 @@ class MemberReport:
 
 
 def encode_report(report: MemberReport) -> bytes:
-    """The body of a REPORT frame."""
+    """Encode the body of a REPORT frame."""
     version = report.version.encode("ascii", "replace")[:MAX_REPORTED_BYTES]
     url = report.client_url.encode("ascii", "replace")[:MAX_REPORTED_BYTES]
     links, windows = report.links[:MAX_LISTED], report.windows[:MAX_LISTED]
@@ -109,7 +121,7 @@ def decode_report(body: bytes) -> MemberReport:
     """
     Decode the body of a REPORT frame.
 
-    @raise ProtocolError: it is invalid.
+    @raise ProtocolError: the body is truncated.
     """
     offset = 0
 
@@ -125,6 +137,7 @@ def decode_report(body: bytes) -> MemberReport:
     url = read(int.from_bytes(read(2), "big")).decode("ascii", "replace")
     links = [_ID.unpack(read(8))[0] for _ in range(read(1)[0])]
     windows = [_WINDOW.unpack(read(16)) for _ in range(read(1)[0])]
+    # Reports of earlier releases end before the flags.
     flags = read(1)[0] if offset < len(body) else 0
     conditions = 0
     if flags & _HAS_CONDITIONS:

@@ -15,7 +15,10 @@ from typing import Any, Final
 from kvdb.peer.sockets import socket_of
 
 _ROUND_TRIP = struct.Struct("=68xI")
-"""`tcpi_rtt` of `struct tcp_info` (linux/tcp.h), in microseconds."""
+"""
+Extracts the round-trip time in microseconds, `tcpi_rtt`, from Linux's `struct tcp_info`
+(linux/tcp.h).
+"""
 
 _OPTION: Final[int | None] = getattr(socket, "TCP_INFO", None)
 
@@ -26,10 +29,10 @@ def round_trip_seconds(transport: Any) -> float | None:
     if handle is None or _OPTION is None:
         return None
     try:
-        told = handle.getsockopt(socket.IPPROTO_TCP, _OPTION, _ROUND_TRIP.size)
+        tcp_info = handle.getsockopt(socket.IPPROTO_TCP, _OPTION, _ROUND_TRIP.size)
     except OSError:
-        return None  # it is closed
-    if len(told) < _ROUND_TRIP.size:
+        return None  # the socket is closed
+    if len(tcp_info) < _ROUND_TRIP.size:
         return None
-    microseconds: int = _ROUND_TRIP.unpack(told)[0]
+    microseconds: int = _ROUND_TRIP.unpack(tcp_info)[0]
     return microseconds / 1e6 or None

@@ -39,11 +39,13 @@ from kvdb.peer.handshake import Purpose
 from kvdb.raft.messages import Message, MessageType
 
 MAX_CHUNK_BYTES: Final = 33 * 2**19
-"""The most that one SNAPSHOT_CHUNK carries: more than the longest value and the data
-that precedes it."""
+"""
+The maximum size of one SNAPSHOT_CHUNK frame's body: enough for the longest value and
+the data that precedes it.
+"""
 
 MAX_RESULT_BYTES: Final = 1024
-"""The longest text of a result; the rest is cut off."""
+"""The maximum size of the text in a SNAPSHOT_RESULT frame; longer text is cut off."""
 
 _END: Final = struct.Struct(">QI")
 _RESULT: Final = struct.Struct(">BH")
@@ -52,15 +54,18 @@ log = Logger(namespace="kvdb.peer")
 
 
 class ResultCode(enum.IntEnum):
-    """How a snapshot ended; the numbers are those on the wire."""
+    """
+    How a snapshot transfer ended, as the receiver reports it.  The values are the
+    numbers sent on the wire.
+    """
 
     INSTALLED = 0
     BUSY = 1
-    """Another snapshot is being received."""
+    """The receiver is already receiving another snapshot."""
     REFUSED = 2
-    """The receiver does not accept it."""
+    """The receiver does not accept this snapshot."""
     FAILED = 3
-    """The receiver accepted it, and an error occurred."""
+    """The receiver accepted the snapshot, but could not receive or install it."""
 
 
 class SnapshotFailed(Exception):
@@ -68,7 +73,10 @@ class SnapshotFailed(Exception):
 
 
 class SnapshotDeclined(SnapshotFailed):
-    """The receiver has refused it, or has failed: so it would with the next one."""
+    """
+    The receiver refused a snapshot or failed to install it, so an immediate retry would
+    probably fail too.
+    """
 
 
 class SnapshotRefused(Exception):
@@ -77,7 +85,7 @@ class SnapshotRefused(Exception):
 
 class SnapshotSink(Protocol):
     """
-    Stores a received snapshot.
+    Stores the chunks of an incoming snapshot, and installs them at the end.
 
     Either `finish` or `abort` is called, once, and nothing after it.  Returning None is
     the same as returning a Deferred that has fired.
@@ -85,24 +93,34 @@ class SnapshotSink(Protocol):
 
     def chunk(self, data: bytes) -> Deferred[None] | None:
         """
-        Store the next piece; the one after it follows once the Deferred has fired.
+        Store the snapshot's next chunk.  No further chunk is delivered until the
+        returned Deferred fires.
         """
 
     def finish(self) -> Deferred[None] | None:
-        """All pieces were received: install them.  Fires once that is done."""
+        """
+        Install the completely received snapshot.  The returned Deferred fires once it
+        is installed.
+        """
 
     def abort(self) -> None:
-        """The transfer has ended early: discard the pieces."""
+        """
+        Discard the chunks stored so far, because the snapshot transfer ended early.
+        """
 
 
 def encode_result(code: ResultCode, text: str) -> bytes:
-    """The body of a SNAPSHOT_RESULT frame."""
+    """Encode the body of a SNAPSHOT_RESULT frame."""
     encoded = text.encode("utf-8", "replace")[:MAX_RESULT_BYTES]
     return _RESULT.pack(code, len(encoded)) + encoded
 
 
 def decode_result(body: bytes) -> tuple[ResultCode, str]:
-    """@raise ProtocolError: it is invalid."""
+    """
+    Decode the body of a SNAPSHOT_RESULT frame into its code and text.
+
+    @raise ProtocolError: the body is invalid.
+    """
     if len(body) < _RESULT.size:
         raise ProtocolError(f"a SNAPSHOT_RESULT of {len(body)} bytes")
     number, length = _RESULT.unpack_from(body)
@@ -116,13 +134,13 @@ def decode_result(body: bytes) -> tuple[ResultCode, str]:
 @implementer(IPullProducer)
 class SnapshotStreamSender:
     """
-    Sends one snapshot.
+    Sends one snapshot to another member in chunks, over a connection of its own.
 
     @ivar to: the receiver's node id.
     @ivar done: fires when the receiver has installed the snapshot; fails with
         `SnapshotFailed`, or with what reading the chunks raised.  No chunk is read
         after that.
-    @ivar started_at: by the clock, in seconds.
+    @ivar started_at: the clock's time when the transfer began, in seconds.
     @ivar bytes_sent: bytes of the state given to the transport.
     """
 
@@ -130,6 +148,8 @@ class SnapshotStreamSender:
         self, owner: Owner, to: int, message: Message, chunks: Iterator[bytes]
     ) -> None:
         """
+        Prepare to send a snapshot to member `to`; sending starts in `opened`.
+
         @param message: a SNAP for `to`.
         @param chunks: the state, in pieces of at most `MAX_CHUNK_BYTES`.
         """
@@ -144,11 +164,14 @@ class SnapshotStreamSender:
         self._checksum = 0
         self._connection: PeerConnection | None = None
         self._progress_at = self.started_at
-        self._ended = False
-        self._over = False
+        self._all_sent = False
+        self._is_settled = False
 
     def opened(self, connection: PeerConnection) -> None:
-        """The handshake is done: begin."""
+        """
+        Announce the snapshot on `connection`, whose handshake has succeeded, and start
+        sending chunks.
+        """
         self._connection = connection
         self._progress_at = self._owner.now()
         connection.send_frame(FrameType.SNAPSHOT_BEGIN, self._begin)
@@ -157,7 +180,10 @@ class SnapshotStreamSender:
         )
 
     def resumeProducing(self) -> None:
-        """The transport has written the last chunk: read the next."""
+        """
+        Send the snapshot's next chunk, or its end, because the transport has written
+        the previous chunk.
+        """
         self._progress_at = self._owner.now()
         try:
             chunk = next(self._chunks, b"")
@@ -172,17 +198,22 @@ class SnapshotStreamSender:
             self.bytes_sent += len(chunk)
             self._connection.send_frame(FrameType.SNAPSHOT_CHUNK, chunk)
             return
-        self._ended = True
+        self._all_sent = True
         transport = self._connection.transport
         transport.unregisterProducer()  # type: ignore[attr-defined]
         end = _END.pack(self.bytes_sent, self._checksum)
         self._connection.send_frame(FrameType.SNAPSHOT_END, end)
 
     def stopProducing(self) -> None:
-        """The transport is gone; `closed` follows."""
+        """
+        Do nothing when the transport goes away: `closed` is called next, and cleans up.
+        """
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """The receiver's result."""
+        """
+        Handle the receiver's SNAPSHOT_RESULT frame, which ends the transfer in success
+        or failure.
+        """
         if kind is not FrameType.SNAPSHOT_RESULT:
             raise ProtocolError(f"a {kind.name} frame in the wrong direction")
         code, text = decode_result(body)
@@ -190,35 +221,38 @@ class SnapshotStreamSender:
             why = f"member {self.to} responded {code.name.lower()}: {text}"
             error = SnapshotFailed if code is ResultCode.BUSY else SnapshotDeclined
             self._settle(Failure(error(why)))
-        elif not self._ended:
+        elif not self._all_sent:
             raise ProtocolError("a snapshot installed before it was sent")
         else:
             self._settle(None)
 
     def tick(self, now: float) -> None:
-        """Abort after too long without progress."""
+        """Abort the snapshot transfer if it has made no progress for too long."""
         settings = self._owner.settings
         bound = (
             settings.snapshot_install_seconds
-            if self._ended
+            if self._all_sent
             else settings.snapshot_progress_seconds
         )
         if now - self._progress_at >= bound:
             self.abort(f"no progress for {bound:g} s")
 
     def closed(self, reason: str, ours: bool) -> None:
-        """The connection is gone: a failure, unless the result came first."""
+        """
+        Fail the snapshot transfer because its connection has closed, unless the result
+        has already arrived.
+        """
         self._connection = None
         self.abort(reason)
 
     def abort(self, reason: str) -> None:
-        """Abort the transfer; ignored when it is over."""
+        """Fail the snapshot transfer with `reason`, unless it has already ended."""
         self._settle(Failure(SnapshotFailed(reason)))
 
     def _settle(self, failure: Failure | None) -> None:
-        if self._over:
+        if self._is_settled:
             return
-        self._over = True
+        self._is_settled = True
         connection = self._connection
         if failure is None:
             if connection is not None:
@@ -232,10 +266,11 @@ class SnapshotStreamSender:
 
 class SnapshotStreamReceiver:
     """
-    Receives one snapshot.
+    Receives one snapshot from another member, and passes its chunks to a
+    `SnapshotSink`.
 
     @ivar from_id: the sender's node id.
-    @ivar started_at: by the clock, in seconds.
+    @ivar started_at: the clock's time when the transfer began, in seconds.
     @ivar bytes_received: bytes of the state given to the sink.
     """
 
@@ -248,6 +283,8 @@ class SnapshotStreamReceiver:
         begin: Callable[[Message], SnapshotSink],
     ) -> None:
         """
+        Prepare to receive a snapshot from member `from_id`.
+
         @param claim: returns whether this receiver may start; only one may run at a
             time.
         @param begin: returns the sink, or raises `SnapshotRefused`.
@@ -263,47 +300,57 @@ class SnapshotStreamReceiver:
         self._progress_at = self.started_at
         self._connection: PeerConnection | None = None
         self._sink: SnapshotSink | None = None
-        self._finishing = False
+        self._installing = False
 
     @property
     def is_busy(self) -> bool:
-        """Whether its sink is in use."""
+        """Whether this receiver is storing or installing a snapshot."""
         return self._sink is not None
 
     def opened(self, connection: PeerConnection) -> None:
-        """The handshake is done."""
+        """Remember the snapshot's connection, whose handshake has succeeded."""
         self._connection = connection
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """@raise ProtocolError: it is not allowed now."""
+        """
+        Handle the beginning, a chunk or the end of the incoming snapshot.
+
+        @raise ProtocolError: the frame is invalid or out of order.
+        """
         self._progress_at = self._owner.now()
         if kind is FrameType.SNAPSHOT_BEGIN and self._sink is None:
-            self._take_begin(body)
-        elif self._sink is None or self._finishing:
+            self._receive_begin(body)
+        elif self._sink is None or self._installing:
             raise ProtocolError(f"a {kind.name} frame out of place")
         elif kind is FrameType.SNAPSHOT_CHUNK and 0 < len(body) <= MAX_CHUNK_BYTES:
-            self._take_chunk(self._sink, body)
+            self._receive_chunk(self._sink, body)
         elif kind is FrameType.SNAPSHOT_END and len(body) == _END.size:
-            self._take_end(self._sink, body)
+            self._receive_end(self._sink, body)
         else:
             raise ProtocolError(f"a {kind.name} frame of {len(body)} bytes")
 
     def tick(self, now: float) -> None:
-        """Abort if nothing has arrived for too long, although it could."""
+        """
+        Fail the snapshot transfer if the sender has sent nothing for too long.  Time
+        spent waiting for the sink does not count.
+        """
         bound = self._owner.settings.snapshot_progress_seconds
         assert self._connection is not None, "only an open connection ticks"
-        if self._finishing or self._connection.held:
+        if self._installing or self._connection.held:
             self._progress_at = now
         elif now - self._progress_at >= bound:
             self._fail(ResultCode.FAILED, f"no progress for {bound:g} s")
 
     def closed(self, reason: str, ours: bool) -> None:
-        """The connection is gone; an install that was begun continues."""
+        """
+        Discard the partial snapshot because its connection has closed.  An installation
+        that has begun continues.
+        """
         self._connection = None
-        if not self._finishing:
-            self._forget()
+        if not self._installing:
+            self._release_sink()
 
-    def _take_begin(self, body: bytes) -> None:
+    def _receive_begin(self, body: bytes) -> None:
         messages = decode_messages(body)
         message = messages[0]
         if len(messages) != 1 or message.type is not MessageType.SNAP:
@@ -320,26 +367,28 @@ class SnapshotStreamReceiver:
         except Exception:
             self._sink_failed(Failure())
 
-    def _take_chunk(self, sink: SnapshotSink, body: bytes) -> None:
+    def _receive_chunk(self, sink: SnapshotSink, body: bytes) -> None:
         self._checksum = extend(self._checksum, body)
         self.bytes_received += len(body)
         try:
-            taken = sink.chunk(body)
+            stored = sink.chunk(body)
         except Exception:
             self._sink_failed(Failure())
             return
-        if taken is None:
+        if stored is None:
             return
-        if not taken.called:
+        # Stop reading until the sink is done, or a fast sender would fill memory.
+        if not stored.called:
             assert self._connection is not None, "frames come by a connection"
             self._connection.hold()
-        taken.addCallbacks(self._chunk_taken, self._sink_failed)
+        stored.addCallbacks(self._chunk_stored, self._sink_failed)
 
-    def _chunk_taken(self, _: None) -> None:
+    def _chunk_stored(self, _: None) -> None:
         if self._connection is not None:
             self._connection.release()
 
-    def _take_end(self, sink: SnapshotSink, body: bytes) -> None:
+    def _receive_end(self, sink: SnapshotSink, body: bytes) -> None:
+        # Frame checksums cover single chunks. This check shows that none is missing.
         if _END.unpack(body) != (self.bytes_received, self._checksum):
             self._fail(
                 ResultCode.FAILED,
@@ -347,7 +396,7 @@ class SnapshotStreamReceiver:
                 " not match what was sent",
             )
             return
-        self._finishing = True
+        self._installing = True
         try:
             finished = sink.finish()
         except Exception:
@@ -374,13 +423,16 @@ class SnapshotStreamReceiver:
         self._fail(ResultCode.FAILED, failure.getErrorMessage())
 
     def _fail(self, code: ResultCode, text: str) -> None:
-        self._forget()
+        self._release_sink()
         self._respond(code, text)
 
-    def _forget(self) -> None:
-        """Abort the sink, unless it is finishing."""
+    def _release_sink(self) -> None:
+        """
+        Release the sink, and make it discard its chunks unless it is already installing
+        them.
+        """
         sink, self._sink = self._sink, None
-        if sink is not None and not self._finishing:
+        if sink is not None and not self._installing:
             sink.abort()
 
     def _respond(self, code: ResultCode, text: str) -> None:
@@ -390,7 +442,8 @@ class SnapshotStreamReceiver:
 
 class SnapshotTransfers:
     """
-    The transfers of a node: at most one to each member, and one to itself.
+    A member's snapshot transfers in flight: at most one outgoing to each peer, and one
+    incoming.
 
     @ivar sending: the snapshots being sent, by the receiver's node id.
     """
@@ -403,12 +456,15 @@ class SnapshotTransfers:
 
     @property
     def receiving(self) -> SnapshotStreamReceiver | None:
-        """The snapshot being received, or None."""
+        """The receiver of the snapshot that is arriving or being installed, or None."""
         receiver = self._receiver
         return receiver if receiver is not None and receiver.is_busy else None
 
     def claim(self, receiver: SnapshotStreamReceiver) -> bool:
-        """Let `receiver` start, unless another one is busy."""
+        """
+        Reserve the single incoming transfer for `receiver`; return False if another
+        snapshot is being received.
+        """
         if self.receiving is not None:
             return False
         self._receiver = receiver
@@ -417,29 +473,35 @@ class SnapshotTransfers:
     def send(
         self, to: int, url: str | None, message: Message, chunks: Iterator[bytes]
     ) -> Deferred[None]:
-        """See `Peers.send_snapshot`; `url` is None if the member cannot be dialled."""
+        """
+        Send a snapshot to member `to` at `url`, which is None if the member cannot be
+        dialled.  The Deferred fires once the member has installed the snapshot, or
+        fails with `SnapshotFailed` or the error from reading `chunks`.
+        """
         sender = SnapshotStreamSender(self._owner, to, message, chunks)
         if to in self.sending or url is None:
             sender.abort(f"member {to} is unknown, or is already being sent a snapshot")
             return sender.done
         try:
             endpoint = self._dial(url)
-        except ValueError as error:  # an earlier release may have accepted it
+        except ValueError as error:  # an invalid URL that an earlier release stored
             sender.abort(str(error))
             return sender.done
         self.sending[to] = sender
         connection = DialledConnection(self._owner, sender, to, Purpose.SNAPSHOT)
         connecting = endpoint.connect(QuietFactory(lambda: connection))
-        sender.done.addBoth(self._sent, to, connecting)
+        sender.done.addBoth(self._transfer_ended, to, connecting)
         connecting.addErrback(lambda f: sender.abort(f.getErrorMessage()))
         return sender.done
 
     def stop(self) -> None:
-        """Abort all that is being sent."""
+        """Abort all outgoing snapshot transfers."""
         for sender in list(self.sending.values()):
             sender.abort("this node is stopping")
 
-    def _sent(self, result: object, to: int, connecting: Deferred[Any]) -> Any:
+    def _transfer_ended(
+        self, result: object, to: int, connecting: Deferred[Any]
+    ) -> Any:
         del self.sending[to]
         connecting.cancel()
         return result

@@ -11,7 +11,10 @@ import socket
 from typing import Any, Final
 
 MAX_PEER_UNSENT_BYTES: Final = 128 << 10
-"""Bytes that the kernel accepts in addition to those in flight."""
+"""
+The unsent bytes that the kernel may buffer for one peer connection, in addition to
+those in flight.  A small buffer keeps heartbeats from waiting behind entries.
+"""
 
 _OPTION: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 

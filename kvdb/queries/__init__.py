@@ -1,3 +1,4 @@
 """
-Reads and deletions of any number of keys, in slices, so that nothing waits for them.
+Reads and deletions of any number of keys, done in slices so that they do not block
+other requests.
 """

@@ -29,7 +29,8 @@ def after_commit(
     hint: str = "Read the keys from another member before you repeat the request.",
 ) -> Iterator[None]:
     """
-    Turn each error that would mean "nothing was done" into `OutcomeUnknown`.
+    Within this block, turn each error that would mean "nothing was done" into
+    `OutcomeUnknown`, because the request has already committed.
 
     @param has_changed: False if the request has changed nothing so far; errors then
         pass as they are.

@@ -26,7 +26,7 @@ def checksum(view: RangeView, turns: Turns) -> Steps[int]:
     (revisions, version, lease, value).  It is the same on all members at the same
     revision.
 
-    @param view: closed at the end.
+    @param view: the keys to read; this function closes the view.
     """
     value = 0
     parts: list[bytes] = []

@@ -4,11 +4,11 @@ Deletions of ranges of any size.
 Up to `MAX_CHANGED_KEYS` keys are deleted at once, at one revision.  More keys are
 deleted in parts, one after the other, since a command blocks every member while it is
 applied: others may see a part of the deletion, and a key that is created meanwhile may
-be deleted or not.  The keys of a lease are deleted likewise.
+be deleted or not.  The keys of a lease are also deleted in parts.
 
 Rules:
 
-* an error says that nothing was done only if that is so;
+* an error says that nothing was done only if no key was deleted;
 * after each part of a range there is a pause as long as the part took: half of the time
   is left to other requests, on all members.
 """
@@ -31,14 +31,21 @@ from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason
 from kvdb.store.transaction import DeleteKeys, Transaction
 
 KEYS_IN_PART: Final = 128
-"""Keys deleted at one revision, if they are too many to be deleted at once."""
+"""The most keys deleted at one revision when a range is too large to delete at once."""
 
 BYTES_IN_PART: Final = 256 << 10
-"""The same in bytes of their records, not counting the last one."""
+"""
+The bytes of values after which one part of a large deletion ends.  The last value may
+exceed this size.
+"""
 
 WAIT_SECONDS: Final = 0.1
+"""Seconds before a part of a deletion is retried on a full disk."""
 MAX_WAITS: Final = 30
-"""On a full disk, a part waits so often for the space of those before it."""
+"""
+How often a part of a deletion is retried on a full disk, while it waits for earlier
+parts to free space.
+"""
 
 
 class DeletionRefused(Exception):
@@ -52,10 +59,11 @@ class DeletionRefused(Exception):
 @frozen(slots=True)
 class Deletion:
     """
-    The result of a deletion.
+    The result of deleting a range of keys.
 
-    @ivar revision: of the last part; the newest one if nothing was deleted.
-    @ivar parts: how many revisions it took.
+    @ivar revision: the revision of the last part, or the store's newest revision if
+        nothing was deleted.
+    @ivar parts: the number of commands that the deletion took.
     """
 
     revision: int
@@ -68,10 +76,10 @@ def delete_range(
     database: Database, keys: KeyRange, turns: Turns, idempotency_key: bytes = b""
 ) -> Steps[Deletion]:
     """
-    Delete all keys in a range.
+    Delete all keys in a range: at one revision if possible, otherwise in parts.
 
-    @param idempotency_key: applies to a deletion at one revision; repeating one in
-        parts deletes what is left.
+    @param idempotency_key: protects only a deletion at one revision.  Repeating a
+        deletion in parts deletes the keys that are left.
     @raise DeletionRefused: the idempotency key was used for another request.
     """
     command = Transaction(success=[DeleteKeys(keys)], idempotency_key=idempotency_key)
@@ -115,7 +123,7 @@ def _delete_in_parts(
 
 
 def _end_of_part(database: Database, rest: KeyRange) -> bytes | None:
-    """The end of the first part of the keys that are still to be deleted."""
+    """The exclusive upper bound of the next part to delete from the range `rest`."""
     size = 0
     found = database.store.range(rest, KEYS_IN_PART + 1)
     for key, record in islice(found, KEYS_IN_PART):

@@ -25,18 +25,23 @@ from kvdb.queries.range_query import CHECKED_AFTER, OVERHEAD_BYTES
 from kvdb.store.range_view import RangeView
 
 MAX_COUNT: Final = 1000
-"""The most keys of one prefix that are counted."""
+"""The most keys that a listing counts under one folded prefix."""
 
 COUNTED_BYTES: Final = 8 << 20
-"""Keys and records that are read to count the keys of all prefixes of a page, with
-`OVERHEAD_BYTES` for each, not counting the last one of each prefix."""
+"""
+The budget, in bytes of keys and records, for counting the keys under all folded
+prefixes of one page.  Each record counts `OVERHEAD_BYTES` extra, and the last record of
+a prefix may exceed the budget.
+"""
 
 
 @frozen(slots=True)
 class FoldedPrefix:
     """
-    @ivar count: the number of its keys that were counted.
-    @ivar has_more: whether it has more.
+    A prefix that a listing shows in place of the keys under it, like a directory.
+
+    @ivar count: the number of keys counted under the prefix.
+    @ivar has_more: whether counting stopped before the prefix's last key.
     """
 
     prefix: bytes
@@ -48,10 +53,12 @@ def scan_folded(
     view: RangeView, keys: KeyRange, length: int, delimiter: bytes
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     """
-    The keys in a range, in order: each as an empty prefix, the key and its record; of
-    the keys with a folded prefix only the first, after that prefix.
+    Yield `(prefix, key, record)` for a range in key order, folding keys at `delimiter`.
+    Of the keys that share a folded prefix, only the first is yielded.  A key that is
+    not folded has an empty prefix.
 
-    @param length: of the common prefix, in which no delimiter counts.
+    @param length: the length of the prefix being listed; delimiters within it are
+        ignored.
     """
     low: bytes | None = keys.low
     while low is not None and (keys.high is None or low < keys.high):
@@ -71,7 +78,10 @@ def scan_folded(
 def count_folded(
     view: RangeView, prefixes: Sequence[bytes], turns: Turns
 ) -> Steps[Sequence[FoldedPrefix]]:
-    """Count the keys of each prefix, in slices."""
+    """
+    Count the keys under each of `prefixes`, up to `MAX_COUNT` each, letting other
+    requests run between slices.
+    """
     counted = []
     left = COUNTED_BYTES
     for index, prefix in enumerate(prefixes):

@@ -23,7 +23,10 @@ from kvdb.store.transaction import PutKey, Transaction
 
 
 def leases_of(transaction: Transaction) -> Iterator[int]:
-    """The leases to which it attaches keys, whichever branches are taken."""
+    """
+    Yield the ids of the leases to which `transaction` may attach keys, in any of its
+    branches.
+    """
     for operation in (*transaction.success, *transaction.failure):
         if isinstance(operation, Transaction):
             yield from leases_of(operation)
@@ -32,7 +35,7 @@ def leases_of(transaction: Transaction) -> Iterator[int]:
 
 
 def may_use_all(principal: Principal) -> bool:
-    """Whether the keys of a lease do not matter for this client."""
+    """Whether `principal` may write every key, and may therefore use any lease."""
     return b"" in principal.write
 
 
@@ -40,7 +43,10 @@ def may_use_all(principal: Principal) -> bool:
 def may_use(
     database: Database, turns: Turns, principal: Principal, *leases: int
 ) -> Steps[bool]:
-    """Whether a client may use all of these; to be asked after a read barrier."""
+    """
+    Whether `principal` may write every key attached to `leases`, and may therefore use
+    them.  Call this after a read barrier, so that the attached keys are current.
+    """
     if may_use_all(principal):
         return True
     for lease in set(leases):

@@ -36,48 +36,76 @@ from kvdb.store.transaction import Target
 from kvdb.telemetry.limits import Limit
 
 MAX_KEPT_BYTES: Final = 4 << 20
-"""Keys and records that are kept for one query in key order."""
+"""
+The bytes of keys and records that one query in key order holds in memory.  A longer
+result is read again while it is sent.
+"""
 
 MAX_SORTED_BYTES: Final = 32 << 20
-"""The same in another order."""
+"""
+The most bytes of keys and records that one query may hold when it sorts its result or
+runs in a transaction.
+"""
 
 MAX_ALL_SORTED_BYTES: Final = 128 << 20
-"""What all queries together keep beyond `MAX_KEPT_BYTES` for each."""
+"""
+The bytes that all range queries of a member may hold together, beyond the
+`MAX_KEPT_BYTES` that each may hold anyway.
+"""
 
 SMALL_RANGE_BYTES: Final = 32 << 10
-"""Keys and records that a query may keep without a `Slot`."""
+"""The bytes of keys and records that a query may hold without waiting for a `Slot`."""
 
 MAX_LARGE_QUERIES: Final = 64
-"""Queries that keep more than `SMALL_RANGE_BYTES` at the same time."""
+"""
+The most queries that may each hold more than `SMALL_RANGE_BYTES` at the same time.
+"""
 
 OVERHEAD_BYTES: Final = 150
-"""Approximate memory for a record in addition to its bytes."""
+"""
+The approximate memory that Python needs for one record in addition to its key and
+value, in bytes.
+"""
 
 CHECKED_AFTER: Final = 32
-"""Records between two looks at the clock."""
+"""
+The number of records that a scan reads before it checks whether its slice of time is
+over.
+"""
 
 CHECKED_BYTES: Final = 256 << 10
-"""The same in bytes, not counting the last one."""
+"""
+The bytes of records after which a scan checks whether its slice of time is over, even
+if it has read fewer than `CHECKED_AFTER` records.
+"""
 
 MEASURED_TOGETHER: Final = 128
-"""Records of a long result that are measured at once."""
+"""
+The number of records of a long result whose size in the response is computed in one
+step.
+"""
 
 RANGE_PIECE_BYTES: Final = 16 << 10
-"""Size of the records in a piece of a long result, not counting the last one: one of
-short records takes half a millisecond."""
+"""
+The bytes of records after which one piece of a streamed range result ends.  A piece of
+short records takes about half a millisecond.
+"""
 
 Found = tuple[bytes, bytes]
-"""A key, and its record: `RECORD`, then the value."""
+"""A key and its encoded record, which is the `RECORD` header followed by the value."""
 
 
 class TooLarge(Exception):
-    """The result does not fit into the memory for one query."""
+    """The result of a range query exceeds the memory allowed for one query."""
 
     limit = Limit.SORTED_RANGE_SIZE
 
 
 class NoMemory(TooLarge):
-    """There is none now: other queries use it."""
+    """
+    A range query cannot get memory now, because other queries use the shared
+    `SortMemory`.
+    """
 
     limit = Limit.SORT_MEMORY
 
@@ -85,11 +113,12 @@ class NoMemory(TooLarge):
 @define(slots=True, eq=False)
 class SortMemory:
     """
-    The memory that the queries of a member share.
+    The memory budget that the range queries of a member share.
 
-    @ivar left: bytes for long results in another order than that of the keys.
-    @ivar slots: one for each query that keeps more than `SMALL_RANGE_BYTES`.
-    @ivar overdraft: held by the one query that may exceed `left`.
+    @ivar left: the bytes still available for large results that must be held whole.
+    @ivar slots: a semaphore with a token for each query that may hold more than
+        `SMALL_RANGE_BYTES`.
+    @ivar overdraft: a lock held by the one query that may exceed `left`.
     """
 
     left: int = MAX_ALL_SORTED_BYTES
@@ -115,7 +144,9 @@ class Slot:
             yield turns.turn()
 
     def release(self) -> None:
-        """Pass the slot on, if it was taken."""
+        """
+        Release the request's slot, if it has one, so that a waiting query can continue.
+        """
         if self.is_taken:
             self.is_taken = False
             self._memory.slots.release()
@@ -124,6 +155,8 @@ class Slot:
 @frozen(slots=True)
 class RangeQuery:
     """
+    A request to read a range of keys, with the options of etcd's `KV.Range`.
+
     @ivar limit: the most records in the result; 0 for no limit.
     @ivar order: what the records are sorted by.
     @ivar descending: None to sort only the first `limit` records in key order and the
@@ -147,19 +180,27 @@ class RangeQuery:
 
     @property
     def has_filter(self) -> bool:
-        """Whether records are selected by their revisions."""
+        """
+        Whether the query filters records by their creation or modification revisions.
+        """
         return bool(
             self.least_mod or self.most_mod or self.least_create or self.most_create
         )
 
     @property
     def is_plain(self) -> bool:
-        """Whether the result is the first records of the range, in key order."""
+        """
+        Whether the query returns simply the first records of its range in key order: it
+        does not sort, filter or only count.
+        """
         is_sorted = self.order is not None or self.descending
         return not (is_sorted or self.has_filter or self.count_only)
 
     def selects(self, record: bytes) -> bool:
-        """Whether a record's revisions are within the bounds."""
+        """
+        Whether the creation and modification revisions of `record` pass the query's
+        filters.
+        """
         create, mod, _, _ = RECORD.unpack_from(record)
         return not (
             (self.least_mod and mod < self.least_mod)
@@ -169,7 +210,7 @@ class RangeQuery:
         )
 
     def rank(self, found: Found) -> Any:
-        """What a record is sorted by."""
+        """The sort key of a record in the order that the query asks for."""
         key, record = found
         if self.order is None:
             return key
@@ -184,9 +225,11 @@ class RangeQuery:
 @frozen(slots=True, eq=False)
 class LongRange:
     """
-    The records of a long result, to be read again.
+    A range result that is too long to hold in memory, and is read from the store again
+    while it is sent.
 
-    @ivar size: the sum that `measure` gave for them.
+    @ivar size: the size of the records in the response, as computed by the `measure`
+        given to `run_query`.
     """
 
     size: int
@@ -215,17 +258,21 @@ class LongRange:
         self.close()
 
     def close(self) -> None:
-        """Release the view."""
+        """Close the view of the store from which the result is read."""
         self._view.close()
 
 
 @frozen(slots=True)
 class RangeResult:
     """
-    @ivar count: the number of keys in the range, whatever the limit and the bounds.
+    The result of a `RangeQuery`.
+
+    @ivar count: the number of keys in the range, regardless of the query's limit and
+        filters.
     @ivar more: whether the limit left out records.
-    @ivar records: the result; None if it is `long`, which must then be closed.
-    @ivar last_key: that of its last record; empty if there is none.
+    @ivar records: the records found; None if they are in `long`, which the caller must
+        then close.
+    @ivar last_key: the key of the result's last record; empty if the result has none.
     """
 
     revision: int
@@ -239,7 +286,7 @@ class RangeResult:
 @define(slots=True, eq=False)
 class _Collector:
     """
-    Collects the records of a query.
+    Accumulates the records of one range query, within the limits on memory.
 
     @param measure: returns the size of records in the response.
     """
@@ -257,14 +304,14 @@ class _Collector:
 
     @property
     def sorts_all(self) -> bool:
-        """Whether every selected record takes part in the sorting."""
+        """Whether the query sorts all matching records before it applies its limit."""
         query = self.query
         return query.descending is not None or (
             query.order is not None and query.has_filter
         )
 
     def add(self, found: list[Found]) -> None:
-        """Add the next selected records."""
+        """Add the next records that passed the query's filters to the result."""
         query = self.query
         before = self.selected
         self.selected += len(found)
@@ -306,18 +353,24 @@ class _Collector:
         self.taken += more
 
     def close(self) -> None:
-        """Give back the shared memory."""
+        """Return the bytes that this query reserved to the shared `SortMemory`."""
         self._reserve(-self.taken)
 
     @property
     def has_backlog(self) -> bool:
-        """Whether `measure_some` is to be called."""
+        """
+        Whether a long result has collected enough records that `measure_some` should
+        measure and drop them.
+        """
         return self.is_long and (
             len(self.kept) >= MEASURED_TOGETHER or self.kept_bytes > MAX_KEPT_BYTES
         )
 
     def measure_some(self) -> None:
-        """Measure and drop the first kept records of a long result."""
+        """
+        Add the response size of a long result's oldest collected records to `measured`,
+        and drop those records from memory.
+        """
         assert self.measure is not None, "a long result without a measure"
         some = self.kept[:MEASURED_TOGETHER]
         del self.kept[:MEASURED_TOGETHER]
@@ -351,7 +404,9 @@ class _Collector:
 
 
 def next_slice(scan: Iterator[Found], most: int, max_bytes: int) -> list[Found]:
-    """The next records, up to `most`, and about `max_bytes`."""
+    """
+    Take up to `most` records from `scan`, stopping early once they exceed `max_bytes`.
+    """
     found: list[Found] = []
     size = 0
     for one in scan:
@@ -373,14 +428,15 @@ def run_query(
     slot: Slot | None = None,
 ) -> Steps[RangeResult]:
     """
-    Run a query in slices.
+    Run a range query on `view` in slices, between which other requests run.
 
-    @param view: closed at the end, except with a long result.
-    @param measure: returns the size of records in the response; None if a long result
-        is of no use: then `TooLarge` is raised.
-    @param memory: what it shares with other queries.
+    @param view: the state to read.  It is closed at the end, unless the result is a
+        `LongRange`.
+    @param measure: returns the size of records in the response.  None means that the
+        caller cannot stream a long result, so `TooLarge` is raised for one.
+    @param memory: the budget that this query shares with other queries.
     @param known_count: the number of keys in the range, which saves reading them all.
-    @param slot: that of a request with several queries, which releases it.
+    @param slot: the slot of a request with several queries; the caller releases it.
     @raise Unavailable: the result is long, and there are too many slow readers.
     """
 
@@ -435,7 +491,7 @@ def run_query_patiently(
     committed.  If they use the shared memory, it runs again with memory of its own, one
     such query at a time.
 
-    @param view: one that can still be read after `close`, such as a `ChangedView`.
+    @param view: a view that can still be read after `close`, such as a `ChangedView`.
     @raise TooLarge: the result has more than `MAX_SORTED_BYTES`.
     """
     result: RangeResult

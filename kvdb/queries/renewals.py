@@ -1,8 +1,9 @@
 """
 Renewals of leases: those that arrive together share a command.
 
-Rules: each is proposed after it was asked for; until all members know that command,
-each has one of its own.
+Rules: a renewal is always proposed after it was requested, and never joins a command
+that is already in flight.  Until all members know the command `RenewLeases`, each
+renewal has a command of its own.
 """
 
 from __future__ import annotations
@@ -20,27 +21,36 @@ from kvdb.store.releases import COMMAND_VERSIONS
 from kvdb.telemetry.limits import Limit
 
 RENEWED_TOGETHER: Final = 256
-"""Leases in one command."""
+"""The most leases that one command renews."""
 
 RENEW_SECONDS: Final = 0.002
-"""For how long they are gathered while others are under way; else for a turn."""
+"""
+Seconds for which renewals are gathered into one command while earlier renewals are in
+flight.  With none in flight, they are gathered for one turn.
+"""
 
 MAX_WAITING_RENEWALS: Final = 65_536
+"""
+The most renewals that may be gathered or in flight on one member; more are refused.
+"""
 
 
 class Renewer(Protocol):
-    """Asks for renewals."""
+    """The requester of a lease renewal, which is notified of the result."""
 
     def renewed(self, lease_id: int, ttl: int) -> None:
-        """The lease lasts for so many seconds again; 0: it has ended."""
+        """
+        Receive the result of a renewal: the lease now lasts `ttl` seconds, or has ended
+        if `ttl` is 0.
+        """
 
     def failed(self, failure: Failure) -> None:
-        """A renewal has failed."""
+        """Receive the error with which a requested renewal failed."""
 
 
 @define(slots=True, eq=False)
 class Renewals:
-    """See the head of this module."""
+    """Batches the lease renewals that arrive together into one command of the log."""
 
     _database: Database
     _clock: IReactorTime
@@ -48,7 +58,11 @@ class Renewals:
     _waiting: int = 0
 
     def renew(self, lease_id: int, renewer: Renewer) -> None:
-        """@raise Unavailable: too many are waiting."""
+        """
+        Queue a renewal of the lease `lease_id`, and notify `renewer` of the result.
+
+        @raise Unavailable: `MAX_WAITING_RENEWALS` renewals are already waiting.
+        """
         if self._waiting >= MAX_WAITING_RENEWALS:
             raise Unavailable(
                 f"{self._waiting} renewals are already waiting, which is the maximum",

@@ -1,9 +1,10 @@
 """
-What the reads of a transaction see, in every API: the state before it, with the changes
-that precede each read.  Reads are not in the log; they follow its outcome.
+The reads of a transaction, in every API.  Each read sees the state before the
+transaction, plus the changes that precede the read within it.  Reads are not in the
+log: they run after the transaction's outcome is known.
 
-Rules: no key is changed twice; after the turn of the outcome, the caller checks that
-the state before is not compacted.
+Rules: a transaction changes no key twice.  A caller that reads in a later turn than the
+one in which the outcome arrived must check that the earlier state is not compacted.
 """
 
 from __future__ import annotations
@@ -25,7 +26,10 @@ from kvdb.store.transaction import PutKey, Transaction, branches_of
 
 @frozen(slots=True, eq=False)
 class ChangedView:
-    """A `RangeView` with changes; they are copied, since more may follow."""
+    """
+    A `RangeView` overlaid with a copy of the puts and deletions that a transaction has
+    made so far.
+    """
 
     revision: int
     view: RangeView
@@ -33,7 +37,10 @@ class ChangedView:
     deleted: Sequence[KeyRange]
 
     def scan(self, keys: KeyRange) -> Iterator[Found]:
-        """See `RangeView.scan`."""
+        """
+        Yield the keys in a range with their records, in key order, with the
+        transaction's changes applied.
+        """
         if not self.puts and not self.deleted:
             yield from self.view.scan(keys)
             return
@@ -49,17 +56,21 @@ class ChangedView:
             yield key, self.puts[key]
 
     def close(self) -> None:
-        """Does nothing: other reads use the same view."""
+        """
+        Leave the underlying view open, because other reads of the transaction share it.
+        """
 
 
 class TransactionReads:
     """
-    Is told the changes in their order, and reads between them.
+    Serves the reads of an applied transaction.  The caller replays the operations in
+    order, calling `put` and `delete` for changes, and `get` or `view` for reads.
 
-    @ivar before: the revision before the changes; the newest one without changes.
-    @ivar revision: the one that the next operation sees.
+    @ivar before: the revision before the transaction's changes, or the newest revision
+        if it changed nothing.
+    @ivar revision: the revision that the next operation sees.
     @ivar has_changed: whether the transaction has changed any key.
-    @ivar counts: of the keys that the next deletions have deleted.
+    @ivar counts: how many keys each of the remaining deletions has deleted.
     """
 
     def __init__(self, store: StoreReads, command: Transaction, outcome: Outcome):
@@ -75,19 +86,28 @@ class TransactionReads:
         self._views: dict[int, RangeView] = {}
 
     def put(self, step: PutKey) -> None:
-        """The next operation has set a key."""
+        """
+        Record that the transaction's next operation set a key, so that later reads see
+        the value.
+        """
         self._puts[step.key] = step
         self.revision = self.before + 1
 
     def delete(self, keys: KeyRange) -> int:
-        """The next operation has deleted a range; returns the number of its keys."""
+        """
+        Record that the transaction's next operation deleted a range; return how many
+        keys it deleted.
+        """
         if count := self.counts.popleft():
             self._deleted.append(keys)
             self.revision = self.before + 1
         return count
 
     def get(self, key: bytes, revision: int = 0) -> Record | None:
-        """A key's record as the next operation sees it, or at a revision."""
+        """
+        The record of `key` as the transaction's next operation sees it, or at an
+        earlier `revision`; None if the key is absent.
+        """
         if 0 < revision < self.revision:
             return self._store.written(key, revision)
         if any(key in deleted for deleted in self._deleted):
@@ -96,7 +116,10 @@ class TransactionReads:
         return before if put is None else record_after(put, before, self.revision)
 
     def view(self, revision: int = 0) -> ChangedView:
-        """All keys, likewise; until `close`."""
+        """
+        A view of all keys as the transaction's next operation sees them, or at an
+        earlier `revision`.  The view is valid until `close`.
+        """
         is_past = 0 < revision < self.revision
         at = revision if is_past else self.before
         if at not in self._views:
@@ -110,6 +133,6 @@ class TransactionReads:
         return ChangedView(self.revision, self._views[at], *changes)
 
     def close(self) -> None:
-        """Release all views."""
+        """Close all views of the store that the transaction's reads have opened."""
         for view in self._views.values():
             view.close()

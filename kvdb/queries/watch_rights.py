@@ -1,8 +1,9 @@
 """
 Whether a watch goes on after users or roles have changed, in every API.
 
-Rules: it does while its client may read all of its keys.  No secret is checked here,
-which takes time: a client whose credentials are not known watches again to show them.
+A watch continues while its client may read all of its keys.  No secret is verified
+here, because that is slow: a client whose credentials are no longer recognized must
+start a new watch to present them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,13 @@ from kvdb.key_range import KeyRange
 def selection_for(
     client: Callable[[], Principal | None], keys: KeyRange, replaced: bool = False
 ) -> Selection:
-    """@param client: returns it by the present rules; None if it is not known."""
+    """
+    Create the `Selection` for a watch on `keys` that ends when its client loses
+    permission to read them.
+
+    @param client: returns the watch's client under the current access rules, or None if
+        its credentials are not recognized.
+    """
 
     def refusal(why: str) -> DatabaseError | None:
         principal, need = client(), reads(keys)

@@ -26,7 +26,10 @@ _FROM_LEADER = {
 
 
 def step_candidate(raft: Raft, message: Message) -> None:
-    """Handle a message of this term, or a local one."""
+    """
+    Handle a message on a candidate or pre-candidate.  The message is of the current
+    term, or local.
+    """
     kind = message.type
     awaited = (
         MessageType.PRE_VOTE_RESP

@@ -47,11 +47,11 @@ _HEAD = struct.Struct(">BH")
 _CHANGE = struct.Struct(">BQ")
 
 MAX_CHANGES = 1000
-"""Maximum number of changes in one entry."""
+"""The maximum number of single changes in one membership entry."""
 
 
 class ConfChangeError(Exception):
-    """The change is invalid for the current configuration."""
+    """A membership change is invalid for the current configuration."""
 
 
 Change = ConfChange | ConfChangeV2
@@ -59,7 +59,7 @@ Result = tuple[Configuration, ProgressMap]
 
 
 def as_v2(change: Change) -> ConfChangeV2:
-    """Convert a change to the newer form."""
+    """Convert a membership change to a `ConfChangeV2`, if it is not one already."""
     if isinstance(change, ConfChangeV2):
         return change
     single = ConfChangeSingle(change.type, change.node_id)
@@ -145,7 +145,7 @@ _ACTIONS = {
 
 @define(slots=True)
 class _Draft:
-    """A configuration being built."""
+    """A mutable copy of a configuration, to which a `Changer` applies changes."""
 
     tracker: Tracker
     last_index: int
@@ -233,7 +233,9 @@ class _Draft:
 
 def check_invariants(configuration: Configuration, progress: ProgressMap) -> None:
     """
-    Check the rules at the head of this module.
+    Check that a configuration is consistent: exactly its members have a `Progress`, no
+    voter is a learner, and `learners_next` and `auto_leave` are set only in a joint
+    configuration.
 
     @raise ConfChangeError: a rule is violated.
     """
@@ -267,6 +269,9 @@ def check_invariants(configuration: Configuration, progress: ProgressMap) -> Non
 @frozen(slots=True)
 class Changer:
     """
+    Computes the configuration that results from a membership change, without modifying
+    the current one.
+
     @ivar tracker: the current configuration and progress.
     @ivar last_index: the leader's last index, from which new members are probed.
     """
@@ -329,7 +334,7 @@ class Changer:
 
     def leave_joint(self) -> Result:
         """
-        Leave the joint configuration, and keep its incoming half.
+        Leave the joint configuration, keeping only the new voters and the learners.
 
         @raise ConfChangeError: the configuration is not joint.
         """
@@ -347,7 +352,10 @@ class Changer:
         return draft.finish()
 
     def change(self, change: ConfChangeV2) -> Result:
-        """Apply a change in the way that it requires."""
+        """
+        Compute the result of `change`, which is simple, enters a joint configuration,
+        or leaves one.
+        """
         if leaves_joint(change):
             return self.leave_joint()
         auto_leave = joint_auto_leave(change)
@@ -357,7 +365,10 @@ class Changer:
 
 
 def restore(tracker: Tracker, last_index: int, state: ConfState) -> Result:
-    """The configuration stored in a snapshot, with new progress."""
+    """
+    Rebuild the configuration that a snapshot stores as `state`, with a fresh `Progress`
+    for each member.
+    """
     empty = Tracker(tracker.max_inflight, tracker.max_inflight_bytes)
     voters = _adds(ConfChangeType.ADD_NODE, state.voters)
     learners = _adds(

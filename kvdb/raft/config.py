@@ -14,21 +14,24 @@ from kvdb.raft.readonly import ReadOnlyOption
 
 
 class ProposalDropped(Exception):
-    """Nothing was appended: there is no leader, or it accepts no proposals now."""
+    """
+    A proposal was not appended: there is no leader, or the leader accepts no proposals
+    now.
+    """
 
     def __str__(self) -> str:
         return "no leader accepts the proposal now"
 
 
 class PeerNotFound(Exception):
-    """A response came from a node that is not a member."""
+    """A Raft response came from a sender that is not a member of the cluster."""
 
     def __str__(self) -> str:
         return "the response comes from outside the cluster"
 
 
 class LocalMessage(Exception):
-    """A message that only the node itself may send came from outside."""
+    """A type of message that is internal to a member arrived from the network."""
 
     def __str__(self) -> str:
         return "a member's internal message arrived from the network"
@@ -41,6 +44,8 @@ def _silent() -> RaftLogger:
 @define(slots=True, kw_only=True)
 class Config:
     """
+    The settings of one member's Raft core.
+
     @ivar election_tick: minimum ticks without a leader before a follower campaigns; the
         timeout is random between this and twice as many.
     @ivar heartbeat_tick: ticks between a leader's heartbeats.
@@ -53,7 +58,8 @@ class Config:
     @ivar max_uncommitted_entries_size: limit on the data that a leader has accepted and
         not yet applied, in bytes; 0 for no limit.
     @ivar max_inflight_msgs: limit on unacknowledged append messages per member.
-    @ivar max_inflight_bytes: limit on the data in them, in bytes; 0 for no limit.
+    @ivar max_inflight_bytes: limit on the entry data sent to one member and not yet
+        acknowledged, in bytes; 0 for no limit.
     @ivar check_quorum: a leader that does not hear from a quorum steps down, and
         members that hear from a leader ignore vote requests.
     @ivar pre_vote: hold a pre-vote before raising the term (thesis, section 9.6).
@@ -83,7 +89,11 @@ class Config:
     logger: RaftLogger = Factory(_silent)
 
     def validate(self) -> None:
-        """@raise ValueError: the settings are invalid or contradictory."""
+        """
+        Check that the settings are valid and consistent.
+
+        @raise ValueError: the settings are invalid or contradictory.
+        """
         if self.id <= 0:
             raise ValueError(f"id must be above 0, not {self.id}")
         if self.heartbeat_tick <= 0:

@@ -21,7 +21,10 @@ from kvdb.raft.quorum import VoteResult
 from kvdb.raft.raft import Raft
 
 TRANSFER_CONTEXT = b"CampaignTransfer"
-"""The context of vote requests in a leadership transfer."""
+"""
+Marks the vote requests of a leadership transfer, which members consider even while they
+hear from a leader.
+"""
 
 VOTE_NAMES = {
     MessageType.VOTE: "vote",
@@ -51,7 +54,10 @@ def response_type(request: MessageType) -> MessageType:
 
 
 def hup(raft: Raft, campaign: Campaign) -> None:
-    """Start a campaign, unless the member must not."""
+    """
+    Start a campaign, unless the member leads, may not become leader, or has a committed
+    membership change to apply first.
+    """
     if raft.role is Role.LEADER:
         raft.logger.debug("member %d leads, so it needs no election", raft.id)
         return
@@ -85,7 +91,10 @@ def _has_unapplied_conf_change(raft: Raft) -> bool:
 
 
 def start_campaign(raft: Raft, campaign: Campaign) -> None:
-    """Request the vote of every voter, including this member."""
+    """
+    Become a candidate or pre-candidate, and request the vote of every voter, including
+    this member.
+    """
     if campaign is Campaign.PRE_ELECTION:
         raft.become_pre_candidate()
         kind = MessageType.PRE_VOTE
@@ -177,7 +186,7 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
 
 
 def reject_vote(raft: Raft, message: Message) -> None:
-    """Reject a vote request, with this member's term."""
+    """Refuse a vote or pre-vote request.  The response carries this member's term."""
     raft.logger.debug(
         "member %d refuses member %d a %s for term %d. The candidate's log ends at"
         " index %d of term %d, and its own at index %d of term %d; it is in term %d,"
@@ -205,7 +214,10 @@ def reject_vote(raft: Raft, message: Message) -> None:
 
 
 def poll(raft: Raft, node: int, kind: MessageType, granted: bool) -> VoteResult:
-    """Count a vote, and return the state of the election."""
+    """
+    Count the vote of member `node`, and return whether the election is won, lost or
+    pending.
+    """
     raft.tracker.record_vote(node, granted)
     yes, no, result = raft.tracker.tally()
     raft.logger.debug(

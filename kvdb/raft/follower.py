@@ -21,7 +21,7 @@ from kvdb.raft.readonly import ReadOnlyOption
 
 
 def step_follower(raft: Raft, message: Message) -> None:
-    """Handle a message of this term, or a local one."""
+    """Handle a message on a follower.  The message is of the current term, or local."""
     kind = message.type
     if kind is MessageType.APP:
         _hear_leader(raft, message)
@@ -151,7 +151,9 @@ def handle_append(raft: Raft, message: Message) -> None:
 
 
 def handle_heartbeat(raft: Raft, message: Message) -> None:
-    """Advance the commit index, and respond."""
+    """
+    Advance the commit index to that of a leader's heartbeat, and respond to the leader.
+    """
     raft.log.commit_to(message.commit)
     raft.send(
         Message(MessageType.HEARTBEAT_RESP, to=message.from_, context=message.context)
@@ -178,9 +180,10 @@ def handle_snapshot(raft: Raft, message: Message) -> None:
 
 def restore(raft: Raft, snapshot: Snapshot) -> bool:
     """
-    Replace the log and the membership by `snapshot`.
+    Replace the member's log and membership by `snapshot`, unless the log already has
+    its entries or the snapshot cannot be used.
 
-    @return: whether they were replaced.
+    @return: whether the log and the membership were replaced.
     """
     log = raft.log
     if snapshot.index <= log.committed:

@@ -35,7 +35,7 @@ from kvdb.raft.replication import (
 
 
 def step_leader(raft: Raft, message: Message) -> None:
-    """Handle a message of this term, or a local one."""
+    """Handle a message on a leader.  The message is of the current term, or local."""
     kind = message.type
     if kind in _OWN:
         _OWN[kind](raft, message)
@@ -296,7 +296,7 @@ def _transfer_leader(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def _nothing(raft: Raft, message: Message) -> None:
-    """Ignored by a leader."""
+    """Ignore a message that has no meaning for a leader."""
 
 
 _OWN = {

@@ -41,7 +41,7 @@ class AcknowledgedLost(Exception):
 
 
 def entries_size(entries: Sequence[Entry]) -> int:
-    """The size of `entries` for limits, in bytes."""
+    """The total size of `entries` in bytes, including a fixed overhead for each."""
     size = 0
     for entry in entries:
         size += entry.size
@@ -49,7 +49,10 @@ def entries_size(entries: Sequence[Entry]) -> int:
 
 
 def limit_size(entries: Sequence[Entry], max_size: int) -> Sequence[Entry]:
-    """The first entries with at most `max_size` bytes in total, but at least one."""
+    """
+    The longest prefix of `entries` that fits in `max_size` bytes, but at least one
+    entry.
+    """
     if max_size >= NO_LIMIT or not entries:
         return entries
     size = 0
@@ -63,6 +66,9 @@ def limit_size(entries: Sequence[Entry], max_size: int) -> Sequence[Entry]:
 @define(slots=True)
 class RaftLog:
     """
+    One member's Raft log: the entries on disk, those still in memory, and how far they
+    are committed and applied.
+
     @ivar max_applying_size: limit on the entries handed out to be applied and not yet
         applied, in bytes.
     """
@@ -103,16 +109,16 @@ class RaftLog:
     # Reading.
 
     def first_index(self) -> int:
-        """The lowest index that can be read."""
+        """The index of the oldest entry that has not been compacted."""
         snapshot = self.unstable.snapshot
         return self.storage.first_index() if snapshot is None else snapshot.index + 1
 
     def last_index(self) -> int:
-        """The highest index."""
+        """The index of the newest entry of the log, durable or not."""
         return self.unstable.end - 1
 
     def last_term(self) -> int:
-        """The term of the entry at the highest index."""
+        """The term of the newest entry of the log."""
         return self.term(self.last_index())
 
     def term(self, index: int) -> int:
@@ -198,9 +204,10 @@ class RaftLog:
 
     def append(self, entries: Sequence[Entry]) -> int:
         """
-        Append `entries`, replacing any from their first index on.
+        Append `entries` to the log, replacing existing entries from the index of the
+        first new one on.
 
-        @return: the last index.
+        @return: the log's new last index.
         """
         if entries:
             before = entries[0].index - 1
@@ -215,10 +222,11 @@ class RaftLog:
         self, prev_index: int, prev_term: int, entries: Sequence[Entry], commit: int
     ) -> int | None:
         """
-        Append a leader's entries (paper, figure 2, AppendEntries 2 to 5).
+        Append a leader's entries if the log has the entry that precedes them, and
+        advance the commit index (paper, figure 2, AppendEntries 2 to 5).
 
-        @return: the index of the last of them, or None if the log does not have the
-            entry before them.
+        @return: the index of the last of `entries`, or None if the log has no entry of
+            `prev_term` at `prev_index`.
         """
         if not self.matches(prev_index, prev_term):
             return None
@@ -283,9 +291,9 @@ class RaftLog:
 
     def check_held(self, entries: Sequence[Entry]) -> None:
         """
-        Compare a leader's `entries` with those here of the same index and term.  They
-        are identical (paper, section 5.3, log matching), unless one term had two
-        leaders.
+        Check that a leader's `entries` equal this log's entries of the same index and
+        term.  They always do (paper, section 5.3, log matching), unless one term had
+        two leaders.
 
         @raise CommittedConflict: an entry differs.
         """
@@ -358,7 +366,9 @@ class RaftLog:
     # Entries to write.
 
     def has_unstable_snapshot(self) -> bool:
-        """Whether a snapshot is not yet known to be durable."""
+        """
+        Whether the member has accepted a snapshot that is not yet known to be durable.
+        """
         return self.unstable.snapshot is not None
 
     # Entries to apply.
@@ -370,13 +380,13 @@ class RaftLog:
         return self.unstable.offset - 1
 
     def has_next_committed(self, allow_unstable: bool) -> bool:
-        """Whether there are entries to hand out to be applied."""
+        """Whether committed entries are ready to be handed out for applying."""
         if self.applying_paused or self.unstable.snapshot is not None:
             return False
         return self.applying < self.max_appliable_index(allow_unstable)
 
     def next_committed(self, allow_unstable: bool) -> Sequence[Entry]:
-        """The next entries to hand out to be applied."""
+        """The next committed entries to apply, within the limit `max_applying_size`."""
         if not self.has_next_committed(allow_unstable):
             return []
         room = self.max_applying_size - self.applying_size
@@ -385,7 +395,10 @@ class RaftLog:
         return self.slice(self.applying + 1, high, room)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Record that entries up to `index`, of `size` bytes, were handed out."""
+        """
+        Record that the entries up to `index`, of `size` bytes, were handed out to be
+        applied.
+        """
         assert index <= self.committed, (
             f"index {index} was handed out to be applied, but the log is committed"
             f" only up to {self.committed}"

@@ -18,7 +18,7 @@ from kvdb.raft.tracker import Configuration, describe_members
 
 def apply_conf_change(raft: Raft, change: Change) -> ConfState:
     """
-    Apply a committed change, and return the new membership.
+    Apply a committed membership change, and return the new membership.
 
     @raise ConfChangeError: the change is invalid for the current configuration.
     """

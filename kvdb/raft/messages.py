@@ -22,19 +22,19 @@ from typing import Final, NamedTuple
 from attrs import Factory, define, field, frozen
 
 NO_NODE: Final = 0
-"""No node: the leader is unknown, or no vote was cast."""
+"""The member id that means "nobody": the leader is unknown, or no vote was cast."""
 
 NO_LIMIT: Final = 2**64 - 1
-"""No limit, in bytes."""
+"""The value of a size limit in bytes that means "unlimited"."""
 
 APPEND_THREAD: Final = 2**64 - 1
-"""The receiver of requests to write the log."""
+"""The pseudo member id to which the core addresses requests to write the log."""
 
 APPLY_THREAD: Final = 2**64 - 2
-"""The receiver of requests to apply entries."""
+"""The pseudo member id to which the core addresses requests to apply entries."""
 
 ENTRY_OVERHEAD: Final = 24
-"""Assumed size of an entry in addition to its data, in bytes."""
+"""Bytes that an entry counts toward size limits in addition to its data."""
 
 
 class EntryType(enum.IntEnum):
@@ -56,7 +56,7 @@ class Role(enum.IntEnum):
 
 class MessageType(enum.IntEnum):
     """
-    Message types; the values are those on the wire.
+    The types of Raft messages.  The values are the numbers sent on the wire.
 
     HUP, BEAT, CHECK_QUORUM, UNREACHABLE, SNAP_STATUS and the STORAGE ones never leave
     the node.
@@ -91,12 +91,12 @@ class MessageType(enum.IntEnum):
 @define(eq=True, slots=True)
 class Entry:
     """
-    One entry of the log.
+    One entry of the Raft log.
 
     @ivar data: the proposed data; empty for a new leader's first entry.
     @ivar encoded: the encoded form, cached by the layers that encode entries, so that
         this is done once for all disks and peers; the core does not read it.
-    @ivar size: for limits, in bytes.
+    @ivar size: the bytes that the entry counts toward size limits.
     """
 
     term: int
@@ -146,7 +146,10 @@ class Snapshot:
 
 
 class HardState(NamedTuple):
-    """State that must be durable (paper, figure 2: persistent state)."""
+    """
+    The Raft state that a member stores on disk: its term, its vote and its commit index
+    (paper, figure 2).
+    """
 
     term: int = 0
     vote: int = NO_NODE
@@ -155,7 +158,9 @@ class HardState(NamedTuple):
 
 @frozen(slots=True)
 class SoftState:
-    """Volatile state: the leader, and the member's own role."""
+    """
+    The Raft state that is not stored on disk: the known leader and the member's role.
+    """
 
     leader: int = NO_NODE
     role: Role = Role.FOLLOWER
@@ -224,7 +229,9 @@ class Ready:
 
 
 class ConfChangeType(enum.IntEnum):
-    """What a change does to a member; the values are those in entries."""
+    """
+    What a membership change does to one member.  The values are stored in log entries.
+    """
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -236,16 +243,19 @@ class ConfChangeTransition(enum.IntEnum):
     """How a membership change uses a joint configuration."""
 
     AUTO = 0
-    """Simple for a single change; otherwise joint, and left automatically."""
+    """
+    Use no joint configuration for a single change; for several, use one and leave it
+    automatically.
+    """
     JOINT_IMPLICIT = 1
-    """Joint, and left automatically."""
+    """Enter a joint configuration, which the leader then leaves automatically."""
     JOINT_EXPLICIT = 2
-    """Joint, and left when an empty change is proposed."""
+    """Enter a joint configuration, and stay in it until an empty change is proposed."""
 
 
 @frozen(slots=True)
 class ConfChangeSingle:
-    """One change to one member."""
+    """One step of a membership change: add, remove or update one member."""
 
     type: ConfChangeType
     node_id: int
@@ -253,7 +263,10 @@ class ConfChangeSingle:
 
 @frozen(slots=True)
 class ConfChange:
-    """The older form: one change, always simple (thesis, section 4.1)."""
+    """
+    A membership change of a single member, which needs no joint configuration (thesis,
+    section 4.1).  `ConfChangeV2` is the general form.
+    """
 
     type: ConfChangeType
     node_id: int
@@ -263,7 +276,8 @@ class ConfChange:
 @frozen(slots=True)
 class ConfChangeV2:
     """
-    Any number of changes; an empty one leaves a joint configuration.
+    A membership change of any number of members.  An empty one leaves a joint
+    configuration.
 
     @ivar context: opaque to the core; kvdb stores the member's record in it.
     """

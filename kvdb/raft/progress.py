@@ -26,7 +26,10 @@ from attrs import define, field
 
 
 class ProgressState(enum.Enum):
-    """How entries are sent to a member."""
+    """
+    How a leader currently sends entries to a member: probing, streaming, or waiting for
+    a snapshot to arrive.
+    """
 
     PROBE = "StateProbe"
     REPLICATE = "StateReplicate"
@@ -36,11 +39,12 @@ class ProgressState(enum.Enum):
 @define(slots=True)
 class Inflights:
     """
-    Append messages that were sent and not yet acknowledged, oldest first.
+    The append messages in flight to one member: sent and not yet acknowledged, oldest
+    first.
 
-    @ivar size: limit on their number.
-    @ivar max_bytes: limit on the data in them, in bytes; 0 for no limit.
-    @ivar full: whether a limit is reached.
+    @ivar size: limit on the number of messages in flight.
+    @ivar max_bytes: limit on the entry data in flight, in bytes; 0 for no limit.
+    @ivar full: whether either limit is reached.
     """
 
     size: int
@@ -50,21 +54,26 @@ class Inflights:
     _window: deque[tuple[int, int]] = field(factory=deque)
 
     def add(self, index: int, size: int) -> None:
-        """Add a message whose last entry is `index`."""
+        """
+        Record that an append message of `size` bytes, whose last entry is `index`, is
+        in flight.
+        """
         assert not self.full, "a message was sent although the window is full"
         self._window.append((index, size))
         self.bytes += size
         self.full = len(self._window) >= self.size or 0 < self.max_bytes <= self.bytes
 
     def free_to(self, index: int) -> None:
-        """Remove the messages up to `index`, which are acknowledged."""
+        """
+        Forget the messages in flight whose entries are acknowledged up to `index`.
+        """
         window = self._window
         while window and window[0][0] <= index:
             self.bytes -= window.popleft()[1]
             self.full = 0 < self.max_bytes <= self.bytes
 
     def reset(self) -> None:
-        """Remove all messages."""
+        """Forget all messages in flight."""
         self._window.clear()
         self.bytes, self.full = 0, False
 
@@ -75,11 +84,15 @@ class Inflights:
 @define(slots=True)
 class Progress:
     """
+    What a leader knows about one member's log, and what it has sent to that member.
+
     @ivar sent_commit: the highest commit index that was sent.
     @ivar pending_snapshot: the index of the snapshot that is being sent.
     @ivar recent_active: whether the member was heard from since the leader's last
         quorum check.
     @ivar append_paused: nothing is sent until the member responds.
+    @ivar match: the highest index known to be durable on the member.
+    @ivar next: the index of the next entry to send.
     """
 
     match: int
@@ -94,8 +107,8 @@ class Progress:
 
     def copy(self) -> Progress:
         """
-        A copy that can be changed independently, except for `inflights`, which is
-        shared: it belongs to the member, not to the view.
+        Copy this `Progress`.  The copy shares `inflights` with the original, because
+        both describe the same messages in flight.
         """
         return Progress(
             self.match,
@@ -116,7 +129,10 @@ class Progress:
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Search for the matching index again; after a snapshot, just above it."""
+        """
+        Start probing for the index up to which the member's log matches the leader's.
+        After a snapshot, the probe starts just above the snapshot.
+        """
         pending = self.pending_snapshot
         after_snapshot = self.state is ProgressState.SNAPSHOT
         self._enter(ProgressState.PROBE)
@@ -126,12 +142,17 @@ class Progress:
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """The logs match up to `match`: send what follows."""
+        """
+        Start streaming the entries after `match` to the member, without waiting for
+        responses.
+        """
         self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """A snapshot at `index` is being sent."""
+        """
+        Stop sending entries to the member while the snapshot at `index` is in flight.
+        """
         self._enter(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -152,11 +173,17 @@ class Progress:
             raise AssertionError("entries were sent to a member that awaits a snapshot")
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether the member could commit more if it received `commit`."""
+        """
+        Whether sending the commit index `commit` would let the member commit more
+        entries.
+        """
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Record that the member has `index`; return whether that is new."""
+        """
+        Record that the member has the entries up to `index`; return whether `match`
+        advanced.
+        """
         if index <= self.match:
             return False
         self.match = index
@@ -185,7 +212,10 @@ class Progress:
 
     @property
     def paused(self) -> bool:
-        """Whether nothing may be sent now."""
+        """
+        Whether the leader must wait before it sends more append messages to this
+        member.
+        """
         return self.state is ProgressState.SNAPSHOT or self.append_paused
 
     def __str__(self) -> str:

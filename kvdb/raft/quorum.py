@@ -16,11 +16,14 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 INFINITE_INDEX: Final = 2**64 - 1
-"""The committed index of an empty set of voters."""
+"""
+The commit index computed for an empty set of voters: so high that the other half of a
+joint configuration decides alone.
+"""
 
 
 class VoteResult(enum.Enum):
-    """The state of an election."""
+    """Whether an election is won, lost or still undecided."""
 
     PENDING = "VotePending"
     LOST = "VoteLost"
@@ -39,7 +42,10 @@ def majority_committed(voters: Collection[int], acked: Mapping[int, int]) -> int
 def joint_committed(
     incoming: Collection[int], outgoing: Collection[int], acked: Mapping[int, int]
 ) -> int:
-    """The highest index that both majorities have."""
+    """
+    The highest index that a majority of `incoming` and a majority of `outgoing` (if it
+    has voters) have acknowledged.
+    """
     committed = majority_committed(incoming, acked)
     if outgoing:
         committed = min(committed, majority_committed(outgoing, acked))
@@ -63,7 +69,10 @@ def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteRes
 def joint_vote(
     incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]
 ) -> VoteResult:
-    """An election is won if both halves are won, and lost if either is lost."""
+    """
+    The result of an election in a joint configuration: won if both sets of voters grant
+    a majority, lost if either refuses one.
+    """
     first = majority_vote(incoming, votes)
     second = majority_vote(outgoing, votes)
     if first is second:

@@ -72,6 +72,8 @@ def payload_size(entries: Sequence[Entry]) -> int:
 @define(slots=True, kw_only=True)
 class Raft:
     """
+    The whole Raft state of one member, on which the functions of this package operate.
+
     @ivar leader: the leader of this term, if known.
     @ivar transferee: the member to which this leader is transferring leadership.
     @ivar pending_conf_index: no membership change is accepted until the entry at this
@@ -104,11 +106,11 @@ class Raft:
     read_states: list[ReadState] = field(factory=list)
 
     def soft_state(self) -> SoftState:
-        """The volatile state."""
+        """The known leader and the member's role, which are not stored on disk."""
         return SoftState(self.leader, self.role)
 
     def hard_state(self) -> HardState:
-        """The state that must be durable."""
+        """The term, vote and commit index, which the member stores on disk."""
         return HardState(self.term, self.vote, self.log.committed)
 
     @property
@@ -123,7 +125,10 @@ class Raft:
 
     @property
     def in_lease(self) -> bool:
-        """Whether a leader was heard from recently: vote requests are ignored."""
+        """
+        Whether the member heard from a leader so recently that it ignores vote
+        requests.
+        """
         return (
             self.config.check_quorum
             and self.leader != NO_NODE
@@ -133,7 +138,10 @@ class Raft:
     # Sending and appending.
 
     def send(self, message: Message) -> None:
-        """Queue `message` for now, or until the data it depends on is durable."""
+        """
+        Queue `message` for sending.  A vote or an acknowledgement is held back until
+        the data that it depends on is durable.
+        """
         kind = message.type
         if message.from_ == NO_NODE:
             message.from_ = self.id
@@ -189,13 +197,16 @@ class Raft:
         return True
 
     def give_back(self, size: int) -> None:
-        """Record that `size` bytes of data were applied."""
+        """
+        Subtract `size` bytes of applied data from `uncommitted_size`, so that the
+        leader can accept more proposals.
+        """
         self.uncommitted_size = max(0, self.uncommitted_size - size)
 
     # Roles.
 
     def reset_election_timeout(self) -> None:
-        """Choose a new random timeout (paper, section 5.2)."""
+        """Choose a new random election timeout (paper, section 5.2)."""
         ticks = self.config.election_tick
         self.randomized_election_timeout = ticks + self.config.random.randrange(ticks)
 
@@ -216,7 +227,10 @@ class Raft:
         self.read_only.reset(term)
 
     def become_follower(self, term: int, leader: int) -> None:
-        """Follow `leader`, or wait for one."""
+        """
+        Become a follower of `leader` in `term`; `NO_NODE` means that no leader is
+        known.
+        """
         self._reset(term)
         self.leader = leader
         self.role = Role.FOLLOWER
@@ -243,7 +257,9 @@ class Raft:
         )
 
     def become_leader(self) -> None:
-        """Lead this term, and append an empty entry to it."""
+        """
+        Become the leader of the current term, and append an empty entry to the log.
+        """
         assert self.role is not Role.FOLLOWER, "a follower became leader"
         self._reset(self.term)
         self.leader = self.id

@@ -76,7 +76,11 @@ _NO_HARD_STATE = HardState()
 
 @define(slots=True, init=False)
 class RawNode:
-    """See the head of this module."""
+    """
+    The interface to one member's Raft core.  The caller feeds in ticks, messages and
+    proposals, and then does the work that `ready` returns: writing, sending and
+    applying.
+    """
 
     raft: Raft
     _sync: bool
@@ -96,7 +100,10 @@ class RawNode:
     # Inputs.
 
     def tick(self) -> None:
-        """Advance the clock by one tick."""
+        """
+        Advance the core's logical clock by one tick, which may trigger a heartbeat or
+        an election.
+        """
         tick(self.raft)
 
     def campaign(self) -> None:
@@ -105,7 +112,8 @@ class RawNode:
 
     def propose(self, datas: Sequence[bytes]) -> None:
         """
-        Append each of `datas` to the log, in this order: all or none.
+        Propose one log entry for each of `datas`, in order.  Either all are accepted or
+        none.
 
         @raise ProposalDropped: none was appended, and none will be.
         """
@@ -127,7 +135,7 @@ class RawNode:
 
     def propose_entries(self, entries: Sequence[Entry]) -> None:
         """
-        Append `entries`, setting their terms and indexes.
+        Propose `entries` for the log.  The leader sets their terms and indexes.
 
         @raise ProposalDropped: nothing was appended.
         """
@@ -156,19 +164,31 @@ class RawNode:
         step(self.raft, message)
 
     def read_index(self, context: bytes) -> None:
-        """Request a `ReadState` with `context`."""
+        """
+        Request a read barrier.  Once the leader has confirmed it, a `Ready` contains a
+        `ReadState` with `context`.
+        """
         step(self.raft, Message(MessageType.READ_INDEX, context=context))
 
     def transfer_leadership(self, to: int) -> None:
-        """Transfer leadership to `to`, if it is a voter that can catch up."""
+        """
+        Transfer leadership to member `to`, if that member is a voter and catches up in
+        time.
+        """
         step(self.raft, Message(MessageType.TRANSFER_LEADER, from_=to))
 
     def forget_leader(self) -> None:
-        """Forget the leader, in the same term, until it is heard from again."""
+        """
+        Make a follower forget its leader until it hears from one again, so that it
+        grants votes without waiting for a timeout.
+        """
         step(self.raft, Message(MessageType.FORGET_LEADER))
 
     def step_down(self) -> None:
-        """Stop leading; for a leader that cannot write its log."""
+        """
+        Become a follower if this member leads, for example because it cannot write its
+        log.
+        """
         if self.raft.role is Role.LEADER:
             self.raft.become_follower(self.raft.term, NO_NODE)
 
@@ -194,7 +214,7 @@ class RawNode:
     # Outputs.
 
     def status(self) -> Status:
-        """The state now."""
+        """Return a copy of the member's current Raft state."""
         raft, replicate = self.raft, ProgressState.REPLICATE
         progress = raft.tracker.progress if raft.role is Role.LEADER else {}
         return Status(
@@ -216,7 +236,10 @@ class RawNode:
         )
 
     def has_ready(self) -> bool:
-        """Whether there is work to do."""
+        """
+        Whether `ready` would return any work: something to write, send, apply or
+        report.
+        """
         raft = self.raft
         log = raft.log
         # Field by field: this runs at every turn, and is mostly false.
@@ -236,7 +259,10 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """The work to do now; from here on it counts as in progress."""
+        """
+        Return what the caller must now write, send and apply.  The core then counts
+        that work as in progress, and does not return it again.
+        """
         raft = self.raft
         log = raft.log
         ready = Ready(read_states=raft.read_states, messages=raft.messages)

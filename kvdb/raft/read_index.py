@@ -22,7 +22,10 @@ from kvdb.raft.replication import broadcast_heartbeat
 
 
 def handle_read_index(raft: Raft, message: Message) -> None:
-    """Handle a request of this leader, or one that a follower has forwarded."""
+    """
+    Handle a request for the read index on the leader, whether local or forwarded by a
+    follower.
+    """
     if not raft.log.matches(raft.log.committed, raft.term):
         # The commit index may lag behind what an earlier leader committed, until an
         # entry of this term is committed.  That leader may be this member before a
@@ -33,7 +36,10 @@ def handle_read_index(raft: Raft, message: Message) -> None:
 
 
 def release_postponed_reads(raft: Raft) -> None:
-    """Continue with the postponed requests, now that the leader has committed."""
+    """
+    Start confirming the read requests that waited for the leader's first commit in its
+    term.
+    """
     postponed = raft.read_only.postponed
     if postponed:
         raft.read_only.postponed = []
@@ -41,7 +47,10 @@ def release_postponed_reads(raft: Raft) -> None:
 
 
 def answer_confirmed_reads(raft: Raft) -> None:
-    """Answer the pending requests that a quorum has confirmed."""
+    """
+    Respond to the read requests for which a majority has confirmed this member's
+    leadership.
+    """
     for request in raft.read_only.take_confirmed(raft.tracker.configuration):
         _answer(raft, request.message, request.index)
 

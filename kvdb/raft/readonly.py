@@ -29,10 +29,12 @@ from kvdb.raft.quorum import joint_committed
 from kvdb.raft.tracker import Configuration
 
 MAX_PENDING_READS: Final = 1024
-"""Read requests that wait on a leader for a quorum's heartbeat responses."""
+"""
+The most read requests that may wait on a leader for a majority's heartbeat responses.
+"""
 
 MAX_POSTPONED_READS: Final = 1024
-"""Read requests that wait on a leader for the first commit of its term."""
+"""The most read requests that may wait on a leader for the first commit of its term."""
 
 _HEARTBEAT_CONTEXT: Final = struct.Struct(">QQ")  # term, number of the newest request
 
@@ -41,9 +43,12 @@ class ReadOnlyOption(enum.Enum):
     """How a leader verifies its leadership before a read."""
 
     SAFE = "safe"
-    """By asking a quorum."""
+    """Confirm leadership before a read by exchanging heartbeats with a majority."""
     LEASE_BASED = "lease-based"
-    """By its clock: faster, but wrong if clocks run at different speeds."""
+    """
+    Assume leadership until the election timeout passes.  This makes reads faster, but
+    may serve stale data if clocks run at different speeds.
+    """
 
 
 @define(slots=True)
@@ -79,19 +84,24 @@ class ReadOnly:
     _echoed: dict[int, int] = field(factory=dict)  # the highest number, by member
 
     def reset(self, term: int) -> None:
-        """Drop all requests, because the member's role or term has changed."""
+        """
+        Drop all waiting read requests, because the member's role or term has changed.
+        """
         self._term = term
         self.postponed.clear()
         self.pending.clear()
         self._echoed.clear()
 
     def postpone(self, message: Message) -> None:
-        """Keep a request until the leader has committed an entry of its term."""
+        """Keep a read request until the leader has committed an entry of its term."""
         if len(self.postponed) < MAX_POSTPONED_READS:
             self.postponed.append(message)
 
     def add(self, leader: int, index: int, message: Message) -> bool:
-        """Number a request and queue it; return False if it was dropped."""
+        """
+        Number a read request and queue it for confirmation; return False if the queue
+        is full.
+        """
         if len(self.pending) >= MAX_PENDING_READS:
             return False
         self._newest += 1
@@ -100,13 +110,19 @@ class ReadOnly:
         return True
 
     def heartbeat_context(self) -> bytes:
-        """The context for a heartbeat that is sent now; empty if no request waits."""
+        """
+        The bytes that followers must echo from a heartbeat to confirm the waiting
+        reads; empty if no read waits.
+        """
         if not self.pending:
             return b""
         return _HEARTBEAT_CONTEXT.pack(self._term, self._newest)
 
     def record_echo(self, node: int, context: bytes) -> bool:
-        """Record the context of a heartbeat response; return whether it is news."""
+        """
+        Record the context that member `node` echoed from a heartbeat; return whether
+        the echo covers read requests that this member had not confirmed yet.
+        """
         if not self.pending or len(context) != _HEARTBEAT_CONTEXT.size:
             return False
         term, number = _HEARTBEAT_CONTEXT.unpack(context)
@@ -117,7 +133,9 @@ class ReadOnly:
         return True
 
     def take_confirmed(self, configuration: Configuration) -> list[ReadRequest]:
-        """Remove and return the requests for which a quorum of the voters vouches."""
+        """
+        Remove and return the read requests that a majority of the voters has confirmed.
+        """
         confirmed = joint_committed(
             configuration.incoming, configuration.outgoing, self._echoed
         )

@@ -118,10 +118,16 @@ def broadcast_heartbeat(raft: Raft, context: bytes) -> None:
 
 
 def maybe_commit(raft: Raft) -> bool:
-    """Commit what a quorum has; return whether the commit index advanced."""
+    """
+    Commit the entries that a majority has stored; return whether the commit index
+    advanced.
+    """
     return raft.log.maybe_commit(raft.tracker.committed(), raft.term)
 
 
 def send_timeout_now(raft: Raft, to: int) -> None:
-    """Request that `to` campaigns immediately (thesis, section 3.10)."""
+    """
+    Ask member `to` to campaign at once, to complete a leadership transfer (thesis,
+    section 3.10).
+    """
     raft.send(Message(MessageType.TIMEOUT_NOW, to=to))

@@ -1,5 +1,5 @@
 """
-The state of a member for those outside the core: a copy, which does not change.
+An immutable copy of a member's Raft state, for code outside the core.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from kvdb.raft.messages import Role, Snapshot
 
 
 class ProgressStatus(NamedTuple):
-    """What a leader knows of a member; see `kvdb.raft.progress`."""
+    """
+    A copy of what a leader knows about one member's log; see `kvdb.raft.progress`.
+    """
 
     match: int
     next: int
@@ -22,8 +24,12 @@ class ProgressStatus(NamedTuple):
 
 class Status(NamedTuple):
     """
-    @ivar progress: by member; empty unless this one leads.
-    @ivar snapshot: one that was accepted, and is not durable yet.
+    A copy of a member's Raft state at one moment.
+
+    @ivar progress: the replication state of each member by id; empty unless this member
+        leads.
+    @ivar snapshot: a snapshot that this member has accepted and that is not durable
+        yet.
     """
 
     term: int

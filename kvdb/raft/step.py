@@ -75,7 +75,7 @@ def message_name(kind: MessageType) -> str:
 
 def new_raft(config: Config, storage: LogReader) -> Raft:
     """
-    Create a member from `storage`, as a follower without a leader.
+    Create a member's Raft state from `storage`, as a follower that knows no leader.
 
     @raise ValueError: the settings are invalid or contradictory.
     """
@@ -125,7 +125,10 @@ def _load(raft: Raft, hard_state: HardState) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Advance the clock by one tick."""
+    """
+    Advance the core's logical clock by one tick, which may trigger a heartbeat or an
+    election.
+    """
     if raft.role is Role.LEADER:
         _tick_leader(raft)
         return
@@ -156,7 +159,8 @@ def _tick_leader(raft: Raft) -> None:
 
 def step(raft: Raft, message: Message) -> None:
     """
-    Handle a message.
+    Handle a Raft message: compare its term with the member's, then dispatch by its type
+    and the member's role.
 
     @raise ProposalDropped: the message was a proposal, and was not appended.
     """
@@ -181,7 +185,10 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _meet_higher_term(raft: Raft, message: Message) -> bool:
-    """Handle the term of a message; return whether to process the message further."""
+    """
+    Handle a message's term that is higher than the member's, usually by becoming a
+    follower; return whether to process the message further.
+    """
     kind = message.type
     if kind in _VOTE_REQUESTS and refuse_in_lease(raft, message):
         return False

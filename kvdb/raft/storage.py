@@ -14,11 +14,11 @@ from kvdb.raft.messages import ConfState, Entry, HardState, Snapshot
 
 
 class LogCompacted(Exception):
-    """The requested index is below the first one that is kept."""
+    """The requested log entry has been discarded by compaction."""
 
 
 class LogUnavailable(Exception):
-    """The requested index is above the last one that is kept."""
+    """The requested index is beyond the end of the log."""
 
 
 class SnapshotTemporarilyUnavailable(Exception):
@@ -26,10 +26,16 @@ class SnapshotTemporarilyUnavailable(Exception):
 
 
 class LogReader(Protocol):
-    """The stable log, as the core sees it."""
+    """
+    Read access to the durable part of the log, which the Raft core requires from its
+    caller.
+    """
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The last durable hard state, and the membership applied with it."""
+        """
+        The term, vote and commit index stored on disk, and the membership with which
+        the core starts.
+        """
 
     def first_index(self) -> int:
         """
@@ -38,7 +44,10 @@ class LogReader(Protocol):
         """
 
     def last_index(self) -> int:
-        """The highest index whose entry is kept, or the snapshot's index."""
+        """
+        The index of the newest stored entry, or the snapshot's index if no entry is
+        stored.
+        """
 
     def term(self, index: int) -> int:
         """
@@ -60,7 +69,8 @@ class LogReader(Protocol):
 
     def snapshot(self) -> Snapshot:
         """
-        The newest point to which a follower could be brought without the log.
+        Describe the newest snapshot that can be sent to a follower whose missing
+        entries are compacted.
 
-        @raise SnapshotTemporarilyUnavailable: there is none now.
+        @raise SnapshotTemporarilyUnavailable: no snapshot can be taken now.
         """

@@ -18,7 +18,9 @@ from kvdb.raft.quorum import VoteResult, joint_committed, joint_vote
 
 
 def describe_ids(ids: Iterable[int]) -> str:
-    """Format a set of members: `(1 2 a)`."""
+    """
+    Format member ids in hexadecimal, as the conformance cases print them: `(1 2 a)`.
+    """
     return "(" + " ".join(f"{node:x}" for node in sorted(ids)) + ")"
 
 
@@ -41,7 +43,7 @@ def describe_members(configuration: Configuration) -> str:
 @frozen(slots=True)
 class Configuration:
     """
-    The members.
+    The ids of the cluster's voters and learners.
 
     @ivar incoming: the voters; in a joint configuration, the new ones.
     @ivar outgoing: the previous voters; empty unless the configuration is joint.
@@ -59,16 +61,21 @@ class Configuration:
 
     @property
     def joint(self) -> bool:
-        """Whether two majorities are required."""
+        """
+        Whether a change of voters is in progress, so that decisions need a majority of
+        both the old and the new voters.
+        """
         return bool(self.outgoing)
 
     @property
     def voters(self) -> frozenset[int]:
-        """All voters, of both halves."""
+        """
+        The ids of all voters, including the outgoing ones of a joint configuration.
+        """
         return self.incoming | self.outgoing
 
     def conf_state(self) -> ConfState:
-        """The form stored in snapshots and on disk."""
+        """Convert this configuration to the form stored in snapshots and on disk."""
         return ConfState(
             voters=tuple(sorted(self.incoming)),
             learners=tuple(sorted(self.learners)),
@@ -93,9 +100,13 @@ class Configuration:
 @define(slots=True)
 class Tracker:
     """
+    Holds the current membership, each member's replication progress, and the votes of
+    the current election.
+
     @ivar max_inflight: limit on unacknowledged append messages per member.
-    @ivar max_inflight_bytes: limit on the data in them, in bytes; 0 for no limit.
-    @ivar progress: by member id, in order of ids.
+    @ivar max_inflight_bytes: limit on the entry data in flight to one member, in bytes;
+        0 for no limit.
+    @ivar progress: each member's `Progress` by its id, in order of ids.
     """
 
     max_inflight: int
@@ -105,16 +116,19 @@ class Tracker:
     votes: dict[int, bool] = field(factory=dict)
 
     def new_inflights(self) -> Inflights:
-        """An empty window with this tracker's limits."""
+        """Create an empty window of messages in flight, with this tracker's limits."""
         return Inflights(self.max_inflight, self.max_inflight_bytes)
 
     def install(self, configuration: Configuration, progress: ProgressMap) -> None:
-        """Replace the current configuration."""
+        """Replace the current configuration and the progress of its members."""
         self.configuration = configuration
         self.progress = {node: progress[node] for node in sorted(progress)}
 
     def reset_progress(self, own_id: int, last_index: int) -> None:
-        """Start a new term, in which only the member's own log is known."""
+        """
+        Forget what is known about the other members' logs, after a change of term or
+        role.
+        """
         for node, old in self.progress.items():
             self.progress[node] = Progress(
                 match=last_index if node == own_id else 0,
@@ -125,22 +139,30 @@ class Tracker:
 
     @property
     def is_singleton(self) -> bool:
-        """Whether there is a single voter."""
+        """
+        Whether the cluster has exactly one voter, and no joint change in progress.
+        """
         return len(self.configuration.incoming) == 1 and not self.configuration.joint
 
     def committed(self) -> int:
-        """The highest index that a quorum has."""
+        """The highest log index that a majority of the voters has stored."""
         configuration = self.configuration
         held = {node: progress.match for node, progress in self.progress.items()}
         return joint_committed(configuration.incoming, configuration.outgoing, held)
 
     def vote_result(self, votes: dict[int, bool]) -> VoteResult:
-        """The result of `votes` in this configuration."""
+        """
+        Whether `votes` win, lose or leave undecided an election among the current
+        voters.
+        """
         configuration = self.configuration
         return joint_vote(configuration.incoming, configuration.outgoing, votes)
 
     def quorum_active(self) -> bool:
-        """Whether a quorum was heard from since the last check."""
+        """
+        Whether the leader has heard from a majority of the voters since its last quorum
+        check.
+        """
         heard = {
             node: progress.recent_active
             for node, progress in self.progress.items()
@@ -153,7 +175,10 @@ class Tracker:
         self.votes.setdefault(node, granted)
 
     def tally(self) -> tuple[int, int, VoteResult]:
-        """Votes granted, votes rejected, and their result."""
+        """
+        Count the current election: the votes granted, the votes refused, and the
+        result.
+        """
         cast = [
             self.votes[node]
             for node, progress in self.progress.items()

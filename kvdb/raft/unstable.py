@@ -24,7 +24,12 @@ from kvdb.raft.messages import Entry, Snapshot
 
 @define(slots=True)
 class Unstable:
-    """@ivar end: the index after the last one of the whole log."""
+    """
+    The newest log entries, and at most one snapshot, that are not yet known to be
+    durable.
+
+    @ivar end: the index after the last one of the whole log.
+    """
 
     offset: int
     offset_in_progress: int
@@ -35,7 +40,10 @@ class Unstable:
     end: int = Factory(lambda self: self.offset, takes_self=True)
 
     def term(self, index: int) -> int | None:
-        """The term of the entry at `index`, if it is here."""
+        """
+        The term of the entry at `index`, or None if neither the unstable entries nor
+        the unstable snapshot have that index.
+        """
         if self.offset <= index < self.end:
             return self.entries[index - self.offset].term
         if self.snapshot is not None and index == self.snapshot.index:
@@ -43,15 +51,20 @@ class Unstable:
         return None
 
     def next_entries(self) -> Sequence[Entry]:
-        """The entries not yet handed over."""
+        """
+        The entries that have not yet been handed to the append thread for writing.
+        """
         return self.entries[self.offset_in_progress - self.offset :]
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot, if it is not yet handed over."""
+        """The snapshot that has yet to be handed to the append thread, or None."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Mark everything here as handed over."""
+        """
+        Record that all unstable entries and the snapshot were handed to the append
+        thread.
+        """
         if self.entries:
             self.offset_in_progress = self.end
         if self.snapshot is not None:
@@ -91,13 +104,16 @@ class Unstable:
         self.offset_in_progress = max(self.offset_in_progress, self.offset)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Remove the snapshot at `index`, which is durable, unless it was replaced."""
+        """
+        Forget the snapshot at `index`, which is now durable, unless a newer one has
+        replaced it.
+        """
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot."""
+        """Discard all unstable entries, and continue the log after `snapshot`."""
         self.offset = self.end = snapshot.index + 1
         self.offset_in_progress = self.offset
         self.entries = []
@@ -105,7 +121,10 @@ class Unstable:
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, replacing any from their first index on."""
+        """
+        Append `entries`, replacing existing entries from the index of the first new one
+        on.
+        """
         first = entries[0].index
         if first == self.end:
             self.entries.extend(entries)
@@ -127,7 +146,10 @@ class Unstable:
         self.end = entries[-1].index + 1
 
     def slice(self, low: int, high: int) -> list[Entry]:
-        """The entries with `low <= index < high`, which must be here."""
+        """
+        The entries with `low <= index < high`, all of which must be in the unstable
+        tail.
+        """
         assert self.offset <= low <= high <= self.end, (
             f"unstable log asked for [{low}, {high}), holds from {self.offset}"
             f" {len(self.entries)} entries"

@@ -14,13 +14,17 @@ from typing import Final
 from attrs import define, field
 
 BOUNDS: Final[tuple[float, ...]] = tuple(0.0001 * 2**power for power in range(17))
-"""Upper bounds of the buckets in seconds: 0.1 ms, doubled up to 6.6 s; one more bucket
-is for longer durations."""
+"""
+The upper bounds of every histogram's buckets, in seconds: 0.1 ms, doubled up to 6.6 s.
+One more bucket counts longer durations.
+"""
 
 
 @define(slots=True, eq=False)
 class Histogram:
     """
+    Counts durations in the buckets that `BOUNDS` defines.
+
     @ivar counts: observations in each bucket, not cumulative.
     @ivar total: the sum of all observations, in seconds.
     """
@@ -29,7 +33,7 @@ class Histogram:
     total: float = 0.0
 
     def observe(self, seconds: float) -> None:
-        """Add a duration."""
+        """Count one duration in its bucket, and add it to the total."""
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.total += seconds
 
@@ -40,7 +44,7 @@ def quantile(counts: Sequence[int], part: float) -> float | None:
     Prometheus; None without observations.
 
     @param counts: observations in each bucket, not cumulative.
-    @param part: above 0, up to 1.
+    @param part: the quantile as a fraction above 0 and up to 1, such as 0.99.
     """
     rank = part * sum(counts)
     low, below = 0.0, 0

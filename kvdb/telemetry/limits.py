@@ -43,7 +43,7 @@ class Limit(Enum):
 
     @property
     def label(self) -> str:
-        """Its name in the metrics and in the log."""
+        """The limit's name in metrics and log lines, such as `key_size`."""
         return self.name.lower()
 
     # Data.
@@ -102,7 +102,7 @@ class Limit(Enum):
 
 class LimitHits:
     """
-    The limits that were hit on one member.
+    Counts and logs how often clients have hit each limit on one member.
 
     @ivar counts: how often each limit was hit since the member started.
     """
@@ -113,7 +113,8 @@ class LimitHits:
 
     def hit(self, limit: Limit | None) -> None:
         """
-        Count a hit, and log it unless the same limit was logged recently.
+        Count that a client hit `limit`, and log a warning unless that limit was logged
+        recently.
 
         @param limit: None does nothing, so the `limit` of any error can be passed.
         """

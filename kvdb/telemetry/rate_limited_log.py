@@ -1,6 +1,5 @@
 """
-Rate-limited log lines about clients, which could otherwise fill the disk with them: one
-of each kind per interval, with the number of omitted ones.
+Rate-limited warnings about clients, which could otherwise fill the disk with log lines.
 """
 
 from __future__ import annotations
@@ -12,12 +11,15 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 INTERVAL_SECONDS: Final = 10.0
-"""At most one line of a kind is logged in this time."""
+"""The minimum number of seconds between two logged warnings of the same kind."""
 
 
 @define(slots=True, eq=False)
 class RateLimitedLog:
     """
+    Logs at most one warning of each kind per `INTERVAL_SECONDS`, with the number of
+    warnings omitted since the last one.
+
     @ivar log: the logger that gets the lines.
     """
 

@@ -46,7 +46,7 @@ def test_a_restart_after_a_power_loss_is_no_copy(at, seconds):
     network, _, original = connected()
     for transport in network.ends(host(2), host(1)):
         transport.write = transport.writeSequence = lambda _: None
-    original.peers._ticking.cancel()
+    original.peers._tick_call.cancel()
     original.peers._links[1]._stopped = True
     del network.listeners[host(2)]
     restarted = member_2(network, at, 11, 12, 13)

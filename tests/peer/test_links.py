@@ -139,7 +139,7 @@ class Delivery(Pair):
         self.b.peers.stopService()
         self.network.run(10)
         self.assertEqual(self.a.peers.status(), {})
-        self.assertEqual(self.a.peers._received, {})
+        self.assertEqual(self.a.peers._earlier_bytes_received, {})
 
 
 class BackPressure(Pair):
