@@ -1,4 +1,4 @@
-"""`python -m kvdb`, the same as `kvdb`."""
+"""`python -m kvdb`, which runs a member as the command `kvdb` does."""
 
 from kvdb.server.entry import main
 

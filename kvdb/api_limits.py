@@ -6,8 +6,10 @@ MAX_REVISION: Final = 2**63 - 1
 MAX_MEMBER_ID: Final = 2**63 - 1
 
 MAX_TTL: Final = 9_000_000_000
-"""The longest time of a lease, in seconds, as in etcd."""
+"""The longest time to live of a lease, in seconds. etcd has the same limit."""
 
 MAX_VALUE_BYTES: Final = 8 << 20
-"""The longest value: an entry has at most 16 MiB.  `--max-value-bytes` is at most
-this."""
+"""
+The upper limit of `--max-value-bytes`.  A value must fit into a log entry, which has at
+most 16 MiB.
+"""

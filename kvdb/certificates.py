@@ -5,7 +5,7 @@ Rules:
 
 * Host names are checked here, because Twisted's own check accepts a certificate without
   any name: it does not handle `CertificateError`.
-* Each name in a certificate is judged alone: an invalid one matches nothing, and does
+* Each name in a certificate is checked alone: an invalid one matches nothing, and does
   not affect the others.
 * A host name with a trailing dot is the same name as without it.
 """
@@ -26,7 +26,10 @@ MAX_SHOWN_NAMES: Final = 10
 """Maximum number of a certificate's names in a message."""
 
 MAX_SHOWN_BYTES: Final = 255
-"""Maximum length of each of them: that of a host name (RFC 1035, 2.3.4)."""
+"""
+The maximum length of a certificate's name in a message, which is the maximum length of
+a host name (RFC 1035, 2.3.4).
+"""
 
 
 def valid_for(certificate: crypto.X509, host: str) -> bool:
@@ -45,11 +48,12 @@ def valid_for(certificate: crypto.X509, host: str) -> bool:
 
 def shown_names(certificate: crypto.X509, other: bytes = b"") -> list[bytes]:
     """
-    The first names in a certificate, for a message; not escaped.  A DNS name that can
-    match no host, such as an IP address, is marked as invalid.
+    Return the first `MAX_SHOWN_NAMES` alternative names of a certificate, unescaped,
+    for a message.  A DNS name that can match no host, such as an IP address, is marked
+    as invalid.
 
-    @param other: stands for a name that is not that of a host.
-    @raise ValueError: they cannot be read.
+    @param other: the text to show for a name that is neither a DNS name nor an address.
+    @raise ValueError: the certificate's names cannot be read.
     """
     names = []
     ordered = sorted(  # host names first, and addresses last
@@ -68,7 +72,11 @@ def shown_names(certificate: crypto.X509, other: bytes = b"") -> list[bytes]:
 
 
 def _alternative_names(certificate: crypto.X509) -> list[x509.GeneralName]:
-    """@raise ValueError: they cannot be read."""
+    """
+    Return the subject alternative names of a certificate.
+
+    @raise ValueError: the certificate's names cannot be read.
+    """
     try:
         extensions = certificate.to_cryptography().extensions
         found = extensions.get_extension_for_class(x509.SubjectAlternativeName)
@@ -80,7 +88,10 @@ def _alternative_names(certificate: crypto.X509) -> list[x509.GeneralName]:
 
 
 def _pattern(name: x509.DNSName) -> DNSPattern | None:
-    """What a name matches; None if it is invalid."""
+    """
+    Return the pattern of hosts that a certificate's DNS name matches; None if the name
+    is invalid.
+    """
     try:
         return DNSPattern.from_bytes(name.value.removesuffix(".").encode())
     except CertificateError:
@@ -90,7 +101,10 @@ def _pattern(name: x509.DNSName) -> DNSPattern | None:
 def connection_to(
     host: str, context: SSL.Context, verify: Callable[..., bool]
 ) -> SSL.Connection:
-    """A connection that requires certificates of `host`, each accepted by `verify`."""
+    """
+    Create a TLS connection to `host` that requires a certificate from the server, and
+    calls `verify` for each certificate in its chain.
+    """
     connection = SSL.Connection(context, None)
     if not _is_address(host):
         # Without a trailing dot: RFC 6066, section 3.

@@ -35,9 +35,10 @@ ADDRESS_DELAY: Final = 0.1
 @frozen(slots=True)
 class HostEndpoint:
     """
-    The first address of a host that accepts the connection.
+    A client endpoint that tries all addresses of a host, and uses the first one that
+    accepts the connection.
 
-    @ivar timeout: for each attempt to connect, in seconds.
+    @ivar timeout: the timeout of each attempt to connect, in seconds.
     """
 
     _reactor: Any
@@ -52,8 +53,12 @@ class HostEndpoint:
         error: BaseException
         try:
             attempts = [
-                deferLater(self._reactor, turn * ADDRESS_DELAY, way.connect, factory)
-                for turn, way in enumerate(map(self._way, await self._addresses()))
+                deferLater(
+                    self._reactor, position * ADDRESS_DELAY, endpoint.connect, factory
+                )
+                for position, endpoint in enumerate(
+                    map(self._endpoint_for, await self._addresses())
+                )
             ]
             if not attempts:
                 raise DNSLookupError(self._host)
@@ -64,7 +69,7 @@ class HostEndpoint:
             error = cancelled
         else:
             return protocol
-        if isinstance(error, CancelledError):  # tells that nothing was sent
+        if isinstance(error, CancelledError):  # means that nothing was sent
             address = HostnameAddress(self._host.encode(), self._port)
             error = ConnectingCancelledError(address)
         raise error
@@ -84,7 +89,7 @@ class HostEndpoint:
             found.cancel()
             raise
 
-    def _way(self, host: str) -> Any:
+    def _endpoint_for(self, host: str) -> Any:
         kind = TCP6ClientEndpoint if isIPv6Address(host) else TCP4ClientEndpoint
         return kind(self._reactor, host, self._port, self.timeout)
 
@@ -93,9 +98,9 @@ class HostEndpoint:
 @define(slots=True, eq=False)
 class _Addresses:
     """
-    Receives the addresses of a name.
+    Collects the IP addresses that a resolver finds for a host name.
 
-    @ivar hosts: fires with all of them.
+    @ivar hosts: fires with all the addresses when the lookup is complete.
     """
 
     hosts: Deferred[list[str]] = field(factory=Deferred)
@@ -103,7 +108,9 @@ class _Addresses:
     _resolution: IHostResolution | None = None
 
     def cancel(self) -> None:
-        """Let the resolver forget this receiver, or retries would pile up there."""
+        """
+        Cancel the lookup, so that abandoned attempts do not pile up in the resolver.
+        """
         if self._resolution is not None:
             with suppress(NotImplementedError):  # Twisted's own resolver cannot
                 self._resolution.cancel()

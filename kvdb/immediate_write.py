@@ -14,7 +14,8 @@ from twisted.internet import tcp
 
 def send_now(connection: tcp.Connection, data: bytes) -> bytes:
     """
-    Send `data`, unless something else waits to be sent.
+    Send as much of `data` as the connection's socket accepts now, bypassing Twisted's
+    buffer.  Nothing is sent if earlier data is still buffered.
 
     @return: the rest, which must be passed to Twisted's `write`.
     """
@@ -33,7 +34,10 @@ def send_now(connection: tcp.Connection, data: bytes) -> bytes:
 
 
 def write(transport: Any, data: bytes) -> None:
-    """Write to any transport; to one of plain TCP, as described above."""
+    """
+    Write `data` to any transport.  On a plain TCP connection, send it at once instead
+    of after the reactor's next poll.
+    """
     if isinstance(transport, tcp.Connection):
         data = send_now(transport, data)
     if data:

@@ -1,4 +1,4 @@
-"""The former name of `kvdb.database`, with the names that it had."""
+"""The former name of `kvdb.database`, kept so that existing imports keep working."""
 
 from kvdb.database import (
     Backup,

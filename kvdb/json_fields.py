@@ -15,7 +15,7 @@ from base64 import b64encode
 from typing import Any, Final
 
 MAX_SHOWN_NAME: Final = 60
-"""The number of characters of a name that an error message quotes."""
+"""How many characters of a duplicate JSON name an error message quotes."""
 
 
 class DuplicateName(ValueError):
@@ -24,7 +24,7 @@ class DuplicateName(ValueError):
 
 def parse_json(data: str | bytes) -> Any:
     """
-    Parse a JSON document.  Use this instead of `json.loads`.
+    Parse a JSON document like `json.loads`, but refuse an object that has a name twice.
 
     @raise ValueError: it is not JSON; `DuplicateName` if an object has a name twice.
     @raise RecursionError: it is nested too deeply.
@@ -47,11 +47,17 @@ def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 JSON_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique_fields)
-"""The decoder of `parse_json`, for text that has several documents in a row."""
+"""
+The JSON decoder that refuses duplicate names.  Use it directly for text that has
+several documents in a row.
+"""
 
 
 def text_field(name: str, data: bytes) -> dict[str, str]:
-    """`{NAME: text}`, or `{NAME_base64: ...}`."""
+    """
+    Return the JSON field for `data`: `{NAME: text}` if the data is UTF-8, and otherwise
+    `{NAME_base64: encoded}`.
+    """
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

@@ -28,18 +28,21 @@ class KeyRange:
 
     @property
     def is_one_key(self) -> bool:
-        """Whether no other key than `low` can be in it."""
+        """Whether the range contains only the key `low`."""
         return self.high == self.low + b"\0"
 
     def contains(self, other: KeyRange) -> bool:
-        """Whether all keys of `other` are in it."""
+        """Whether every key of the range `other` is in this range."""
         return self.low <= other.low and (
             self.high is None or (other.high is not None and other.high <= self.high)
         )
 
 
 def merged(ranges: Iterable[KeyRange]) -> Sequence[KeyRange]:
-    """The same keys in order, in ranges that do not touch each other."""
+    """
+    Return sorted ranges that cover the same keys as `ranges`, and that neither overlap
+    nor touch each other.
+    """
     found: list[KeyRange] = []
     for one in sorted(ranges, key=lambda one: one.low):
         if not found or (found[-1].high is not None and found[-1].high < one.low):
@@ -50,13 +53,16 @@ def merged(ranges: Iterable[KeyRange]) -> Sequence[KeyRange]:
 
 
 def range_at(ranges: Sequence[KeyRange], key: bytes) -> KeyRange | None:
-    """The last of these `merged` ranges that does not begin after `key`."""
+    """
+    Return the last range that begins at or before `key`; None if there is none.
+    `ranges` must be a result of `merged`.
+    """
     place = bisect_right(ranges, key, key=lambda one: one.low)
     return ranges[place - 1] if place else None
 
 
 def covers(ranges: Sequence[KeyRange], wanted: KeyRange) -> bool:
-    """Whether each key of `wanted` is in one of these `merged` ranges."""
+    """Whether every key of `wanted` is in one of `ranges`, a result of `merged`."""
     found = range_at(ranges, wanted.low)
     return found is not None and (found.contains(wanted) or wanted.low not in wanted)
 
@@ -70,7 +76,7 @@ def one_key(key: bytes) -> KeyRange:
 
 
 def with_prefix(prefix: bytes) -> KeyRange:
-    """The keys that begin with `prefix`."""
+    """Return the range of all keys that begin with `prefix`."""
     bare = prefix.rstrip(b"\xff")
     if not bare:
         return KeyRange(prefix, None)

@@ -1,9 +1,10 @@
 """
-Text and paths as people, editors and shells write them.
+Reads text and paths as people, editors and shells write them: with byte order marks,
+other line ends, quotes or typographic characters.
 
-Rules: what has one meaning is accepted, anything else is named with its line; no
-message quotes a file, which may hold secrets; a path that exists as it is written is
-never replaced by another.
+Rules: input with one clear meaning is accepted, and anything else is refused with its
+line number; no message quotes a file, which may hold secrets; a path that exists as it
+is written is never replaced by another.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import re
 from typing import Final
 
 MAX_SECRET_FILE_BYTES: Final = 64 << 10
-"""The largest file with a password or token."""
+"""The maximum size of a file that holds a password or a token."""
 
 _MARKS: Final = (
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "UTF-32"),  # begins like UTF-16's
@@ -32,7 +33,10 @@ _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u2018\u2019", "\u201e\u201c")
 
 
 def marked_encoding(data: bytes) -> str | None:
-    """UTF-16 or UTF-32, if the data begins with that byte order mark."""
+    """
+    Return `UTF-16` or `UTF-32` if `data` begins with the byte order mark of that
+    encoding; otherwise None.
+    """
     return next((name for marks, name in _MARKS if data.startswith(marks)), None)
 
 
@@ -40,8 +44,8 @@ def read_secret_file(path: str) -> str:
     """
     Read a password or token, without the line ends around it.  The file may be a pipe.
 
-    @raise OSError: it cannot be read.
-    @raise ValueError: it is too large, or is not text.
+    @raise OSError: the file cannot be read.
+    @raise ValueError: the file is too large, or is not text.
     """
     with open(path, "rb") as file:
         data = file.read(MAX_SECRET_FILE_BYTES + 1)
@@ -55,9 +59,10 @@ def read_secret_file(path: str) -> str:
 
 def decode_text(data: bytes) -> str:
     """
-    The text of a file in UTF-8, or with a byte order mark; its lines end with LF.
+    Decode the content of a text file, and convert its line ends to LF.  The encoding is
+    UTF-8, unless a byte order mark names another.
 
-    @raise ValueError: it has another encoding; the message begins with `line N:`.
+    @raise ValueError: the data has another encoding; the message begins with `line N:`.
     """
     name = marked_encoding(data) or "UTF-8"
     try:
@@ -77,7 +82,10 @@ def decode_text(data: bytes) -> str:
 
 
 def lookalike_hint(text: str) -> str:
-    """The end of a message about invalid text, if a word processor has changed it."""
+    """
+    Return a hint to append to an error message if `text` has a character that word
+    processors insert, such as a typographic quote; otherwise an empty string.
+    """
     for pattern, what in _LOOKALIKES:
         if found := re.search(pattern, text):
             return f"; U+{ord(found[0]):04X} is {what}"
@@ -85,7 +93,10 @@ def lookalike_hint(text: str) -> str:
 
 
 def syntax_hint(text: str, error: Exception) -> str:
-    """The end of a message about invalid TOML or JSON: the likely cause, if any."""
+    """
+    Return the likely cause of a syntax error in TOML or JSON, to append to the error
+    message; an empty string if no common mistake is recognized.
+    """
     lines = text.rstrip().split("\n")
     place = re.search(r"line (\d+),? column", str(error))
     line = lines[min(int(place[1]), len(lines)) - 1 if place else -1]
@@ -107,7 +118,10 @@ def syntax_hint(text: str, error: Exception) -> str:
 
 
 def plain_pem(data: bytes) -> bytes:
-    """A PEM file without indentation and empty lines; other data as it is."""
+    """
+    Remove indentation and empty lines from the content of a PEM file.  Data that is not
+    text is returned unchanged.
+    """
     try:
         text = decode_text(data)
     except ValueError:
@@ -119,7 +133,10 @@ def plain_pem(data: bytes) -> bytes:
 
 
 def pem_hint(data: bytes) -> str:
-    """The end of a message about a file that is not PEM: the likely cause, if any."""
+    """
+    Return the likely reason why `data` is not valid PEM, to append to the error
+    message; an empty string if no common mistake is recognized.
+    """
     if data.startswith((b"\x30\x81", b"\x30\x82")):
         return "; it seems to be DER or PKCS #12: convert it with openssl"
     try:
@@ -129,18 +146,24 @@ def pem_hint(data: bytes) -> str:
 
 
 def unquoted(text: str) -> str:
-    """A value without the spaces and quotes around it, as `--env-file` leaves them."""
+    """Strip the spaces and quotes around a value.  Docker's `--env-file` does not."""
     text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] + text[-1] in _QUOTES else text
 
 
 def meant_path(text: str) -> str:
-    """A path as a shell would pass it on: without quotes, `~` and `$HOME`."""
+    """
+    Return a path as a shell would pass it on: without quotes around it, and with a
+    leading `~` or `$HOME` expanded.
+    """
     return os.path.expanduser(re.sub(r"^\$(HOME|\{HOME\})(?=/|$)", "~", unquoted(text)))
 
 
 def typed_path(text: str) -> str:
-    """`meant_path`, unless something may exist under the name as it is written."""
+    """
+    Return the path that a user means by `text`: the text itself if a file of that name
+    may exist, and otherwise the text unquoted and with `~` and `$HOME` expanded.
+    """
     try:
         os.lstat(text)
     except FileNotFoundError:

@@ -30,7 +30,10 @@ BOLT_MAGIC: Final = 0xED0CDAED
 BOLT_VERSION: Final = 2
 
 PAGE_BYTES: Final = 4096
-"""Size of the pages that are written; a file says its own."""
+"""
+The page size of the bbolt files that kvdb writes.  A file that is read states its own
+page size.
+"""
 
 PAGE_HEADER: Final = struct.Struct("<QHHI")
 LEAF_ELEMENT: Final = struct.Struct("<IIII")
@@ -46,7 +49,7 @@ _FNV_PRIME: Final = 0x100000001B3
 
 
 class Kind(IntEnum):
-    """What a page is."""
+    """The type of a bbolt page, as stored in its header."""
 
     BRANCH = 1
     LEAF = 2
@@ -55,7 +58,7 @@ class Kind(IntEnum):
 
 
 def checksum(data: bytes) -> int:
-    """The 64-bit FNV-1a hash."""
+    """Return the 64-bit FNV-1a hash of `data`, bbolt's checksum of a meta page."""
     value = _FNV_START
     for byte in data:
         value = ((value ^ byte) * _FNV_PRIME) & 0xFFFFFFFFFFFFFFFF
@@ -63,16 +66,16 @@ def checksum(data: bytes) -> int:
 
 
 def begins_bolt_file(data: bytes) -> bool:
-    """Whether a file that begins with `data` is one of bbolt."""
+    """Whether `data`, the beginning of a file, has the magic number of bbolt."""
     return data[PAGE_HEADER.size :].startswith(BOLT_MAGIC.to_bytes(4, "little"))
 
 
 def meta_page(number: int, root: int, free_list: int, pages: int) -> bytes:
     """
-    Encode page 0 or 1.
+    Encode one of the two meta pages of a bbolt file, whose `number` is 0 or 1.
 
     @param root: the page of the bucket of buckets.
-    @param pages: their number in the file.
+    @param pages: the number of pages in the file.
     """
     data = META.pack(
         *(BOLT_MAGIC, BOLT_VERSION, PAGE_BYTES, 0),
@@ -85,14 +88,17 @@ def meta_page(number: int, root: int, free_list: int, pages: int) -> bytes:
 
 
 def free_list_page(number: int) -> bytes:
-    """Encode an empty list of free pages."""
+    """Encode the bbolt page `number` as an empty list of free pages."""
     return PAGE_HEADER.pack(number, Kind.FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
 
 
 def leaf_page(
     number: int, pairs: Sequence[tuple[bytes, bytes]], are_buckets: bool = False
 ) -> bytes:
-    """Encode a leaf, which covers as many pages as it needs."""
+    """
+    Encode a bbolt leaf with the keys and values `pairs`.  The leaf starts at page
+    `number`, and covers as many pages as it needs.
+    """
     flags = IS_BUCKET if are_buckets else 0
     offset = len(pairs) * LEAF_ELEMENT.size
     elements, data = [], []
@@ -104,7 +110,9 @@ def leaf_page(
 
 
 def branch_page(number: int, children: Sequence[tuple[bytes, int]]) -> bytes:
-    """Encode a branch, from the first keys of other pages and their numbers."""
+    """
+    Encode a bbolt branch page from the first key and the page number of each child.
+    """
     offset = len(children) * BRANCH_ELEMENT.size
     elements, data = [], []
     for key, page in children:
@@ -115,7 +123,7 @@ def branch_page(number: int, children: Sequence[tuple[bytes, int]]) -> bytes:
 
 
 def pages_for(length: int) -> int:
-    """How many pages a page of `length` bytes covers."""
+    """Return how many pages of a bbolt file are needed to hold `length` bytes."""
     return -(-length // PAGE_BYTES)
 
 

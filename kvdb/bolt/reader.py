@@ -29,34 +29,41 @@ from kvdb.bolt.pages import (
 )
 
 PAGE_SIZES: Final = tuple(1 << power for power in range(10, 17))
-"""Possible sizes of pages, in bytes: that of the machine that created the file."""
+"""
+The page sizes that a bbolt file may have, in bytes.  A file has the page size of the
+machine that created it.
+"""
 
 MAX_TREE_DEPTH: Final = 32
-"""Levels of a tree."""
+"""The most levels that a bucket's tree may have; a deeper tree counts as damaged."""
 
 
 class BadBoltFile(Exception):
-    """The file is not one of bbolt, or is damaged or truncated."""
+    """The file is not a bbolt file, or is damaged or truncated."""
 
 
 @define(slots=True, eq=False)
 class BoltReader:
     """
-    A file that is read.
+    Reads the buckets of a bbolt file, such as a backup of etcd.
 
-    @ivar page_bytes: the size of its pages.
-    @ivar pages: their number.
+    @ivar page_bytes: the size of the file's pages.
+    @ivar pages: the number of pages in the file.
     """
 
     _file: BinaryIO
     page_bytes: int
     pages: int
     _root: int
-    _left: int = 0
+    _pages_left: int = 0
 
     @classmethod
     def open(cls, file: BinaryIO) -> BoltReader:
-        """@raise BadBoltFile: it has no valid meta page."""
+        """
+        Return a reader of the bbolt file `file`, as of its newest valid meta page.
+
+        @raise BadBoltFile: the file has no valid meta page.
+        """
         found = []
         for place in (0, *PAGE_SIZES):
             file.seek(place)
@@ -85,11 +92,12 @@ class BoltReader:
 
     def pairs(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
         """
-        The pairs in a bucket, in the order of their keys.
+        Yield the keys and values in the bucket named `bucket`, in the order of the
+        keys.
 
         @raise BadBoltFile: the file is damaged or truncated, or has no such bucket.
         """
-        self._left = self.pages
+        self._pages_left = self.pages
         for is_bucket, name, value in self._elements(self._root, 0):
             if is_bucket and name == bucket:
                 if len(value) < BUCKET.size:
@@ -98,17 +106,20 @@ class BoltReader:
                 if root:
                     elements = self._elements(root, 0)
                 else:
-                    elements = self._in_leaf(value[BUCKET.size :], 0)
+                    elements = self._leaf_elements(value[BUCKET.size :], 0)
                 for _, key, content in elements:
                     yield key, content
                 return
         raise BadBoltFile(f"it has no bucket {bucket.decode('latin-1')!r}")
 
     def _elements(self, number: int, depth: int) -> Iterator[tuple[bool, bytes, bytes]]:
-        """Whether they are buckets, the keys, and the values below a page."""
+        """
+        Yield each leaf element in the tree under page `number`: whether it is a bucket,
+        its key, and its value.
+        """
         kind, page = self._page(number)
         if kind == Kind.LEAF:
-            yield from self._in_leaf(page, number)
+            yield from self._leaf_elements(page, number)
         elif kind == Kind.BRANCH and depth < MAX_TREE_DEPTH:
             count = PAGE_HEADER.unpack_from(page)[2]
             for place in range(count):
@@ -122,7 +133,9 @@ class BoltReader:
         else:
             raise self._damaged(number)
 
-    def _in_leaf(self, page: bytes, number: int) -> Iterator[tuple[bool, bytes, bytes]]:
+    def _leaf_elements(
+        self, page: bytes, number: int
+    ) -> Iterator[tuple[bool, bytes, bytes]]:
         try:
             for place in range(PAGE_HEADER.unpack_from(page)[2]):
                 start = PAGE_HEADER.size + place * LEAF_ELEMENT.size
@@ -140,17 +153,17 @@ class BoltReader:
             raise self._damaged(number) from None
 
     def _page(self, number: int) -> tuple[int, bytes]:
-        """The kind of a page, and all of it."""
-        self._left -= 1
-        if not 1 < number < self.pages or self._left < 0:
+        """Read page `number` with its overflow pages; return its type and its bytes."""
+        self._pages_left -= 1
+        if not 1 < number < self.pages or self._pages_left < 0:
             raise self._damaged(number)
         self._file.seek(number * self.page_bytes)
         page = self._file.read(self.page_bytes)
         if len(page) < self.page_bytes:
             raise BadBoltFile(f"the file is truncated: page {number} is missing")
         written, kind, _, more = PAGE_HEADER.unpack_from(page)
-        self._left -= more
-        if written != number or number + more >= self.pages or self._left < 0:
+        self._pages_left -= more
+        if written != number or number + more >= self.pages or self._pages_left < 0:
             raise self._damaged(number)
         if more:
             page += self._file.read(more * self.page_bytes)

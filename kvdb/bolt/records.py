@@ -1,5 +1,5 @@
 """
-What etcd keeps in its file.
+The records that etcd keeps in its bbolt file.
 
 ======================  ============================  ===============================
 bucket                  key                           value
@@ -39,7 +39,7 @@ BUCKETS: Final = (
     b"members_removed",
     META_BUCKET,
 )
-"""All buckets that etcd expects, in order."""
+"""The names of all buckets that etcd expects in its bbolt file, sorted."""
 
 REVISION: Final = struct.Struct(">QcQ")
 
@@ -60,29 +60,32 @@ class KeyValue:
 
 
 def revision_key(revision: int, change: int = 0) -> bytes:
-    """Encode a revision."""
+    """
+    Encode a revision, and the number of a change within it, as a key of etcd's bucket
+    `key`.
+    """
     return REVISION.pack(revision, b"_", change)
 
 
 def encode_key_value(entry: KeyValue) -> bytes:
-    """Encode a `mvccpb.KeyValue`."""
+    """Encode `entry` as etcd's protobuf message `mvccpb.KeyValue`."""
     return b"".join(
         (
             *(b"\x0a", _varint(len(entry.key)), entry.key),
-            _number(0x10, entry.create_revision),
-            _number(0x18, entry.mod_revision),
-            _number(0x20, entry.version),
+            _number_field(0x10, entry.create_revision),
+            _number_field(0x18, entry.mod_revision),
+            _number_field(0x20, entry.version),
             *((b"\x2a", _varint(len(entry.value)), entry.value) if entry.value else ()),
-            _number(0x30, entry.lease),
+            _number_field(0x30, entry.lease),
         )
     )
 
 
 def decode_key_value(data: bytes) -> KeyValue:
     """
-    Decode a `mvccpb.KeyValue`; other fields are ignored.
+    Decode etcd's protobuf message `mvccpb.KeyValue`; unknown fields are ignored.
 
-    @raise ValueError: it is damaged.
+    @raise ValueError: the message is damaged.
     """
     numbers = dict.fromkeys((2, 3, 4, 6), 0)
     texts = {1: b"", 5: b""}
@@ -103,12 +106,14 @@ def decode_key_value(data: bytes) -> KeyValue:
 
 
 def encode_lease(lease_id: int, seconds: int) -> bytes:
-    """Encode a `leasepb.Lease`."""
-    return _number(0x08, lease_id) + _number(0x10, seconds)
+    """
+    Encode a lease's id and time to live as etcd's protobuf message `leasepb.Lease`.
+    """
+    return _number_field(0x08, lease_id) + _number_field(0x10, seconds)
 
 
-def _number(tag: int, value: int) -> bytes:
-    """A field; one that is 0 is left out."""
+def _number_field(tag: int, value: int) -> bytes:
+    """Encode an integer field of a protobuf message; a value of 0 is left out."""
     return bytes([tag]) + _varint(value & _U64) if value else b""
 
 
@@ -122,7 +127,9 @@ def _varint(value: int) -> bytes:
 
 
 def _read_varint(data: bytes, place: int) -> tuple[int, int]:
-    """The number at a place, and the place after it."""
+    """
+    Decode the protobuf varint at offset `place`; return it and the offset after it.
+    """
     value = shift = 0
     while True:
         if place >= len(data) or shift > _MAX_SHIFT:

@@ -1,12 +1,13 @@
 """
-Writes a file of bbolt as a stream.
+Writes a bbolt file as a stream.
 
-Its first page says how long it is and where its trees begin, so the lengths of all
-pairs are read before the first byte is written, and the pairs themselves after that.
+The file's first page says how long the file is and where its trees begin.  So the
+writer makes two passes: it plans the pages from the lengths of all records, and then
+reads the records themselves.
 
-Rules: the pairs of a bucket are in the order of their keys, and the same both times;
-what is kept meanwhile is one key and three numbers for each leaf; a page is filled up
-to its end, unless a single pair is longer, which gets its own.
+Rules: the records of a bucket are in the order of their keys, and are the same in both
+passes; between the passes, memory holds one key and three numbers for each leaf; a page
+is filled to its end, and a record that is longer than a page gets its own leaf.
 """
 
 from __future__ import annotations
@@ -33,12 +34,16 @@ from kvdb.bolt.pages import (
 )
 
 PLANNED_PAIRS: Final = 500
-"""How many lengths are read in one step of the planning."""
+"""How many records' lengths are read in one step of planning a bbolt file."""
 
 _FREE_LIST: Final = 2
+"""The number of the page that holds the list of free pages."""
+
 _ROOT: Final = 3
-_FIRST: Final = 4
-"""Numbers of pages: of the free list, of the bucket of buckets, of the first leaf."""
+"""The number of the page that holds the root bucket, which lists all other buckets."""
+
+_FIRST_LEAF: Final = 4
+"""The number of the first page that holds a bucket's records."""
 
 _EMPTY_BUCKET: Final = BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, Kind.LEAF, 0, 0)
 
@@ -46,10 +51,10 @@ _EMPTY_BUCKET: Final = BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, Kind.LEAF, 0, 0)
 @frozen(slots=True)
 class Bucket:
     """
-    A tree of pairs.
+    The source of the records of one bucket in a bbolt file that is to be written.
 
-    @ivar lengths: the keys and the lengths of their values.
-    @ivar pairs: the keys and their values.
+    @ivar lengths: returns the keys, each with the length of its value.
+    @ivar pairs: returns the keys, each with its value.
     """
 
     name: bytes
@@ -58,7 +63,7 @@ class Bucket:
 
     @classmethod
     def of(cls, name: bytes, *pairs: tuple[bytes, bytes]) -> Bucket:
-        """A bucket with few pairs."""
+        """Return a bucket with the given keys and values, which are held in memory."""
         lengths = [(key, len(value)) for key, value in pairs]
         return cls(name, lambda: iter(lengths), lambda: iter(pairs))
 
@@ -70,7 +75,7 @@ class _Tree:
 
     @ivar end: the number of the page after the last one.
     @ivar firsts: the first key of each leaf.
-    @ivar counts: the pairs of each leaf.
+    @ivar counts: the number of records in each leaf.
     @ivar branches: the encoded branches.
     """
 
@@ -84,7 +89,7 @@ class _Tree:
 
     @property
     def value(self) -> bytes:
-        """What the bucket of buckets has for this one."""
+        """The value that stands for this bucket in the file's root bucket."""
         if not self.firsts:
             return _EMPTY_BUCKET
         if not self.branches:
@@ -92,7 +97,9 @@ class _Tree:
         return BUCKET.pack(self.end - len(self.branches[-1]) // PAGE_BYTES, 0)
 
     def plan(self) -> Iterator[None]:
-        """Decide which pairs are in which page, in steps."""
+        """
+        Assign the bucket's records to pages, and yield after each step of that work.
+        """
         self.end = self.start
         size = 0
         for number, (key, length) in enumerate(self.bucket.lengths()):
@@ -112,7 +119,7 @@ class _Tree:
         level = list(zip(self.firsts, self.numbers, strict=True))
         while len(level) > 1:
             above = []
-            for children in _fitting(level):
+            for children in _group_into_branches(level):
                 above.append((children[0][0], self.end))
                 page = branch_page(self.end, children)
                 self.branches.append(page)
@@ -121,17 +128,20 @@ class _Tree:
             level = above
 
     def pages(self) -> Iterator[bytes]:
-        """Generate them, as planned."""
+        """Yield the bucket's encoded pages, as `plan` has laid them out."""
         pairs = self.bucket.pairs()
         for number, count in zip(self.numbers, self.counts, strict=True):
             yield leaf_page(number, list(islice(pairs, count)))
         yield from self.branches
 
 
-def _fitting(
+def _group_into_branches(
     children: Sequence[tuple[bytes, int]],
 ) -> Iterator[Sequence[tuple[bytes, int]]]:
-    """Groups that fill a branch each, of two or more but for the last one."""
+    """
+    Split `children` into groups that each fill one branch page.  Every group but the
+    last has at least two children.
+    """
     start, size = 0, PAGE_HEADER.size
     for place, (key, _) in enumerate(children):
         added = BRANCH_ELEMENT.size + len(key)
@@ -145,10 +155,10 @@ def _fitting(
 @define(slots=True, eq=False)
 class BoltWriter:
     """
-    A file that is written.
+    Generates a bbolt file from buckets: first run `plan` to its end, then `pages`.
 
-    @ivar buckets: in the order of their names.
-    @ivar size: its length in bytes, once it is planned.
+    @ivar buckets: the buckets to write, in the order of their names.
+    @ivar size: the length of the file in bytes, once it is planned.
     """
 
     buckets: Sequence[Bucket]
@@ -156,8 +166,12 @@ class BoltWriter:
     _trees: list[_Tree] = field(factory=list)
 
     def plan(self) -> Iterator[None]:
-        """Find out where everything will be, in steps."""
-        end = _FIRST
+        """
+        Lay out the pages of all buckets and compute the file's size.  The generator
+        yields after each step, so that the caller can spread the work over several
+        turns.
+        """
+        end = _FIRST_LEAF
         for bucket in self.buckets:
             tree = _Tree(bucket, end)
             yield from tree.plan()
@@ -166,7 +180,9 @@ class BoltWriter:
         self.size = end * PAGE_BYTES
 
     def pages(self) -> Iterator[bytes]:
-        """Generate the file; each piece is one page, or one longer pair."""
+        """
+        Yield the planned file in pieces: one page each, or several for a long record.
+        """
         for number in (0, 1):
             yield meta_page(number, _ROOT, _FREE_LIST, self.size // PAGE_BYTES)
         yield free_list_page(_FREE_LIST)

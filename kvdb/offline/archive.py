@@ -40,7 +40,7 @@ from kvdb.store.snapshot import (
 from kvdb.store.store import Store
 
 ARCHIVE_READ_BYTES: Final = 256 << 10
-"""Bytes read from a file at a time."""
+"""The number of bytes that are read from a backup file at a time."""
 
 ARCHIVE_REMEDY: Final = "copy the backup again from its source, or take a new one"
 
@@ -49,7 +49,9 @@ _SNAPSHOT_START: Final = re.compile(b"." + SNAPSHOT_MAGIC + b"(..)", re.DOTALL)
 
 
 def is_key(pair: Pair) -> bool:
-    """Whether an engine pair is a client's key with its record."""
+    """
+    Whether a record of the storage engine holds a client's key, not internal state.
+    """
     return pair[0].startswith(RECORDS.prefix)
 
 
@@ -63,7 +65,7 @@ class Contents:
     @ivar outcomes: the number of write outcomes that are kept for retries.
     @ivar size: the size of the file, in bytes.
     @ivar sha256: the checksum at the end of the file, which identifies the backup.
-    @ivar digest: see `ContentDigest`.
+    @ivar digest: the SHA-256 of all keys with their values and revisions.
     """
 
     header: BackupHeader
@@ -90,7 +92,10 @@ class ContentDigest:
     _sha256: hashlib._Hash = field(factory=hashlib.sha256)
 
     def add(self, pairs: Iterable[Pair]) -> None:
-        """Add engine pairs; those that are not keys are ignored."""
+        """
+        Add records of the storage engine to the digest.  Records that hold internal
+        state, not a client's key, are ignored.
+        """
         parts: list[bytes] = []
         for pair in pairs:
             if is_key(pair):
@@ -100,13 +105,13 @@ class ContentDigest:
         self._sha256.update(b"".join(parts))
 
     def text(self) -> str:
-        """The digest in hexadecimal."""
+        """Return the digest of the keys added so far, in hexadecimal."""
         return self._sha256.hexdigest()
 
 
 @define(slots=True, eq=False)
-class _Gathered:
-    """Collects the state in a backup, such as its members."""
+class _BackupState:
+    """Collects a backup's internal state, such as its members, while it is read."""
 
     members: list[Member] = field(factory=list)
     learners: Sequence[int] = ()
@@ -126,15 +131,18 @@ class _Gathered:
                 self.learners = MEMBERSHIP.decode(b"", value).learners
 
     def all_members(self) -> list[Member]:
-        """The members with their roles, which are known only at the end."""
+        """
+        Return the backup's members, with the learners marked.  The roles are known only
+        when the whole backup has been read.
+        """
         learners = self.learners
         return [evolve(one, learner=one.id in learners) for one in self.members]
 
     def check(self, header: BackupHeader, snapshot: SnapshotReader) -> None:
         """
-        Check that the snapshot and the store match the header.
+        Check that the snapshot and the store in a backup match the backup's header.
 
-        @raise BadBackup: they do not.
+        @raise BadBackup: the contents differ from the header.
         @raise StoreFormatError: a later release wrote the store.
         """
         engines = MemoryEngines()
@@ -143,7 +151,7 @@ class _Gathered:
             store = Store.open(engines)
         except (struct.error, ValueError) as error:
             raise BadBackup(f"the store in the backup is invalid: {error}") from error
-        for what, says, holds in (
+        for what, in_header, in_contents in (
             ("cluster", f"{header.cluster_id:016x}", f"{store.cluster_id:016x}"),
             ("index", header.applied_index, snapshot.index),
             ("term", header.applied_term, snapshot.term),
@@ -152,18 +160,18 @@ class _Gathered:
             ("revision", header.revision, store.revision),
             ("compacted revision", header.compacted_revision, store.compacted_revision),
         ):
-            if says != holds:
+            if in_header != in_contents:
                 raise BadBackup(
-                    f"the header of the backup has {what} {says}, but its contents"
-                    f" {what} {holds}"
+                    f"the header of the backup has {what} {in_header}, but its contents"
+                    f" {what} {in_contents}"
                 )
 
 
 def verify(path: str, progress: Progress) -> Contents:
     """
-    Read and check a whole backup.
+    Read the whole backup at `path`, verify its checksums, and return its summary.
 
-    @raise BadBackup: it is damaged or incomplete.
+    @raise BadBackup: the backup is damaged or incomplete.
     @raise StoreFormatError: a later release wrote the store in it.
     """
     return read_through(path, lambda pairs: None, progress)
@@ -173,9 +181,10 @@ def read_through(
     path: str, sink: Callable[[Sequence[Pair]], None], progress: Progress
 ) -> Contents:
     """
-    Read and check a whole backup, and pass its engine pairs to `sink`.
+    Read and verify the whole backup at `path`, pass its engine records to `sink` in
+    batches, and return its summary.
 
-    @raise BadBackup: it is damaged or incomplete; discard what `sink` received.
+    @raise BadBackup: the backup is damaged or incomplete; discard what `sink` received.
     @raise StoreFormatError: a later release wrote the store in it.
     """
     try:
@@ -190,13 +199,13 @@ def _read_through(
     path: str, sink: Callable[[Sequence[Pair]], None], progress: Progress
 ) -> Contents:
     reader, snapshot = BackupReader(), SnapshotReader()
-    digest, gathered = ContentDigest(), _Gathered()
+    digest, state = ContentDigest(), _BackupState()
     with open(path, "rb") as file:
         while data := file.read(ARCHIVE_READ_BYTES):
             for chunk in reader.feed(data):
                 pairs = _pairs_of(snapshot, chunk)
                 try:
-                    gathered.add(pairs)
+                    state.add(pairs)
                 except (struct.error, ValueError) as error:
                     raise BadBackup(f"its members are invalid: {error}") from error
                 try:
@@ -208,12 +217,12 @@ def _read_through(
     header = reader.finish()
     if not snapshot.whole:
         raise BadBackup("the snapshot in the backup is truncated")
-    gathered.check(header, snapshot)
+    state.check(header, snapshot)
     return Contents(
         header,
         digest.keys,
-        gathered.all_members(),
-        gathered.outcomes,
+        state.all_members(),
+        state.outcomes,
         reader.size,
         reader.digest,
         digest.text(),

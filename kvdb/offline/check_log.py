@@ -2,7 +2,7 @@
 Checks the log of a data directory.
 
 Each segment is read separately, to find all bad records and not just the first.  As at
-the start of a node, it is then decided whether a bad record is corruption or the torn
+the start of a member, it is then decided whether a bad record is corruption or the torn
 end that a crash leaves.
 """
 
@@ -30,29 +30,29 @@ from kvdb.wal.records import BadRecord
 from kvdb.wal.segment import CorruptLog, TornEnd, decode_batch, find_batch
 from kvdb.wal.unsynced import LOST, MARK, REMEDY, UnsyncedMarker
 
-_OTHERS: Final = frozenset({"lock", "reserve", MARK, MOVES, FORMER_URLS})
-"""Files beside the segments."""
+_OTHER_FILES: Final = frozenset({"lock", "reserve", MARK, MOVES, FORMER_URLS})
+"""The names of the files other than segments that belong in a log's directory."""
 
 SYNC: Final = "start the node, which syncs them, before the machine is shut down"
 
 READ_BYTES: Final = 1 << 20
-"""Bytes of entries read at a time."""
+"""The bytes of log entries that the check reads at a time."""
 
 TORN: Final = (
     "nothing after a crash, the next start erases it; otherwise check the disk"
 )
 
 Read = Callable[[int], None]
-"""Called with the number of bytes read since the last call."""
+"""A progress callback, called with the number of bytes read since its last call."""
 
 
 @define(slots=True, eq=False)
 class LogCheck:
     """
-    Checks one log.
+    The check of one member's Raft log by `kvdbctl fsck`, with its running totals.
 
     @ivar segments: the number of segments read.
-    @ivar size: the bytes of records in them.
+    @ivar size: the bytes of records in the segments read.
     @ivar entries: the number of entries read.
     """
 
@@ -66,7 +66,10 @@ class LogCheck:
     _bad: list[tuple[str, BadRecord]] = field(factory=list)
 
     def check_segments(self) -> None:
-        """Find bad records; `note_corrupt` decides whether they are errors."""
+        """
+        Read every segment and collect its invalid records.  They are reported as errors
+        only if `note_corrupt` is called later.
+        """
         filesystem = ReadOnlyFileSystem()
         for name in filesystem.list(self.directory):
             path = f"{self.directory}/{name}"
@@ -77,7 +80,7 @@ class LogCheck:
                 self.segments += 1
                 self._check_segment(path, buffer)
                 self.read(len(buffer))
-            elif name not in _OTHERS and not name.endswith(".new"):
+            elif name not in _OTHER_FILES and not name.endswith(".new"):
                 self.findings.warning(
                     path, None, "this file does not belong to kvdb", "move it elsewhere"
                 )
@@ -98,7 +101,10 @@ class LogCheck:
             offset = batch.end
 
     def check_mark(self) -> None:
-        """Check whether acknowledged writes may be missing."""
+        """
+        Report if the marker of `--sync-interval` shows that acknowledged writes may be
+        missing from the disk.
+        """
         mark = UnsyncedMarker(ReadOnlyFileSystem(), self.directory, self.boot_id)
         if mark.is_of_before():
             self.findings.error(mark.path, None, LOST, REMEDY)
@@ -107,18 +113,23 @@ class LogCheck:
             self.findings.warning(mark.path, None, what, SYNC)
 
     def note_torn(self, torn: TornEnd) -> None:
-        """Note that the log could be read except for its end."""
+        """Add a warning that the log ends in an incomplete write, as after a crash."""
         what = f"the end of the log is incomplete ({torn.why})"
         self.findings.warning(torn.path, torn.offset, what, TORN)
 
     def note_corrupt(self, error: CorruptLog) -> None:
-        """Note that the log cannot be opened: all bad records are errors."""
+        """
+        Report that the log cannot be opened, with an error for each invalid record.
+        """
         self.findings.error(error.path, error.offset, error.why)
         for path, bad in self._bad:
             self.findings.error(path, bad.offset, bad.why)
 
     def check_entries(self, log: WriteAheadLog) -> None:
-        """Check the entries and the state of a log that can be opened."""
+        """
+        Check that every entry of `log` can be decoded, that terms never decrease, and
+        that the hard state agrees with the entries.
+        """
         index, last = log.first_index(), log.last_index()
         term = log.term(index - 1)
         while index <= last:
@@ -158,9 +169,9 @@ class LogCheck:
 
 def read_entry(entry: Entry) -> None:
     """
-    Decode an entry.
+    Decode the commands or the membership change in a log entry, only to validate them.
 
-    @raise UnknownCommand, ValueError: this release cannot apply it.
+    @raise UnknownCommand, ValueError: this release cannot apply the entry.
     """
     if entry.type is not EntryType.NORMAL:
         decode_member_change(as_v2(decode_conf_change(entry)).context)

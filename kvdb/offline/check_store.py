@@ -1,8 +1,8 @@
 """
 Checks the store of a data directory.
 
-All pairs are read, so RocksDB verifies the checksums of all data blocks, up to the
-first bad one: pairs after it cannot be read in order.  RocksDB does not report the
+All records are read, so RocksDB verifies the checksums of all data blocks, up to the
+first bad one: records after it cannot be read in order.  RocksDB does not report the
 position of an error in a manifest, so manifests are checked here.  It does not report
 bad filter blocks either; these are not checked, because they only make reads slower.
 """
@@ -35,8 +35,12 @@ from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 
 SOME_PAIRS: Final = 1000
+"""The most engine records that the check adds to the digest at a time."""
+
 SOME_BYTES: Final = 1 << 20
-"""Pairs and bytes that are hashed at a time; the last pair may exceed the latter."""
+"""
+The size at which the check adds the engine records that it has read to the digest.
+"""
 
 _BLOCK: Final = re.compile(r"in (\S+\.sst) offset (\d+)")
 _TABLE: Final = re.compile(r"(/\S+\.sst)")
@@ -49,7 +53,9 @@ _CRC_DELTA: Final = 0xA282EAD8
 
 @frozen(slots=True)
 class _Fault:
-    """What several pairs have in common that are wrong."""
+    """
+    A kind of invalid engine record.  All records of one kind are reported together.
+    """
 
     prefix: bytes
     remedy: str
@@ -59,17 +65,18 @@ class _Fault:
 @define(slots=True, eq=False)
 class StoreCheck:
     """
-    Checks one store.
+    The check of one member's store by `kvdbctl fsck`.
 
-    @ivar digest: see `ContentDigest`; None if not all keys could be read.
+    @ivar digest: the SHA-256 of all keys with their values and revisions; None if not
+        all keys could be read.
     """
 
     directory: str
     findings: Findings
     read: Read
     digest: str | None = None
-    _pairs: Counter[bytes] = field(factory=Counter)
-    _wrong: dict[_Fault, tuple[int, str]] = field(factory=dict)
+    _counts_by_kind: Counter[bytes] = field(factory=Counter)
+    _faults: dict[_Fault, tuple[int, str]] = field(factory=dict)
     _path: str = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -77,21 +84,22 @@ class StoreCheck:
 
     @property
     def keys(self) -> int:
-        """The number of keys read."""
-        return self._pairs[RECORDS.prefix]
+        """The number of clients' keys that the check has read so far."""
+        return self._counts_by_kind[RECORDS.prefix]
 
     def check(self, log: WriteAheadLog | None) -> None:
         """
-        Check the whole store.
+        Check every record of the store, and that the store agrees with `log`.  Problems
+        are added to `findings`.
 
-        @param log: the log of the same directory; None if it cannot be read.
+        @param log: the log of the same data directory; None if it cannot be read.
         """
         if not is_directory(self._path):
             self.findings.warning(self._path, None, "there is no store", START)
             return
         name = current_engine(ReadOnlyFileSystem(), self._path)
         if name is None:
-            self._check_unnamed()
+            self._check_without_current_file()
             return
         path = f"{self._path}/{name}"
         if is_directory(path):
@@ -101,9 +109,11 @@ class StoreCheck:
                 if self._check_pairs(engine):
                     self._check_state(engine, log)
         except EngineError as error:
-            self._note(path if os.path.isdir(path) else f"{self._path}/CURRENT", error)
+            self._report_engine_error(
+                path if os.path.isdir(path) else f"{self._path}/CURRENT", error
+            )
 
-    def _check_unnamed(self) -> None:
+    def _check_without_current_file(self) -> None:
         path = f"{self._path}/CURRENT"
         engines = [one for one in os.listdir(self._path) if one.startswith("engine-")]
         if engines in ([], ["engine-00000001"]):
@@ -122,7 +132,7 @@ class StoreCheck:
                         f"{path}/{name}", offset, "a record with a wrong checksum"
                     )
 
-    def _note(self, path: str, error: EngineError) -> None:
+    def _report_engine_error(self, path: str, error: EngineError) -> None:
         """Note an error of RocksDB, with the file and offset from its message."""
         why = str(error).partition("cannot go on (")[2].partition(").  Check")[0]
         block, table = _BLOCK.search(str(error)), _TABLE.search(str(error))
@@ -133,44 +143,44 @@ class StoreCheck:
         elif not any(one.path.startswith(path) for one in self.findings.found):
             self.findings.error(path, None, why or str(error))
 
-    # Single pairs.
+    # Single records.
 
     def _check_pairs(self, engine: RocksReader) -> bool:
-        """Check all pairs; returns whether all could be read."""
+        """Check every record of the engine; return whether all could be read."""
         beside = Beside(engine.get, _newest_revision(engine, self._path))
         digest = ContentDigest()
-        some: list[Pair] = []
+        batch: list[Pair] = []
         size = 0
         try:
             for pair in engine.scan(b"", b"\xff"):
                 self._check_pair(beside, *pair)
-                some.append(pair)
+                batch.append(pair)
                 size += len(pair[0]) + len(pair[1])
-                if len(some) == SOME_PAIRS or size >= SOME_BYTES:
-                    self._hash(digest, some)
-                    some, size = [], 0
+                if len(batch) == SOME_PAIRS or size >= SOME_BYTES:
+                    self._hash(digest, batch)
+                    batch, size = [], 0
         except EngineError as error:
-            self._note(engine.path, error)
+            self._report_engine_error(engine.path, error)
             return False
-        self._hash(digest, some)
+        self._hash(digest, batch)
         self.digest = digest.text()
-        for fault, (count, first) in self._wrong.items():
+        for fault, (count, first) in self._faults.items():
             name = fault.prefix.decode("latin-1")
             what = f"{count} pairs of kind {name!r} are invalid; the first: {first}"
             note = self.findings.error if fault.is_error else self.findings.warning
             note(engine.path, None, what, fault.remedy)
         return True
 
-    def _hash(self, digest: ContentDigest, some: list[Pair]) -> None:
-        digest.add(some)
-        self.read(sum(len(key) + len(value) for key, value in some))
+    def _hash(self, digest: ContentDigest, batch: list[Pair]) -> None:
+        digest.add(batch)
+        self.read(sum(len(key) + len(value) for key, value in batch))
 
     def _check_pair(self, beside: Beside, key: bytes, value: bytes) -> None:
         prefix = key[:1]
         try:
             kind = kind_of(key)
             prefix = kind.prefix
-            self._pairs[prefix] += 1
+            self._counts_by_kind[prefix] += 1
             kind.check(kind.decode(key[len(prefix) :], value), beside)
             return
         except StoreFormatError:
@@ -179,10 +189,10 @@ class StoreCheck:
             fault, what = _Fault(prefix, error.remedy, error.is_error), str(error)
         except (struct.error, ValueError) as error:
             fault, what = _Fault(prefix, REPLACE), str(error)
-        count, first = self._wrong.get(fault, (0, what))
-        self._wrong[fault] = count + 1, first
+        count, first = self._faults.get(fault, (0, what))
+        self._faults[fault] = count + 1, first
 
-    # Consistency between pairs, and between log and store.
+    # Consistency between records, and between log and store.
 
     def _check_state(self, engine: RocksReader, log: WriteAheadLog | None) -> None:
         try:
@@ -195,13 +205,13 @@ class StoreCheck:
             return
         for what in _contradictions(store):
             self.findings.error(engine.path, None, what)
-        if self._pairs[OUTCOMES.prefix] != self._pairs[TOKENS.prefix]:
+        if self._counts_by_kind[OUTCOMES.prefix] != self._counts_by_kind[TOKENS.prefix]:
             what = "the numbers of outcomes and of idempotency keys differ"
             self.findings.error(engine.path, None, what)
         if log is not None and store.applied_index:
-            self._check_together(log, store)
+            self._check_against_log(log, store)
 
-    def _check_together(self, log: WriteAheadLog, store: Store) -> None:
+    def _check_against_log(self, log: WriteAheadLog, store: Store) -> None:
         if log.identity is None:
             what = "the log that belongs to the store is missing"
             self.findings.error(self.directory, None, what, PARTS_REMEDY)

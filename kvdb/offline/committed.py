@@ -27,13 +27,13 @@ from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 
 READ_BYTES: Final = 1 << 20
-"""Bytes of entries applied at a time."""
+"""The bytes of log entries that are read and applied at a time."""
 
 
 @define(slots=True, eq=False)
 class Overlay:
     """
-    Implements `Engine`: writes stay in memory, on top of a read-only engine.
+    A storage engine that keeps its writes in memory, on top of a read-only engine.
     """
 
     _below: Engine
@@ -68,27 +68,29 @@ class Overlay:
             yield key, value
 
     def begin_flush(self) -> None:
-        """There is nothing to flush."""
+        """Do nothing, because an overlay never writes to the disk."""
 
     def flushed(self) -> bool:
-        """Never: changes stay in memory."""
+        """Return False, because an overlay's changes never reach the disk."""
         return False
 
     def flush(self) -> None:
-        """There is nothing to flush."""
+        """Do nothing, because an overlay never writes to the disk."""
 
     def open_view(self) -> View:
-        """The engine itself: only the caller's own writes change it."""
+        """
+        Return the overlay itself as the view: only its caller's own writes change it.
+        """
         return self
 
     @property
     def size_bytes(self) -> int:
-        """The size on the disk."""
+        """The size on disk of the read-only engine under the overlay."""
         return self._below.size_bytes
 
     @property
     def unflushed_bytes(self) -> int:
-        """Nothing will be flushed."""
+        """Always 0, because an overlay's changes are never flushed."""
         return 0
 
     @property
@@ -99,14 +101,17 @@ class Overlay:
     backlog = 0
 
     def reclaim(self) -> None:
-        """Nothing is on a disk."""
+        """Do nothing, because an overlay has no disk space to reclaim."""
 
     def close(self) -> None:
-        """Does nothing: the caller closes the engine below."""
+        """Do nothing: the caller closes the read-only engine under the overlay."""
 
 
 def committed_index(log: WriteAheadLog, store: Store) -> int:
-    """The last entry that is known to be committed, and is in the log or the store."""
+    """
+    Return the index of the last entry that is known to be committed, and that the log
+    or the store holds.
+    """
     if not continues(log, store):
         return store.applied_index
     hard_state, _ = Replica(log, store).initial_state()
@@ -114,7 +119,7 @@ def committed_index(log: WriteAheadLog, store: Store) -> int:
 
 
 def apply_until(log: WriteAheadLog, store: Store, until: int) -> None:
-    """Apply the entries up to and including `until`, as a node would."""
+    """Apply the entries of `log` to `store`, up to and including the index `until`."""
     while store.applied_index < until:
         first = store.applied_index + 1
         for entry in log.entries(first, until + 1, READ_BYTES):

@@ -3,10 +3,10 @@ Opens existing data directories for reading, and creates new ones.
 
 Rules:
 
-* a directory that is in use by a node is refused;
+* a directory that is in use by a member is refused;
 * nothing here changes an existing data directory;
 * a new directory has a temporary name until it is complete and durable, so an
-  unfinished one is never taken for a data directory;
+  unfinished one is never mistaken for a data directory;
 * an empty directory may be a mount point, which cannot be replaced.  Its contents are
   built in a subdirectory and then moved up, the log last: until the log is there, a
   member refuses to start (`kvdb.wal.data_directory`).
@@ -46,26 +46,29 @@ from kvdb.wal.instance import InstanceFile
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 
 VOLUME_NAMES: Final = frozenset({"lost+found", ".snapshot", ".zfs"})
-"""What file systems keep in the root of an empty volume."""
+"""The names that file systems keep in the root of an otherwise empty volume."""
 
 OWN_NAMES: Final = frozenset({"log", "store"})
-"""The contents of a data directory."""
+"""The names of the subdirectories of a data directory."""
 
 Progress = Callable[[int], None]
-"""Called with the total number of bytes read so far."""
+"""A progress callback, called with the total number of bytes read so far."""
 
 
 class UnusableDirectory(Exception):
-    """A path or an option cannot be used; the text says what to do."""
+    """
+    An offline command cannot use a path or an option; the message says what to do.
+    """
 
 
 @frozen(slots=True)
 class OfflineDisk:
     """
-    What new directories are created with.
+    The file system, storage engines and randomness with which `restore` and `recover`
+    create data directories.
 
     @ivar engines: returns the engines of a store directory.
-    @ivar entropy: returns that many unpredictable bytes.
+    @ivar entropy: returns the given number of unpredictable bytes.
     """
 
     filesystem: FileSystem
@@ -98,28 +101,31 @@ class OneEngine:
         return None
 
     def stage(self) -> Engine:
-        """Not supported."""
+        """Raise an error, because a read-only store cannot install a snapshot."""
         raise AssertionError("a read-only store cannot install a snapshot")
 
     def switch(self, staged: Engine) -> None:
-        """Never called; see `stage`."""
+        """Do nothing: a read-only store never has a staged engine to switch to."""
 
     def discard(self, staged: Engine) -> None:
-        """Never called; see `stage`."""
+        """Do nothing: a read-only store never has a staged engine to discard."""
 
 
 @frozen(slots=True)
 class LockedDirectory:
-    """A data directory that is locked against nodes."""
+    """
+    A data directory that an offline command has locked, so that no member starts in it.
+    """
 
     directory: str
     _lock: SharedLock
 
     def check(self) -> None:
         """
-        Check that no node was started in the directory since it was opened.
+        Check that no member was started in the directory since it was opened.
 
-        @raise DirectoryInUse: it had no lock file, and a node was started in it.
+        @raise DirectoryInUse: the directory had no lock file, and a member was started
+            in it.
         """
         # A missing lock file is not created, since nothing here may be changed.
         if not self._lock.held and os.path.exists(self._lock.path):
@@ -132,11 +138,12 @@ class LockedDirectory:
 @contextmanager
 def locked(directory: str) -> Iterator[LockedDirectory]:
     """
-    Lock a data directory against nodes.
+    Lock a data directory, so that no member can start in it during the `with` block.
 
-    @raise DirectoryInUse: a node uses it, or, without a lock file, was started in it.
-    @raise OSError: it cannot be accessed.
-    @raise UnusableDirectory: it is not a data directory.
+    @raise DirectoryInUse: a member uses the directory, or, if there was no lock file,
+        was started in it during the block.
+    @raise OSError: the directory cannot be accessed.
+    @raise UnusableDirectory: the path is not a data directory.
     """
     if why := why_unusable(ReadOnlyFileSystem(), directory):
         raise UnusableDirectory(why)
@@ -150,7 +157,7 @@ def locked(directory: str) -> Iterator[LockedDirectory]:
         try:
             yield kept
         except Exception:
-            kept.check()  # a node that was started meanwhile can be the cause
+            kept.check()  # a member that was started meanwhile can be the cause
             raise
         kept.check()
     finally:
@@ -160,9 +167,10 @@ def locked(directory: str) -> Iterator[LockedDirectory]:
 @contextmanager
 def read_log(directory: str) -> Iterator[WriteAheadLog]:
     """
-    Open the log of a data directory, as a node would.
+    Open the log of a data directory as a starting member would, but without changing
+    it.
 
-    @raise CorruptLog: it is damaged.
+    @raise CorruptLog: the log is damaged.
     """
     log = WriteAheadLog.open(ReadOnlyFileSystem(), f"{directory}/log", Clock())
     try:
@@ -174,10 +182,10 @@ def read_log(directory: str) -> Iterator[WriteAheadLog]:
 @contextmanager
 def read_engine(directory: str) -> Iterator[RocksReader]:
     """
-    Open the engine of a data directory.
+    Open the storage engine of a data directory for reading.
 
-    @raise EngineError: it cannot be read.
-    @raise UnusableDirectory: there is none.
+    @raise EngineError: the engine cannot be read.
+    @raise UnusableDirectory: the directory has no engine.
     """
     store = f"{directory}/store"
     name = current_engine(ReadOnlyFileSystem(), store)
@@ -199,10 +207,10 @@ def read_engine(directory: str) -> Iterator[RocksReader]:
 @contextmanager
 def read_store(directory: str) -> Iterator[Store]:
     """
-    Open the store of a data directory.  Changes to it stay in memory.
+    Open the store of a data directory.  Changes to the store stay in memory.
 
-    @raise EngineError: it cannot be read.
-    @raise UnusableDirectory: there is none.
+    @raise EngineError: the store cannot be read.
+    @raise UnusableDirectory: the directory has no store.
     """
     with read_engine(directory) as engine:
         try:
@@ -219,11 +227,12 @@ def read_store(directory: str) -> Iterator[Store]:
 
 def other_owner(directory: str) -> tuple[int, int] | None:
     """
-    The user whose node will probably open a new directory, if that is another user: the
-    owner of the empty directory in its place, or else of its nearest existing parent.
+    Return the user that a member will probably run as in `directory`, if that is not
+    the current user.  That user is the owner of the directory, or else of its nearest
+    existing parent.
 
-    @return: user and group id; None if the owner is the current user, or root, whose
-        directories say nothing about the node's user.
+    @return: the user and group ids; None if the owner is the current user, or root,
+        whose directories say nothing about the member's user.
     """
     # The new directory is not handed over with chown: as the owner of its parent, that
     # user could replace it by a link to any file before the chown.
@@ -243,7 +252,7 @@ def new_directory(filesystem: FileSystem, directory: str) -> Iterator[str]:
     into the temporary directory that is yielded, and they are moved into place when
     they are durable.  After an error nothing is left.
 
-    @raise DirectoryInUse: a node uses the directory with the temporary name.
+    @raise DirectoryInUse: a member uses the temporary directory.
     @raise UnusableDirectory: the path cannot be used, for example if it is not empty.
     """
     path = os.path.realpath(directory)
@@ -257,7 +266,7 @@ def new_directory(filesystem: FileSystem, directory: str) -> Iterator[str]:
         raise UnusableDirectory(f"{made} exists, and is not a directory: remove it")
     try:
         filesystem.make_directory(made)
-        with _working_in(made, path):
+        with _lock_working_directory(made, path):
             try:
                 yield made
                 _sync_tree(filesystem, made)
@@ -273,12 +282,14 @@ def new_directory(filesystem: FileSystem, directory: str) -> Iterator[str]:
                 filesystem.sync_directory(os.path.dirname(made))
             except BaseException:
                 with suppress(OSError):
-                    _take_back_store(path)
+                    _undo_partial_move(path)
                 shutil.rmtree(made, ignore_errors=True)
                 raise
     except (KeyboardInterrupt, SystemExit):
         with suppress(OSError):
-            os.rmdir(made)  # if interrupted before `_working_in` has locked it
+            os.rmdir(
+                made
+            )  # if interrupted before `_lock_working_directory` has locked it
         raise
 
 
@@ -289,7 +300,12 @@ def _not_empty(directory: str) -> UnusableDirectory:
 
 
 def _check_empty(filesystem: FileSystem, directory: str) -> None:
-    """@raise UnusableDirectory: it has more than a volume or a killed run leaves."""
+    """
+    Check that `directory` holds only what an empty volume has, or what a killed restore
+    or recovery has left.
+
+    @raise UnusableDirectory: the directory holds anything else.
+    """
     names = set(os.listdir(directory)) - VOLUME_NAMES - {UNFINISHED}
     if os.path.isdir(f"{directory}/log") and not has_log(filesystem, directory):
         names.discard("log")
@@ -322,21 +338,24 @@ def _is_half_moved(path: str) -> bool:
     )
 
 
-def _take_back_store(path: str) -> None:
-    """Undo a `_move_up` that was not completed, if there is one."""
+def _undo_partial_move(path: str) -> None:
+    """
+    Move the store back into the working directory, if a restore or recovery was
+    interrupted after moving the store into `path` but before moving the log.
+    """
     if _is_half_moved(path):
         os.rename(f"{path}/store", f"{path}/{UNFINISHED}/store")
 
 
 @contextmanager
-def _working_in(made: str, path: str) -> Iterator[None]:
+def _lock_working_directory(made: str, path: str) -> Iterator[None]:
     """Lock `made`, the working directory for `path`, and then empty it."""
-    taken = UnusableDirectory(f"{made} is in use by another process")
+    in_use = UnusableDirectory(f"{made} is in use by another process")
     # Another run may rename or remove it before it is locked here.
     try:
         fd = os.open(made, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     except FileNotFoundError:
-        raise taken from None
+        raise in_use from None
     try:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -344,8 +363,8 @@ def _working_in(made: str, path: str) -> Iterator[None]:
         except (BlockingIOError, FileNotFoundError):
             is_ours = False
         if not is_ours:
-            raise taken
-        _take_back_store(path)
+            raise in_use
+        _undo_partial_move(path)
         _remove_unfinished(made)
         yield
     finally:
@@ -353,7 +372,7 @@ def _working_in(made: str, path: str) -> Iterator[None]:
 
 
 def _remove_unfinished(made: str) -> None:
-    """Remove what a killed run has left."""
+    """Remove what a killed restore or recovery has left in its working directory."""
     left = os.listdir(made)
     if not OWN_NAMES.issuperset(left):
         raise UnusableDirectory(f"{made} exists, and has unknown contents: remove it")

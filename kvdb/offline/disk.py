@@ -19,28 +19,35 @@ from attrs import frozen
 from kvdb.wal.filesystem import File, FileSystem
 
 SECONDS: Final = 3.0
-"""The default duration of the measurement."""
+"""The default duration of a measurement of a disk's sync latency."""
 
 PROBE_BYTES: Final = 4096
-"""Bytes written before each sync."""
+"""The bytes that the disk measurement writes before each sync."""
 
 FILE_BYTES: Final = 16 << 20
-"""The preallocated space, which is written cyclically."""
+"""The size of the preallocated file that the disk measurement writes cyclically."""
 
 MIN_SYNCS: Final = 20
-"""The minimum number of syncs, however long they take."""
+"""The minimum number of syncs in a disk measurement, however long they take."""
 
 PROBE_NAME: Final = "kvdb-check-disk-"
-"""The prefix of the temporary directory, which avoids writing to existing files."""
+"""
+The prefix of the name of the disk measurement's temporary directory.  A directory of
+its own keeps the measurement from overwriting existing files.
+"""
 
 ELECTION_SHARE: Final = 2
-"""The longest sync must be shorter than an election timeout divided by this."""
+"""
+A disk is fast enough only if its longest sync is shorter than the election timeout
+divided by this number.
+"""
 
 
 @frozen(slots=True)
 class SyncLatencies:
     """
-    Sync latencies, in seconds.
+    The median, the 99th percentile and the maximum of a disk's sync latency, in
+    seconds.
 
     @ivar syncs: the number of syncs.
     """
@@ -52,7 +59,9 @@ class SyncLatencies:
 
     @classmethod
     def of(cls, seconds: Sequence[float]) -> SyncLatencies:
-        """The statistics of at least one latency."""
+        """
+        Compute the statistics of the latencies `seconds`, which must not be empty.
+        """
         ordered = sorted(seconds)
 
         def at(share: float) -> float:
@@ -69,7 +78,8 @@ def measure(
     seconds: float = SECONDS,
 ) -> SyncLatencies:
     """
-    Write and sync in `directory` for a number of seconds.
+    Measure the sync latency of the disk that holds `directory`, by writing and syncing
+    a temporary file for `seconds`.
 
     @param clock: a monotonic clock, in seconds.
     @param progress: called with the number of seconds passed.
@@ -89,7 +99,7 @@ def _durations(
     progress: Callable[[float], None],
     seconds: float,
 ) -> list[float]:
-    """The latency of each sync."""
+    """Write and sync `file` repeatedly, and return the seconds that each round took."""
     durations: list[float] = []
     file.allocate(FILE_BYTES)
     file.sync()
@@ -108,7 +118,7 @@ def _durations(
 
 def problems(found: SyncLatencies, heartbeat: float, election: float) -> list[str]:
     """
-    Why a disk is too slow for a member; empty if it is fast enough.
+    Return the reasons why a disk is too slow for a member; none if it is fast enough.
 
     @param heartbeat: seconds between a leader's heartbeats.
     @param election: the shortest election timeout, in seconds.

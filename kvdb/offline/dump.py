@@ -40,19 +40,20 @@ from kvdb.store.transaction import (
 from kvdb.wal.log import WriteAheadLog
 
 READ_BYTES: Final = 1 << 20
-"""Bytes of entries read at a time."""
+"""The bytes of log entries that the dump reads at a time."""
 
 Line = dict[str, Any]
-"""One item; its type is in `what`."""
+"""One item of a dump, as a JSON object.  Its field `what` names the kind of item."""
 
 
 def dump(directory: str, *, show_keys: bool) -> Iterator[Line]:
     """
-    Yield identity, hard state, log, entries, store, members, leases and keys.
+    Yield the contents of a stopped member's data directory: identity, hard state, log
+    entries, the store's state, members, leases and keys.
 
     @raise CorruptLog, EngineError: the directory cannot be read, or not any further.
-    @raise DirectoryInUse: a node uses it.
-    @raise UnusableDirectory: it is not a data directory, or has no store.
+    @raise DirectoryInUse: a member uses the directory.
+    @raise UnusableDirectory: the path is not a data directory, or has no store.
     """
     with locked(directory), read_log(directory) as log:
         yield from _log_lines(log, show_keys)
@@ -177,7 +178,10 @@ def _operation_line(operation: Operation, show_keys: bool) -> Line:
 
 
 def _range_fields(keys: KeyRange, show_keys: bool) -> Line:
-    """A single key, or the first key and the one after the last."""
+    """
+    Return the dump's fields for a range: its only key, or its start and end.  Without
+    `show_keys`, the fields have only the lengths of the keys.
+    """
     if keys.is_one_key:
         return _key_fields(keys.low, show_keys)
     if not show_keys:
@@ -238,7 +242,10 @@ def _store_lines(store: Store, stored: int, show_keys: bool) -> Iterator[Line]:
 
 
 def _with_names(fields: Fields, show_keys: bool) -> Line:
-    """Show names that clients chose, or only their lengths."""
+    """
+    Convert `fields` for the dump.  Values of type bytes are names that clients chose,
+    so without `show_keys` only their lengths are shown.
+    """
     line: Line = {}
     for name, value in fields.items():
         is_name = isinstance(value, bytes)

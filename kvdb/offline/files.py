@@ -1,8 +1,8 @@
 """
 File systems for offline tools.
 
-`SynchronousThread` runs immediately what a node runs in a thread.  `ReadOnlyFileSystem`
-discards all changes: a log that is opened with it is read as at the start of a node,
+`SynchronousThread` runs immediately what a member runs in a thread.
+`ReadOnlyFileSystem` discards all changes: a log is read as at the start of a member,
 including a torn end, but stays unchanged.
 """
 
@@ -20,13 +20,16 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from kvdb.wal.filesystem import DirectoryInUse, RealFileSystem, Space, read_at
 
 _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
-"""O_NONBLOCK: opening a FIFO in the place of a file would block."""
+"""
+The flags with which offline tools open files.  Without `O_NONBLOCK`, opening a FIFO
+that has taken the place of a file would block.
+"""
 
 _ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG)
 
 
 class SynchronousThread:
-    """Implements `SyncThread`."""
+    """A `SyncThread` without a thread: it runs the work in the caller's thread."""
 
     def run(
         self, work: Callable[[], None], *, may_wait: bool = False
@@ -37,9 +40,10 @@ class SynchronousThread:
 
 def exists(path: str) -> bool:
     """
-    Whether a path exists.
+    Whether `path` exists.  Unlike `os.path.exists`, this does not hide a lack of
+    permission.
 
-    @raise OSError: it cannot be accessed.
+    @raise OSError: the path cannot be accessed.
     """
     try:
         os.stat(path)
@@ -56,21 +60,19 @@ def is_directory(path: str) -> bool:
     """
     Whether a path is a directory.
 
-    @raise OSError: it cannot be accessed.
+    @raise OSError: the path cannot be accessed.
     """
     return exists(path) and os.path.isdir(path)
 
 
 def real_filesystem() -> RealFileSystem:
-    """The file system of the machine, without a reactor."""
+    """Return the machine's file system, with all syncs run in the caller's thread."""
     return RealFileSystem(SynchronousThread())
 
 
 @define(slots=True, eq=False)
 class ReadOnlyFile:
-    """
-    Implements `File`: writes are discarded.
-    """
+    """A `File` that reads from the disk, and discards all writes."""
 
     path: str
     _fd: int | None
@@ -83,25 +85,25 @@ class ReadOnlyFile:
         return b"" if self._fd is None else read_at(self._fd, offset, length)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Discarded."""
+        """Discard the write, and leave the file on disk unchanged."""
 
     def allocate(self, length: int) -> None:
-        """Only changes the reported size."""
+        """Raise the size that `size` reports to `length`, without changing the file."""
         self._size = max(self._size, length)
 
     def allocate_later(self, length: int) -> Deferred[None]:
-        """Likewise."""
+        """Raise the reported size as `allocate` does, and return a fired Deferred."""
         self.allocate(length)
         return succeed(None)
 
     def truncate(self, length: int) -> None:
-        """Discarded."""
+        """Ignore the truncation, and leave the file on disk unchanged."""
 
     def sync(self) -> None:
-        """There is nothing to sync."""
+        """Do nothing, because a read-only file has no changes to sync."""
 
     def sync_later(self, *, may_wait: bool = False) -> Deferred[None]:
-        """Likewise."""
+        """Return a fired Deferred, because a read-only file has no changes to sync."""
         return succeed(None)
 
     def close(self) -> None:
@@ -113,7 +115,8 @@ class ReadOnlyFile:
 @define(slots=True, eq=False)
 class SharedLock:
     """
-    A lock that tools can share.  Without a lock file, it locks nothing.
+    A lock on a data directory that excludes a member, but not other offline tools.  If
+    the directory has no lock file, nothing is locked.
     """
 
     path: str
@@ -121,11 +124,13 @@ class SharedLock:
 
     @property
     def held(self) -> bool:
-        """Whether it prevents a node from starting."""
+        """Whether the lock file is really locked, so that no member can start."""
         return self._fd is not None
 
     def is_replaced(self) -> bool:
-        """Never: only a running member asks."""
+        """
+        Return False: only a running member checks whether its lock file was replaced.
+        """
         return False
 
     def release(self) -> None:
@@ -135,14 +140,16 @@ class SharedLock:
 
 
 class ReadOnlyFileSystem:
-    """Implements `FileSystem`."""
+    """A `FileSystem` that reads the real files, and silently discards all changes."""
 
     def space_of(self, path: str) -> Space | None:
-        """Unknown, and not needed without writes."""
+        """
+        Return None for unknown: free space does not matter when nothing is written.
+        """
         return None
 
     def make_directory(self, path: str) -> None:
-        """Discarded."""
+        """Ignore the request, and create no directory."""
 
     def list(self, path: str) -> list[str]:
         return sorted(os.listdir(path))
@@ -151,7 +158,7 @@ class ReadOnlyFileSystem:
         return exists(path)
 
     def open(self, path: str) -> ReadOnlyFile:
-        """A file that does not exist is empty."""
+        """Open the file at `path` for reading.  A missing file reads as empty."""
         try:
             fd = os.open(path, _READ)
         except FileNotFoundError:
@@ -159,20 +166,20 @@ class ReadOnlyFileSystem:
         return ReadOnlyFile(path, fd, os.fstat(fd).st_size)
 
     def rename(self, old: str, new: str) -> None:
-        """Discarded."""
+        """Ignore the request, and leave the file under its old name."""
 
     def remove(self, path: str) -> None:
-        """Discarded."""
+        """Ignore the request, and leave the file in place."""
 
     def sync_directory(self, path: str) -> None:
-        """There is nothing to sync."""
+        """Do nothing, because a read-only file system has no changes to sync."""
 
     def sync_directory_later(self, path: str) -> Deferred[None]:
-        """Likewise."""
+        """Return a fired Deferred, because there are no changes to sync."""
         return succeed(None)
 
     def lock(self, path: str) -> SharedLock:
-        """Take a shared lock, which excludes a node but not other tools."""
+        """Take a shared lock, which excludes a member but not other offline tools."""
         try:
             fd = os.open(path, _READ)
         except FileNotFoundError:

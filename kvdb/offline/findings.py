@@ -12,7 +12,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 MAX_FINDINGS: Final = 100
-"""Further findings are only counted."""
+"""The most errors and warnings that `kvdbctl fsck` lists; the rest are only counted."""
 
 REPLACE: Final = (
     "check the disk; if the other members are healthy, remove this one and add it under"
@@ -27,7 +27,7 @@ START: Final = "start the node, which creates it"
 @frozen(slots=True)
 class Finding:
     """
-    An error or a warning.
+    An error or a warning about a data directory, with its location and its remedy.
 
     @ivar offset: the position in the file, in bytes; None for the whole file.
     """
@@ -39,7 +39,9 @@ class Finding:
     remedy: str
 
     def text(self) -> str:
-        """The finding as one line."""
+        """
+        Format the finding as one line: severity, file, offset, problem and remedy.
+        """
         kind = "error" if self.is_error else "warning"
         at = "" if self.offset is None else f", offset {self.offset}"
         return f"{kind}: {self.path}{at}: {self.what}. What to do: {self.remedy}"
@@ -48,7 +50,7 @@ class Finding:
 @define(slots=True, eq=False)
 class Findings:
     """
-    Collects findings.
+    The errors and warnings that a check of a data directory has found.
 
     @ivar found: the first `MAX_FINDINGS` findings.
     @ivar more: the number of further findings.
@@ -62,15 +64,20 @@ class Findings:
     def error(
         self, path: str, offset: int | None, what: str, remedy: str = REPLACE
     ) -> None:
-        """Add an error."""
+        """
+        Add an error: a problem that keeps the member from starting, or means that its
+        data is wrong.
+        """
         self._add(Finding(True, path, offset, what, remedy))
 
     def warning(self, path: str, offset: int | None, what: str, remedy: str) -> None:
-        """Add a warning."""
+        """
+        Add a warning: a problem that the next start repairs, or that needs no repair.
+        """
         self._add(Finding(False, path, offset, what, remedy))
 
     def knows(self, path: str, offset: int | None) -> bool:
-        """Whether there is a finding for this path and offset."""
+        """Whether a finding at `offset` in the file `path` is already listed."""
         return any((one.path, one.offset) == (path, offset) for one in self.found)
 
     def _add(self, finding: Finding) -> None:

@@ -1,7 +1,7 @@
 """
 Checks the data directory of a stopped member.
 
-The whole log and store are read.  It checks all checksums, including RocksDB's; the
+The whole log and store are read, to check all checksums, including RocksDB's; the
 order of segments, batches, entries and terms; the consistency of membership and
 counters; and whether log and store match.  Nothing is changed.
 """
@@ -21,13 +21,14 @@ from kvdb.wal.segment import CorruptLog
 @frozen(slots=True)
 class Checked:
     """
-    The result of a check.
+    The result of `kvdbctl fsck`: its findings, and how much data it has read.
 
     @ivar segments: the number of log segments.
-    @ivar log_bytes: the bytes of records in them.
+    @ivar log_bytes: the bytes of records in the log's segments.
     @ivar entries: the number of log entries.
     @ivar keys: the number of keys in the store.
-    @ivar digest: see `ContentDigest`; None if the store could not be read.
+    @ivar digest: the SHA-256 of all keys with their values and revisions; None if the
+        store could not be read.
     """
 
     findings: Findings
@@ -40,11 +41,11 @@ class Checked:
 
 def fsck(directory: str, boot_id: str, progress: Progress) -> Checked:
     """
-    Check a data directory.
+    Check the log and the store in the data directory of a stopped member.
 
     @param boot_id: the id of the machine's current boot.
-    @raise DirectoryInUse: a node uses it.
-    @raise UnusableDirectory: it is not a data directory.
+    @raise DirectoryInUse: a member uses the directory.
+    @raise UnusableDirectory: the path is not a data directory.
     """
     findings = Findings()
     done = 0

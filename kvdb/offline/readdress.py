@@ -4,8 +4,8 @@ Gives the members of a stopped cluster new peer URLs, for example in another sub
 The URLs of the members are replicated state: they are in the store, in snapshots, and
 in entries of the log that a member may not have applied, or not even received.
 Replacing them in each directory would make the replicas differ.  So log and store stay
-as they are, and a file beside the log tells the node where the members are now
-(`kvdb.wal.moves`).  The cluster elects a leader with that, and the new URLs are then
+as they are, and a file beside the log records where the members are now
+(`kvdb.wal.moves`).  The cluster elects a leader at the new URLs, which are then
 recorded through the log, at the same entry on every member.
 
 This is safe, as the new URLs affect connections alone: members recognize each other by
@@ -46,9 +46,9 @@ from kvdb.wal.moves import Move, MovesFile
 @frozen(slots=True)
 class Readdressed:
     """
-    A data directory with new addresses.
+    The result of `kvdbctl readdress` for one data directory.
 
-    @ivar node_id: its member.
+    @ivar node_id: the id of the member that owns the directory.
     @ivar urls: the peer URLs by member id.
     """
 
@@ -61,13 +61,13 @@ def readdress(
     filesystem: FileSystem, directory: str, urls: Mapping[int, str]
 ) -> Readdressed:
     """
-    Give the members other peer URLs in the data directory of one of them.
+    Record new peer URLs for all members in the data directory of one stopped member.
 
-    @param urls: for all members, by id.
-    @raise CorruptLog, EngineError, InvalidMoves: it cannot be read.
+    @param urls: the peer URL of every member, by id.
+    @raise CorruptLog, EngineError, InvalidMoves: the directory cannot be read.
     @raise DirectoryInUse: the member is running.
-    @raise UnusableDirectory: it has no data of a member, belongs to another user, or
-        the URLs do not fit its members.
+    @raise UnusableDirectory: the directory has no data of a member, belongs to another
+        user, or the URLs do not fit its members.
     """
     with (
         locked(directory),
@@ -75,21 +75,22 @@ def readdress(
         read_store(directory) as store,
     ):
         if other_owner(log.directory) is not None:
-            # As root, this would write where links in that directory point to.
+            # Run as root, the command would follow links that the owner has put in the
+            # directory, and could be made to overwrite any file.
             raise UnusableDirectory(
                 f"{directory} belongs to another user: run this command as that user"
             )
         if log.identity is None or not store.members:
             raise UnusableDirectory(f"{directory} has no members yet")
-        had = _urls_in(log, store)
-        _check(urls, store.members)
+        stored_urls = _urls_in(log, store)
+        _check_urls(urls, store.members)
         file = MovesFile(filesystem, log.directory)
         for node, before in file.read().items():
-            had.setdefault(node, set()).update((*before.old, before.new))
+            stored_urls.setdefault(node, set()).update((*before.old, before.new))
         moves = {
-            node: Move(tuple(sorted(had[node] - {url})), url)
+            node: Move(tuple(sorted(stored_urls[node] - {url})), url)
             for node, url in urls.items()
-            if had.get(node, set()) - {url}
+            if stored_urls.get(node, set()) - {url}
         }
         if moves:
             file.write(moves)
@@ -99,7 +100,10 @@ def readdress(
 
 
 def _urls_in(log: WriteAheadLog, store: Store) -> dict[int, set[str]]:
-    """All URLs that members have in the store, or get by entries of the log."""
+    """
+    Return, by member id, every peer URL that the member has in the store or gets from a
+    later entry of the log.
+    """
     found: dict[int, set[str]] = {}
 
     def note(members: Iterable[Member]) -> None:
@@ -114,8 +118,12 @@ def _urls_in(log: WriteAheadLog, store: Store) -> dict[int, set[str]]:
     return found
 
 
-def _check(urls: Mapping[int, str], members: Mapping[int, Member]) -> None:
-    """@raise UnusableDirectory: the URLs do not fit the members."""
+def _check_urls(urls: Mapping[int, str], members: Mapping[int, Member]) -> None:
+    """
+    Check that `urls` has every member, and gives none the current URL of another.
+
+    @raise UnusableDirectory: the URLs do not fit the members.
+    """
     missing = [f"{n}={members[n].url}" for n in members if n not in urls]
     if missing:
         raise UnusableDirectory(

@@ -50,8 +50,10 @@ from kvdb.wal.segment import TornEnd
 from kvdb.wal.unsynced import LOST, UnsyncedMarker
 
 WRITE_PAIRS: Final = 1000
+"""The most engine records that a recovery writes in one batch."""
+
 RECOVER_WRITE_BYTES: Final = 1 << 20
-"""Pairs and bytes that are written at a time; the last pair may exceed the latter."""
+"""The size at which a recovery ends a batch of engine records and writes it."""
 
 
 @frozen(slots=True)
@@ -93,11 +95,14 @@ class Survey:
 
     @property
     def uncertain(self) -> int:
-        """The number of entries that may or may not have been committed."""
+        """The number of the survivor's log entries that may or may not be committed."""
         return self.last - self.committed
 
     def warnings(self) -> Iterator[str]:
-        """What will or may be lost."""
+        """
+        Yield a sentence for each way in which a recovery from this member will or may
+        lose data.
+        """
         others = [one.id for one in self.members if one.id != self.identity.node_id]
         if others:
             yield (
@@ -142,11 +147,12 @@ class Survey:
 @frozen(slots=True)
 class Recovered:
     """
-    The new cluster.
+    The result of a recovery: the id, revision and contents of the new cluster.
 
     @ivar applied: the number of log entries that were applied to the store.
-    @ivar digest: see `ContentDigest`.
-    @ivar was_locked: see `kvdb.offline.restore.Restored`.
+    @ivar digest: the SHA-256 of all keys with their values and revisions.
+    @ivar was_locked: whether the recovery has turned authentication off, because it was
+        enabled without a user `root`.
     """
 
     cluster_id: int
@@ -160,8 +166,8 @@ class Recovered:
 @frozen(slots=True, eq=False)
 class Survivor:
     """
-    The data of a surviving member.  Its directory stays locked, so `survey` remains
-    true until it is recovered.
+    The open log and store of the member that a cluster is recovered from.  Its
+    directory stays locked, so that `survey` remains true until the recovery is done.
     """
 
     survey: Survey
@@ -173,13 +179,13 @@ class Survivor:
 @contextmanager
 def opened(directory: str, boot_id: str) -> Iterator[Survivor]:
     """
-    Open the data directory of a surviving member.
+    Lock and open the data directory of a surviving member, and survey its state.
 
     @param boot_id: the id of the machine's current boot.
-    @raise CorruptLog, EngineError: it cannot be read.
+    @raise CorruptLog, EngineError: the directory cannot be read.
     @raise DirectoryInUse: the member is running.
     @raise PartsDiffer: its store belongs to another log.
-    @raise UnusableDirectory: it has no data of a member.
+    @raise UnusableDirectory: the directory has no data of a member.
     """
     with (
         locked(directory) as kept,
@@ -230,7 +236,7 @@ def _survey(
         last_term=last_term,
         revision=store.revision,
         members=tuple(store.members.values()),
-        uncertain_changes=tuple(_changes(log, committed + 1, last)),
+        uncertain_changes=tuple(_membership_changes(log, committed + 1, last)),
         role=role,
         newest_ms=_newest_ms(log) if is_log else None,
         lacks_log=not is_log and not may_be_ahead(log, store),
@@ -239,8 +245,8 @@ def _survey(
     )
 
 
-def _changes(log: WriteAheadLog, first: int, last: int) -> Iterator[str]:
-    """The membership changes in a range of entries."""
+def _membership_changes(log: WriteAheadLog, first: int, last: int) -> Iterator[str]:
+    """Describe each membership change in the log's entries from `first` to `last`."""
     while first <= last:
         entries = log.entries(first, last + 1, READ_BYTES)
         for entry in entries:
@@ -253,7 +259,10 @@ def _changes(log: WriteAheadLog, first: int, last: int) -> Iterator[str]:
 
 
 def _newest_ms(log: WriteAheadLog) -> int | None:
-    """When the last command in the log was proposed."""
+    """
+    Return when the log's last command was proposed, in milliseconds since 1970; None if
+    the log has no command.
+    """
     for index in range(log.last_index(), log.first_index() - 1, -1):
         [entry] = log.entries(index, index + 1, READ_BYTES)
         if entry.type is EntryType.NORMAL and entry.data:
@@ -280,7 +289,7 @@ def recover(
 
     @param without_accounts: leave out all users and roles.
     @raise CorruptLog, EngineError: the data cannot be read.
-    @raise DirectoryInUse: a node was started in the survivor's directory meanwhile.
+    @raise DirectoryInUse: a member was started in the survivor's directory meanwhile.
     @raise UnusableDirectory: `target` is not empty.
     """
     found, log, source = survivor.survey, survivor.log, survivor.store
@@ -291,7 +300,7 @@ def recover(
         engine = engines.open()
         try:
             size = 0
-            for pairs in _some_at_a_time(all_taken_over(source.engine)):
+            for pairs in _in_batches(all_taken_over(source.engine)):
                 write_pairs(engine, pairs, without_accounts)
                 size += sum(len(key) + len(value) for key, value in pairs)
                 progress(size)
@@ -306,7 +315,7 @@ def recover(
             was_locked = store.begin_anew(cluster_id, [founder], revision)
             write_log(disk, made, node_id, store)
             digest = ContentDigest()
-            for pairs in _some_at_a_time(RECORDS.scan(store.engine)):
+            for pairs in _in_batches(RECORDS.scan(store.engine)):
                 digest.add(pairs)
         finally:
             store.close()
@@ -317,14 +326,14 @@ def recover(
     )
 
 
-def _some_at_a_time(pairs: Iterator[Pair]) -> Iterator[list[Pair]]:
-    some: list[Pair] = []
+def _in_batches(pairs: Iterator[Pair]) -> Iterator[list[Pair]]:
+    batch: list[Pair] = []
     size = 0
     for key, value in pairs:
-        some.append((key, value))
+        batch.append((key, value))
         size += len(key) + len(value)
-        if len(some) == WRITE_PAIRS or size >= RECOVER_WRITE_BYTES:
-            yield some
-            some, size = [], 0
-    if some:
-        yield some
+        if len(batch) == WRITE_PAIRS or size >= RECOVER_WRITE_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

@@ -1,7 +1,7 @@
 """
 Creates the members of a new cluster from a backup.
 
-It is run once for each member, with the same file and the same `NewCluster`.
+The restore is run once for each member, with the same file and the same `NewCluster`.
 
 Rules:
 
@@ -10,7 +10,7 @@ Rules:
 * its revisions begin far above those of the backup, and all earlier ones count as
   compacted: a client that resumes a watch of the old cluster gets an error (410)
   instead of silently missing changes;
-* `kvdb.store.pair_kinds` says what it takes over, and in which form.
+* `kvdb.store.pair_kinds` says which records the new cluster gets, and in which form.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class NewCluster:
 
     def cluster_id(self, origin: str) -> int:
         """
-        The id of the cluster, which is the same for all members: 64 bits of the SHA-256
-        of all settings that must be equal.
+        Return the id of the restored cluster.  It is 64 bits of the SHA-256 of the
+        backup's checksum and these settings, so every member computes the same id.
 
         @param origin: the SHA-256 of the backup.
         """
@@ -69,19 +69,20 @@ class NewCluster:
         return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") | 1
 
     def founders(self) -> list[Member]:
-        """The initial members."""
+        """Return the initial members of the restored cluster, ordered by id."""
         return [Member(node, self.members[node]) for node in sorted(self.members)]
 
 
 @frozen(slots=True)
 class Restored:
     """
-    The new cluster.
+    The result of a restore: the new cluster's id and revision, and the backup's
+    summary.
 
     @ivar revision: its initial revision.
     @ivar contents: the summary of the backup.
-    @ivar was_locked: whether users and roles were enabled, but there was no user
-        `root`: they are disabled.
+    @ivar was_locked: whether the restore has turned authentication off, because the
+        backup had it enabled without a user `root`.
     """
 
     cluster_id: int
@@ -137,7 +138,10 @@ def restore(
 def write_pairs(
     engine: Engine, pairs: Iterable[Pair], without_accounts: bool = False
 ) -> None:
-    """Write what a new cluster takes over of these pairs, as one batch."""
+    """
+    Write to `engine`, as one batch, those of the records `pairs` that a new cluster
+    inherits from an old one.
+    """
     if without_accounts:
         pairs = (pair for pair in pairs if not is_of_accounts(pair[0]))
     batch: dict[bytes, bytes | None] = dict(pairs_taken_over(pairs))
@@ -149,9 +153,9 @@ def write_pairs(
 
 def moved_on(revision: int, step: int) -> int:
     """
-    The initial revision of a new cluster.
+    Return the initial revision of a new cluster: the old `revision` plus `step`.
 
-    @raise UnusableDirectory: it would exceed `MAX_FIRST_REVISION`.
+    @raise UnusableDirectory: the result would exceed `MAX_FIRST_REVISION`.
     """
     if revision + step > MAX_FIRST_REVISION:
         raise UnusableDirectory(

@@ -1,7 +1,8 @@
 """
-Recognizes directories that have no log, but in which no new member may begin.
+Recognizes directories that have no log, but in which no new member may start: an
+unfinished restore, or the data of etcd.
 
-A member that began there would serve an empty store in place of the expected data.
+A member that started there would serve an empty store in place of the expected data.
 """
 
 from __future__ import annotations
@@ -11,8 +12,11 @@ import shlex
 from typing import Final, Protocol
 
 UNFINISHED: Final = ".unfinished"
-"""Marks a data directory that `restore` or `recover` has not completed.  It is the name
-of their working directory inside an existing directory, or the suffix of a new one."""
+"""
+The name that marks a data directory that `restore` or `recover` has not completed.  It
+names their working directory inside an existing directory, or is the suffix of a new
+directory.
+"""
 
 
 class DirectoryReader(Protocol):
@@ -22,7 +26,7 @@ class DirectoryReader(Protocol):
         """Whether there is a file or directory at `path`."""
 
     def list(self, path: str) -> list[str]:
-        """The names in a directory, sorted."""
+        """Return the sorted names of the entries in the directory `path`."""
 
 
 class RealDirectories:
@@ -36,7 +40,10 @@ class RealDirectories:
 
 
 def has_log(filesystem: DirectoryReader, directory: str) -> bool:
-    """Whether a directory has a log.  A refused start can leave an empty `log`."""
+    """
+    Whether the data directory `directory` has a Raft log.  An empty `log` subdirectory,
+    which a refused start can leave, does not count.
+    """
     log = f"{directory}/log"
     try:
         return filesystem.exists(log) and bool(filesystem.list(log))
@@ -46,10 +53,11 @@ def has_log(filesystem: DirectoryReader, directory: str) -> bool:
 
 def why_unusable(filesystem: DirectoryReader, directory: str) -> str | None:
     """
-    Why a directory is neither a member's nor free for a new one, and what to do.
+    Explain why `directory` neither holds a member's data nor may be used by a new
+    member, and what to do.
 
-    @return: None if it can be used.
-    @raise OSError: its log cannot be accessed.
+    @return: None if the directory can be used.
+    @raise OSError: the log in the directory cannot be accessed.
     """
     if has_log(filesystem, directory):
         return None
@@ -62,7 +70,10 @@ def why_unusable(filesystem: DirectoryReader, directory: str) -> str | None:
 
 
 def etcd_refusal(filesystem: DirectoryReader, directory: str) -> str | None:
-    """How to migrate, if this is etcd's data directory or the `member` in it."""
+    """
+    If `directory` is etcd's data directory, or the `member` directory in one, return a
+    message that explains how to migrate; otherwise None.
+    """
     inside = f"{directory}/member"
     for member in (inside, directory):
         database = f"{member}/snap/db"
@@ -78,7 +89,7 @@ def etcd_refusal(filesystem: DirectoryReader, directory: str) -> str | None:
 
 
 def _is_private(filesystem: DirectoryReader, directory: str) -> bool:
-    """Whether a directory exists that this user may not read."""
+    """Whether `directory` exists, but this process's user may not read it."""
     if filesystem.exists(directory):
         try:
             filesystem.list(directory)

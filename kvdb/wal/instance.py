@@ -48,9 +48,10 @@ class PartsDiffer(Exception):
 @frozen(slots=True)
 class InstanceFile:
     """
-    The instance file of one store.
+    The file `INSTANCE` in a store's directory, which has the instance id of the log
+    that the store belongs to.
 
-    @ivar directory: the store's.
+    @ivar directory: the store's directory.
     """
 
     filesystem: FileSystem
@@ -58,11 +59,11 @@ class InstanceFile:
 
     @property
     def path(self) -> str:
-        """The path of the file."""
+        """The path of the store's `INSTANCE` file."""
         return f"{self.directory}/{INSTANCE_FILE}"
 
     def read(self) -> str | None:
-        """The file's content; None if it is missing."""
+        """Return the content of the `INSTANCE` file; None if the file is missing."""
         if not self.filesystem.exists(self.path):
             return None
         file = self.filesystem.open(self.path)
@@ -73,7 +74,10 @@ class InstanceFile:
 
     def check(self, instance_id: int, log_directory: str) -> None:
         """
-        @param instance_id: of the log in `log_directory`.
+        Check that the store belongs to the log in `log_directory`.  A store without an
+        `INSTANCE` file passes.
+
+        @param instance_id: the instance id of the log in `log_directory`.
         @raise PartsDiffer: the store belongs to another log.
         """
         found = self.read()
@@ -85,7 +89,9 @@ class InstanceFile:
             )
 
     def write(self, instance_id: int) -> None:
-        """Record that the store belongs to that log; durable on return."""
+        """
+        Record durably that the store belongs to the log whose id is `instance_id`.
+        """
         if self.read() == _text(instance_id):
             return
         self.filesystem.make_directory(self.directory)

@@ -42,33 +42,44 @@ from kvdb.wal.segment import (
 )
 
 STATE_ROOM: Final = 4096
-"""Bytes at a segment's end reserved for urgent batches, so that a member can still vote
-and stop when there is no space for another segment."""
+"""
+The bytes at the end of each segment that only urgent batches may use, so that a member
+can still vote and stop when there is no free space for another segment.
+"""
 
 HEAD_ROOM: Final = 4096
 """Bytes reserved for the first batch of a segment."""
 
 SMALL_SEGMENT_BYTES: Final = 64 << 10
-"""Size of a segment for urgent batches on a full disk."""
+"""The size of a segment that is created for urgent batches when the disk is full."""
 
 RESERVE_BYTES: Final = 4 << 20
-"""Size of the file that is removed when the disk is full."""
+"""
+The size of the reserve: a file that is deleted to gain space when the disk is full.
+"""
 
 SMALL_BYTES: Final = 1024
-"""Written bytes that a quick disk may sync before anything else is done.  With more of
-them, others follow, and are better taken in meanwhile."""
+"""
+The most unsynced bytes for which the reactor thread may wait for the sync.  A larger
+amount suggests that more writes are arriving, which the reactor should read meanwhile.
+"""
 
 _SEGMENT: Final = struct.Struct(">QQ")
 _SPARE: Final = "spare.new"
 
 
 Head = Callable[[Segment], list[bytes]]
-"""Makes the first records of a new segment, which allow those before it to be
-removed."""
+"""
+A function that returns the first records of a new segment.  These records repeat the
+log's state, so that earlier segments can be removed.
+"""
 
 
 def start_again(error: SyncFailed) -> SyncFailed:
-    """The error reported for a failed sync by a member that waits for each sync."""
+    """
+    Extend the error of a failed sync with the advice to restart the member.  The advice
+    is safe only for a member that acknowledges no write before it is synced.
+    """
     return SyncFailed(
         f"{error}, then restart this member: no write that it acknowledged depends on"
         " the failed sync"
@@ -82,9 +93,12 @@ class LogClosed(Exception):
 @define(slots=True, eq=False)
 class Journal:
     """
-    @ivar durable: the place up to which everything is synced.
+    The segment files of the log.  The journal appends batches of records to them, syncs
+    them, repairs their end after a crash, and removes those that are no longer needed.
+
+    @ivar durable: the place (segment number and offset) up to which all data is synced.
     @ivar broken: the error that closed the journal, if any.
-    @ivar repaired: where its end was torn when it was opened, and why.
+    @ivar repaired: the incomplete write that was erased when the journal was opened.
     @ivar when_sync_fails: called first when a sync fails; returns the error to report.
     """
 
@@ -100,24 +114,24 @@ class Journal:
     _head: Head = lambda _: []
     _named: int = 0
     _spare: File | None = None
-    _spare_for: int = 0
+    _spare_tried_after: int = 0
     _preparing: bool = False
-    _needed_from: int = 0
+    _first_needed_segment: int = 0
     _needless_once: int = 0
     _waiting: list[Deferred[None]] = field(factory=list)
     _syncing: list[Deferred[None]] = field(factory=list)
     _sync_started: float = 0.0
-    _checks: int = 0
+    _existence_checks: int = 0
     _hints: tuple[int, int] = (0, 0)  # where the last hints in a row begin and end
 
     # Opening and closing.
 
     def recover(self, head: Head) -> Iterator[tuple[Segment, SegmentRecord]]:
         """
-        Read the existing records, in order.  Once all are read, the end is repaired,
-        and there is a segment to write to.
+        Yield the records in the existing segments, in order.  After the last record, an
+        incomplete end has been repaired, and there is a segment to write to.
 
-        @param head: makes the head of each new segment.
+        @param head: returns the first records of each new segment.
         @raise CorruptLog: data that was durable is damaged.
         """
         self._head = head
@@ -132,14 +146,14 @@ class Journal:
                 for record in batch.records:
                     if record.kind != RecordType.SEGMENT:
                         yield segment, record
-            if self._is_bad(position):
+            if self._repair_if_torn(position):
                 break
         if not self.segments:
             self.begin(0)
         # A killed process may have left data that was never synced, and data that was
         # erased or removed must not reappear after later batches.  After a failed sync
-        # the kernel may take for written what is not.  So everything that no batch
-        # records as durable is written again.
+        # the kernel may treat pages as written that never reached the disk.  So
+        # everything that no batch records as durable is written again.
         number, start = from_place(claimed)
         for segment in self.segments:
             if segment.number >= number:
@@ -160,7 +174,11 @@ class Journal:
                 self.segments.append(Segment(number, file, file.size()))
 
     def _continues(self, position: int, batch: Batch) -> bool:
-        """Whether a segment's first batch shows that the one before is complete."""
+        """
+        Whether `batch`, the first of the segment at `position`, confirms that the
+        previous segment is complete.  Each segment records the length of its
+        predecessor.
+        """
         segment = self.segments[position]
         number, before = 0, 0
         if batch.records and batch.records[0].kind == RecordType.SEGMENT:
@@ -174,9 +192,10 @@ class Journal:
             raise CorruptLog(segment.file.path, 0, "another segment's content")
         return position == 0 or before == self.segments[position - 1].length
 
-    def _is_bad(self, position: int) -> bool:
+    def _repair_if_torn(self, position: int) -> bool:
         """
-        Whether the log breaks off in the segment at `position`; if so, end it there.
+        If the log breaks off in the segment at `position`, erase everything after the
+        break and return True.
 
         @raise CorruptLog: the missing data was durable.
         """
@@ -189,7 +208,7 @@ class Journal:
         if position and not segment.length:
             before = self.segments[position - 1]
             place = before.end
-            if _begins_well(segment):
+            if _has_valid_first_batch(segment):
                 path, offset, why = (
                     before.file.path,
                     before.length,
@@ -204,6 +223,11 @@ class Journal:
         return True
 
     def _claimed(self, place: int, position: int) -> bool:
+        """
+        Whether any batch after the break in the segment at `position` records that
+        `place` was durable.  If one does, the break is corruption, not the trace of a
+        crash.
+        """
         return any(
             segment.claims(place, segment.length)
             for segment in self.segments[position:]
@@ -230,7 +254,11 @@ class Journal:
         self._spare = None
 
     def check(self) -> None:
-        """@raise LogClosed: the journal accepts no more writes."""
+        """
+        Check that the journal is open, and that no write or sync has failed.
+
+        @raise LogClosed: the journal accepts no more writes.
+        """
         if self.broken is not None:
             raise LogClosed(str(self.broken)) from self.broken
 
@@ -238,24 +266,27 @@ class Journal:
 
     @property
     def end(self) -> int:
-        """The place of the next batch, if it fits into the segment."""
+        """
+        The place (segment number and offset) where the next batch goes, if it fits into
+        the current segment.
+        """
         return self.segments[-1].end
 
     @property
     def size_bytes(self) -> int:
-        """The bytes used in all segments."""
+        """The bytes written to all segments, without their preallocated space."""
         return sum([segment.length for segment in self.segments])
 
     def segment(self, number: int) -> Segment:
-        """The segment with that number."""
+        """Return the segment whose number is `number`."""
         return self.segments[number - self.segments[0].number]
 
     def write(self, records: Sequence[bytes], *, urgent: bool = False) -> int:
         """
-        Write a batch, without syncing it.
+        Append `records` to the journal as one batch, without syncing them.
 
         @param urgent: the batch is small, and must be written even if the disk is full.
-        @return: the place of its first record.
+        @return: the place of the batch's first record.
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the journal accepts no more writes.
         """
@@ -278,7 +309,9 @@ class Journal:
 
     def write_hint(self, record: bytes) -> None:
         """
-        Write a record that a crash may lose, and that no sync has to follow.
+        Write a hint: a record, such as a new commit index, that a crash may lose
+        without harm.  The removal of old segments does not wait for a hint to be
+        synced.
 
         @raise DiskFull, LogClosed: as `write` does.
         """
@@ -301,16 +334,17 @@ class Journal:
         urgent: bool = False,
     ) -> Segment:
         """
-        Start a new segment.
+        Start a new segment, to which later batches are written.
 
-        @param room: bytes that must fit into it after its head.
-        @param head: makes its head, instead of the default.
+        @param room: the bytes that must fit into the segment after its first batch.
+        @param head: returns the segment's first records, in place of the usual
+            function.
         @raise DiskFull: there is no space; nothing was changed, except that the reserve
             was released.
         """
         self.check()
         try:
-            segment = self._make_segment(room, head or self._head, urgent=urgent)
+            segment = self._create_segment(room, head or self._head, urgent=urgent)
         except DiskFull:
             raise
         except BaseException as error:
@@ -319,9 +353,10 @@ class Journal:
         self.segments.append(segment)
         return segment
 
-    def _make_segment(self, room: int, head: Head, *, urgent: bool) -> Segment:
+    def _create_segment(self, room: int, head: Head, *, urgent: bool) -> Segment:
         """
-        Create a segment with its head; it gets its name only when that is written.
+        Create the next segment and write its first batch.  The file gets its final name
+        only after that batch is written.
         """
         before = self.segments[-1] if self.segments else None
         number = before.number + 1 if before else 1
@@ -344,14 +379,14 @@ class Journal:
 
     def _allocate(self, path: str, room: int, *, urgent: bool) -> File:
         try:
-            return self._make_file(path, max(room, self.segment_bytes))
+            return self._create_file(path, max(room, self.segment_bytes))
         except DiskFull:
             self.release_reserve()
             if not urgent:
                 raise
-        return self._make_file(path, max(room, SMALL_SEGMENT_BYTES))
+        return self._create_file(path, max(room, SMALL_SEGMENT_BYTES))
 
-    def _make_file(self, path: str, size: int) -> File:
+    def _create_file(self, path: str, size: int) -> File:
         file = self.filesystem.open(path + ".new")
         try:
             file.allocate(size)
@@ -368,10 +403,15 @@ class Journal:
 
     def _prepare_spare(self) -> None:
         after = self.segments[-1].number
-        if self._spare is not None or self._spare_for == after or self._preparing:
-            # A second one would be another name for the same file.
+        if (
+            self._spare is not None
+            or self._spare_tried_after == after
+            or self._preparing
+        ):
+            # There is only one name for the spare file, so a second spare would be the
+            # same file as the first.
             return
-        self._spare_for = after
+        self._spare_tried_after = after
         try:
             file = self.filesystem.open(f"{self.directory}/{_SPARE}")
         except DiskFull:
@@ -410,8 +450,8 @@ class Journal:
 
     def sync(self) -> Deferred[None]:
         """
-        Make all written data durable; fires when it is.  Calls during a sync share the
-        next one.
+        Make all written data durable; the Deferred fires when it is.  All calls made
+        while a sync is in flight share the next sync.
 
         @raise SyncFailed: through the Deferred; the journal is then closed.
         """
@@ -430,7 +470,7 @@ class Journal:
         self._sync_started = self.clock.seconds()
         last = self.segments[-1]
         end = last.end
-        # Places of different segments are further apart.
+        # Places in different segments are far apart, so such a sync is never small.
         is_small = end - self.durable <= SMALL_BYTES
         unsynced = self._unsynced()
         parts = [segment.file.sync_later(may_wait=is_small) for segment in unsynced]
@@ -446,7 +486,8 @@ class Journal:
         return [segment for segment in self.segments if segment.end > self.durable]
 
     def _synced(self, end: int, number: int) -> None:
-        # Closed, or another sync has failed, which the kernel reports only once.
+        # The journal was closed, or another sync has failed. The kernel reports a
+        # failure only once, so the success of this sync proves nothing.
         if self.broken is not None:
             raise self.broken
         self._note_durable(end, number)
@@ -459,10 +500,10 @@ class Journal:
     def _note_durable(self, end: int, number: int) -> None:
         self.durable = max(self.durable, end)
         self._named = max(self._named, number)
-        self._remove_needless()
+        self._remove_unneeded_segments()
 
     def _fail(self, failure: Failure) -> None:
-        """Close the journal, and fail all syncs in progress."""
+        """Close the journal, and fail all syncs that are in flight or waiting."""
         if isinstance(failure.value, FirstError):
             failure = failure.value.subFailure
         assert failure.value is not None, "a failure without an error"
@@ -494,13 +535,14 @@ class Journal:
     def _broken_by(self, error: BaseException) -> BaseException:
         """Close the journal because of `error`; return the error to report."""
         if self.broken is None and isinstance(error, SyncFailed):
-            # Before the error is reported: the process may be killed at any time.
+            # This runs before the error is reported, because the process may be killed
+            # at any time afterwards.
             error = self.when_sync_fails(error)
         self.broken = error
         return error
 
     def pending_sync_seconds(self) -> float:
-        """How long the current sync has taken so far; 0 if there is none."""
+        """Return how long the sync in flight has taken so far; 0 without one."""
         if not self._syncing:
             return 0.0
         return self.clock.seconds() - self._sync_started
@@ -512,9 +554,9 @@ class Journal:
         Writes to an open file succeed after it was deleted, so they do not reveal this.
         To be cheap, a call looks at the newest segment and at one other, in turn.
         """
-        self._checks += 1
+        self._existence_checks += 1
         segments = self.segments
-        for segment in (segments[-1], segments[self._checks % len(segments)]):
+        for segment in (segments[-1], segments[self._existence_checks % len(segments)]):
             path = self._path(segment.number)
             if not self.filesystem.exists(path):
                 return path
@@ -523,29 +565,35 @@ class Journal:
     # Space.
 
     def let_go(self, number: int) -> None:
-        """Segments before `number` are not needed once all written data is durable."""
-        self._needed_from = max(self._needed_from, number)
+        """
+        Remove the segments before `number`, as soon as the data written so far is
+        durable.
+        """
+        self._first_needed_segment = max(self._first_needed_segment, number)
         self._needless_once = self._end_without_hints
-        self._remove_needless()
+        self._remove_unneeded_segments()
 
-    def _remove_needless(self) -> None:
-        # Oldest first: a crash in between leaves a log that begins later.  Without a
-        # sync: segments that reappear are removed again.
+    def _remove_unneeded_segments(self) -> None:
+        # The oldest segment goes first, so that a crash in between leaves a log without
+        # gaps. The directory is not synced, because segments that reappear are removed
+        # again.
         if self.durable < self._needless_once:
             return
-        while self.segments[0].number < self._needed_from:
+        while self.segments[0].number < self._first_needed_segment:
             segment = self.segments.pop(0)
             segment.file.close()
             self.filesystem.remove(segment.file.path)
 
     def release_reserve(self) -> None:
-        """Free the space reserved for a full disk."""
+        """
+        Delete the reserve, a file that holds disk space back for when the disk is full.
+        """
         path = f"{self.directory}/reserve"
         if self.filesystem.exists(path):
             self.filesystem.remove(path)
 
     def make_reserve(self) -> None:
-        """Reserve space for a full disk, if there is any."""
+        """Create the reserve file, unless it exists or the disk has no space for it."""
         path = f"{self.directory}/reserve"
         if self.filesystem.exists(path):
             return
@@ -562,6 +610,8 @@ class Journal:
         return f"{self.directory}/log-{number:016x}"
 
 
-def _begins_well(segment: Segment) -> bool:
-    """Whether its first batch, which was not accepted, is valid."""
+def _has_valid_first_batch(segment: Segment) -> bool:
+    """
+    Whether `segment` begins with a batch that is complete and has valid checksums.
+    """
     return next(segment.batches(), None) is not None

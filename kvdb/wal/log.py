@@ -9,8 +9,8 @@ The durable Raft log: entries and hard state, in a journal of segment files.
     <directory>/log-0000000000000002
     <directory>/spare.new                the next segment's file, allocated in advance
 
-Each segment begins with the node's identity, its hard state, and the index and term of
-the entry before it, so that older segments can be removed.
+Each segment begins with the member's identity, its hard state, and the index and term
+of the entry before it, so that older segments can be removed.
 
 Rules:
 
@@ -65,17 +65,20 @@ from kvdb.wal.starts import (
 )
 
 SEGMENT_BYTES: Final = 16 << 20
-"""The size of a segment, unless a longer batch requires more."""
+"""The size of a segment file of the log, unless a single batch needs more."""
 
 RECENT_BYTES: Final = 4 << 20
-"""Limit on the entries kept in memory."""
+"""The total size of the newest log entries that are also kept in memory."""
 
 READ_BACK_BYTES: Final = 256 << 10
-"""How much is read from disk at a time."""
+"""The bytes read from a segment at a time for entries that are no longer in memory."""
 
 LOG_FORMAT: Final = 2
-"""Format 2 records the starts of the member, and those it has seen of its peers.  A log
-of format 1 keeps it until all members are upgraded."""
+"""
+The newest format of the log.  Format 2 adds the start history of the member, and the
+starts that it has seen of its peers.  A log in format 1 stays in that format until all
+members are upgraded.
+"""
 
 _IDENTITY = struct.Struct(">QQQHB")
 _VERSION_FIELD: Final = 3
@@ -87,7 +90,7 @@ _MARK = struct.Struct(">QQB")
 
 
 class WalFormatError(Exception):
-    """The directory was written by a later release."""
+    """The log has a format that only a later release of kvdb can read."""
 
 
 @frozen(slots=True)
@@ -95,15 +98,15 @@ class WalIdentity:
     """
     The member that the log belongs to.
 
-    @ivar cluster_id: 0 while a joining node does not know it.
-    @ivar instance_id: random, made with the directory.
-    @ivar removed: the node was notified that it is no longer a member.
+    @ivar cluster_id: 0 while a joining member does not know its cluster yet.
+    @ivar instance_id: a random number, drawn when the data directory was created.
+    @ivar removed: the member was notified that it was removed from the cluster.
     @ivar diverged: its data was found to differ from the other members', or to be an
         older copy.
-    @ivar starts: those of this directory, see `kvdb.wal.starts`.
+    @ivar starts: the start history of this data directory, see `kvdb.wal.starts`.
     @ivar installing: a snapshot is replacing the store, which may be ahead of this log.
-    @ivar is_format_1: the log is continued so that the release that made it can read
-        it: without starts.
+    @ivar is_format_1: the log is still written in format 1, without a start history, so
+        that the release that created it can read it.
     """
 
     cluster_id: int
@@ -119,7 +122,11 @@ class WalIdentity:
 @define(slots=True, eq=False)
 class WriteAheadLog:
     """
-    See the head of this module.
+    The durable Raft log of one member: its entries, its hard state and its identity,
+    stored in a journal of segment files.
+
+    Appended data is durable only once a later `sync` has fired.  The term and position
+    of every entry are kept in memory, but only the newest entries themselves.
 
     @ivar identity: None in a new directory.
     @ivar peer_starts: the newest starts seen of other members, by id.
@@ -162,11 +169,12 @@ class WriteAheadLog:
         """
         filesystem.make_directory(directory)
         lock = filesystem.lock(f"{directory}/lock")
-        journal = Journal(filesystem, directory, clock, segment_bytes)
-        journal.when_sync_fails = when_sync_fails
+        journal = Journal(
+            filesystem, directory, clock, segment_bytes, when_sync_fails=when_sync_fails
+        )
         log = cls(directory, journal, lock, recent_bytes)
         try:
-            for segment, record in journal.recover(log._head):
+            for segment, record in journal.recover(log._segment_head):
                 log._replay(segment, record)
             journal.make_reserve()
         except BaseException:
@@ -176,13 +184,13 @@ class WriteAheadLog:
 
     def _replay(self, segment: Segment, record: SegmentRecord) -> None:
         try:
-            self._take_record(segment, record)
+            self._replay_record(segment, record)
         except (struct.error, ValueError) as error:
             raise CorruptLog(
                 segment.file.path, record.offset, "a record with a wrong length"
             ) from error
 
-    def _take_record(self, segment: Segment, record: SegmentRecord) -> None:
+    def _replay_record(self, segment: Segment, record: SegmentRecord) -> None:
         kind, body = record.kind, record.body
         if record.entry is not None:
             self._replay_entry(segment, record.offset, record.entry)
@@ -194,9 +202,10 @@ class WriteAheadLog:
             if is_reset:
                 self._journal.let_go(segment.number)
             if is_reset or segment is self._journal.segments[0]:
-                self._forget_all(index, term)
+                self._clear_entries(index, term)
         elif kind == RecordType.IDENTITY:
-            # Before anything else: a later format may have another length.
+            # The version is checked first, because a later format may have another
+            # length, and must not be reported as corruption.
             version = _IDENTITY.unpack_from(body)[_VERSION_FIELD]
             if version > LOG_FORMAT:
                 raise WalFormatError(
@@ -228,7 +237,7 @@ class WriteAheadLog:
             self._trim_recent()
 
     def close(self) -> None:
-        """Close the log; data that was not synced may be lost."""
+        """Close the log and release its lock; data that was not synced may be lost."""
         self._journal.close()
         self._lock.release()
 
@@ -263,7 +272,7 @@ class WriteAheadLog:
                     low - recent_first : high - recent_first
                 ]
             else:
-                more = self._read_back(low, min(high, recent_first))
+                more = self._read_from_disk(low, min(high, recent_first))
             for entry in more:
                 size += entry.size
                 if found and size > max_size:
@@ -272,11 +281,14 @@ class WriteAheadLog:
             low += len(more)
         return found
 
-    def _read_back(self, low: int, high: int) -> list[Entry]:
-        """Read some of the entries from `low` on, at least one."""
+    def _read_from_disk(self, low: int, high: int) -> list[Entry]:
+        """
+        Read consecutive entries from their segment, starting at index `low`.  Return at
+        least one entry, and none from `high` on.
+        """
         number, start = self._place(low)
         segment = self._journal.segment(number)
-        length = max(READ_BACK_BYTES, self._record_room(segment, low, start))
+        length = max(READ_BACK_BYTES, self._max_record_bytes(segment, low, start))
         buffer = segment.file.read(start, min(length, segment.length - start))
         entries: list[Entry] = []
         while low < high:
@@ -295,7 +307,7 @@ class WriteAheadLog:
             low += 1
         return entries
 
-    def _record_room(self, segment: Segment, index: int, start: int) -> int:
+    def _max_record_bytes(self, segment: Segment, index: int, start: int) -> int:
         """An upper bound for the length of the record of the entry at `index`."""
         if index < self.last_index():
             number, following = self._place(index + 1)
@@ -308,8 +320,9 @@ class WriteAheadLog:
 
     def first_within(self, index: int, max_bytes: int) -> int:
         """
-        The lowest index from which the entries up to `index` take at most `max_bytes`
-        in the segments; `index + 1` if the last one alone takes more.
+        Return the lowest index from which the entries up to `index` take at most
+        `max_bytes` in the segments.  If the entry at `index` alone takes more, return
+        `index + 1`.
         """
         segments = self._journal.segments
         lengths = (segment.length for segment in segments)
@@ -329,29 +342,38 @@ class WriteAheadLog:
 
     @property
     def repaired(self) -> TornEnd | None:
-        """Where the end of the log was torn when it was opened, if it was."""
+        """
+        The incomplete write that was erased from the end of the log when the log was
+        opened; None if there was none.
+        """
         return self._journal.repaired
 
     @property
     def size_bytes(self) -> int:
-        """The bytes used in all segments."""
+        """The bytes written to the log's segments, without their preallocated space."""
         return self._journal.size_bytes
 
     def missing_file(self) -> str | None:
-        """The path of a file that was deleted or moved by another program."""
+        """
+        Return the path of a file of the log that another program has deleted or moved;
+        None if no such file is found.
+        """
         if self._lock.is_replaced():
             return self.directory  # a copy with the same names has taken its place
         return self._journal.missing_segment()
 
     @property
     def file_bytes(self) -> int:
-        """The bytes of all segment files, less the unused end of the last one."""
+        """The size of the log's segment files, less the unused end of the last one."""
         segments = self._journal.segments
         unused = segments[-1].size - segments[-1].length
         return sum([segment.size for segment in segments]) - unused
 
     def bytes_between(self, low: int, high: int) -> int:
-        """The bytes used by the log's entries after `low`, up to and with `high`."""
+        """
+        Return the bytes on disk of the entries after index `low`, up to and including
+        index `high`.
+        """
         first, begin = from_place(self._place_after(low))
         last, end = from_place(self._place_after(high))
         segment = self._journal.segment
@@ -362,7 +384,10 @@ class WriteAheadLog:
         return self._places[count] if count < len(self._places) else self._journal.end
 
     def bytes_freed_by(self, index: int) -> int:
-        """The bytes of the further segment files that `compact(index)` would remove."""
+        """
+        Return the size of the segment files that `compact(index)` would remove, not
+        counting those that an earlier compaction has already given up.
+        """
         return sum(
             segment.size
             for segment, following in pairwise(self._journal.segments)
@@ -373,7 +398,7 @@ class WriteAheadLog:
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
         """
-        Write entries and hard state, without syncing them.
+        Write entries and hard state to the log, without syncing them.
 
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.
@@ -407,7 +432,7 @@ class WriteAheadLog:
 
     def note_commit(self, index: int) -> None:
         """
-        Write a higher commit index, without syncing it.
+        Record that the entries up to `index` are committed, without syncing the log.
 
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.
@@ -432,7 +457,9 @@ class WriteAheadLog:
         del self._recent[:drop]
 
     def _truncate(self, index: int) -> None:
-        """Forget the entries from `index` on."""
+        """
+        Drop the entries from `index` on from memory.  The segments are not changed.
+        """
         keep = index - self._mark_index - 1
         dropped = len(self._terms) - keep
         if dropped <= 0:
@@ -443,8 +470,11 @@ class WriteAheadLog:
         del self._recent[-dropped:]
         self._recent_size -= sum(entry.size for entry in gone)
 
-    def _head(self, segment: Segment) -> list[bytes]:
-        """The first records of `segment`, which allow those before it to be removed."""
+    def _segment_head(self, segment: Segment) -> list[bytes]:
+        """
+        Return the first records of the new `segment`.  They repeat the log's state, so
+        that earlier segments can be removed.
+        """
         segment.before = self.last_index()
         mark = _MARK.pack(segment.before, self.term(segment.before), False)
         return self._encode_head(mark, self.hard_state, self.identity)
@@ -460,20 +490,21 @@ class WriteAheadLog:
         return records
 
     def set_identity(self, identity: WalIdentity) -> None:
-        """Record the log's identity; durable on return."""
+        """Record which member the log belongs to, and sync that before returning."""
         self._journal.write([_encode_identity(identity)], urgent=True)
         self._journal.sync_now()
         self.identity = identity
 
     def note_peer_starts(self, peer_starts: Mapping[int, PeerStart]) -> Deferred[None]:
         """
-        Record the newest starts seen of other members; fires once they are durable, see
-        `sync`.
+        Record the newest start that this member has seen of each other member.  The
+        Deferred fires once the record is durable.
 
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.
         """
         if self.identity is not None and self.identity.is_format_1:
+            # A release that reads only format 1 would refuse the unknown record.
             return self.sync()
         self._journal.write([_encode_peer_starts(peer_starts)], urgent=True)
         self.peer_starts = dict(peer_starts)
@@ -499,8 +530,8 @@ class WriteAheadLog:
 
     def reset(self, index: int, term: int, hard_state: HardState) -> None:
         """
-        Start again after a snapshot at `index`.  A crash before the next sync leaves
-        either the old log or the new one.
+        Discard all entries, and continue the log after a snapshot at `index`.  A crash
+        before the next sync leaves either the old log or the new one.
 
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.
@@ -516,10 +547,10 @@ class WriteAheadLog:
         segment = self._journal.begin(0, head)
         self.hard_state = hard_state
         self.identity = identity
-        self._forget_all(index, term)
+        self._clear_entries(index, term)
         self._journal.let_go(segment.number)
 
-    def _forget_all(self, index: int, term: int) -> None:
+    def _clear_entries(self, index: int, term: int) -> None:
         self._mark_index = index
         self._mark_term = term
         self._terms = array("Q")
@@ -529,8 +560,8 @@ class WriteAheadLog:
 
     def compact(self, index: int) -> None:
         """
-        Discard the entries up to `index`, which must be in the store: from memory
-        immediately, and from disk by whole segments.
+        Discard the entries up to `index`, which the store must already hold.  They
+        leave memory at once, and the disk by whole segments.
         """
         self._journal.check()
         assert index <= self.last_index(), (
@@ -560,24 +591,28 @@ class WriteAheadLog:
 
     def sync(self) -> Deferred[None]:
         """
-        Make all appended data durable; fires when it is.  Calls during a sync share the
-        next one.
+        Make all appended data durable; the Deferred fires when it is.  All calls made
+        while a sync is in flight share the next sync.
 
         @raise SyncFailed: through the Deferred; the log is then closed.
         """
         return self._journal.sync()
 
     def pending_sync_seconds(self) -> float:
-        """How long the current sync has taken so far; 0 if there is none."""
+        """Return how long the log's sync in flight has taken so far; 0 without one."""
         return self._journal.pending_sync_seconds()
 
     def space(self, directory: str | None = None) -> Space | None:
-        """The space of the disk under the log, or under another directory; None if
-        unknown."""
+        """
+        Return the free space and size of the disk that holds `directory`, by default
+        the log's own; None if unknown.
+        """
         return self._journal.filesystem.space_of(directory or self.directory)
 
     def release_reserve(self) -> None:
-        """Free the space reserved for a full disk."""
+        """
+        Delete the reserve, a file that holds disk space back for when the disk is full.
+        """
         self._journal.release_reserve()
 
 

@@ -1,5 +1,6 @@
 """
-The moves file: where members are that were given other addresses while stopped.
+The moves file, which holds the new peer URLs of members that were given other addresses
+while the cluster was stopped.
 
 The peer URLs of the members are replicated state: they change through the log, for
 which a majority must be connected.  If the addresses of all members have changed, none
@@ -27,23 +28,28 @@ from kvdb.wal.filesystem import FileSystem, replace_file
 MOVES_FILE: Final = "moves"
 
 FORMER_URLS: Final = "former-urls"
-"""A file of the same form, for `kvdb.peer.former_urls`."""
+"""
+The name of the file in which `kvdb.peer.former_urls` keeps the members' earlier peer
+URLs, in the format of the moves file.
+"""
 
 MAX_MOVES_BYTES: Final = 16 << 20
-"""The longest file that is read."""
+"""The most bytes that are read from a moves file."""
 
 
 class InvalidMoves(Exception):
-    """The file cannot be read; the message says what to do."""
+    """
+    The file with the members' new peer URLs is damaged; the message says what to do.
+    """
 
 
 @frozen(slots=True)
 class Move:
     """
-    The move of one member.
+    A change of one member's peer URL, made while the cluster was stopped.
 
-    @ivar old: the peer URLs that it has, or had, in the data.
-    @ivar new: the peer URL at which it is now.
+    @ivar old: the peer URLs that the member has, or had, in the stored membership.
+    @ivar new: the peer URL at which the member is now.
     """
 
     old: tuple[str, ...]
@@ -51,11 +57,14 @@ class Move:
 
 
 Moves = Mapping[int, Move]
-"""By member id."""
+"""The changes of peer URLs that `kvdbctl readdress` has made, by member id."""
 
 
 def moved_url(moves: Moves, node_id: int, url: str) -> str:
-    """Where a member is that has `url` in the membership."""
+    """
+    Return the current peer URL of member `node_id`, whose URL in the stored membership
+    is `url`: the new URL if `moves` replaces that one, and otherwise `url`.
+    """
     move = moves.get(node_id)
     return url if move is None or url not in move.old else move.new
 
@@ -63,9 +72,10 @@ def moved_url(moves: Moves, node_id: int, url: str) -> str:
 @frozen(slots=True)
 class MovesFile:
     """
-    The moves file of one log.
+    The file next to a log that holds the members' new peer URLs after `kvdbctl
+    readdress`.
 
-    @ivar directory: the log's.
+    @ivar directory: the log's directory.
     """
 
     filesystem: FileSystem
@@ -74,14 +84,14 @@ class MovesFile:
 
     @property
     def path(self) -> str:
-        """The path of the file."""
+        """The path of the moves file, in the log's directory."""
         return f"{self.directory}/{self.name}"
 
     def read(self) -> dict[int, Move]:
         """
-        The moves; none if there is no file.
+        Return the changes of peer URLs by member id; empty if the file does not exist.
 
-        @raise InvalidMoves: it is damaged.
+        @raise InvalidMoves: the file is damaged.
         """
         if not self.filesystem.exists(self.path):
             return {}
@@ -101,12 +111,14 @@ class MovesFile:
             ) from error
 
     def write(self, moves: Moves) -> None:
-        """Replace the file; durable on return."""
+        """
+        Replace the content of the moves file with `moves`, atomically and durably.
+        """
         text = json.dumps({str(node): asdict(moves[node]) for node in sorted(moves)})
         replace_file(self.filesystem, self.path, text.encode())
 
     def remove(self) -> None:
-        """Remove the file, if there is one."""
+        """Remove the moves file durably, if it exists."""
         if self.filesystem.exists(self.path):
             self.filesystem.remove(self.path)
             self.filesystem.sync_directory(self.directory)

@@ -31,10 +31,10 @@ from google_crc32c import value as crc32c
 from kvdb.raft.messages import Entry, EntryType
 
 MAX_ENTRY_BYTES: Final = 16 << 20
-"""Maximum size of an entry's data."""
+"""The maximum size of the data in one log entry."""
 
 HEAD: Final = struct.Struct(">II")
-"""A record's length and checksum."""
+"""The layout of the header of a log record: its length and its checksum."""
 
 _ENTRY: Final = struct.Struct(">BQQB")
 _PREFIX: Final = HEAD.size + _ENTRY.size
@@ -42,7 +42,7 @@ _FULL: Final = struct.Struct(">IIBQQB")
 
 
 class RecordType(enum.IntEnum):
-    """Record types; the values are those on disk."""
+    """The types of the records in the log.  The values are stored on disk."""
 
     ENTRY = 1
     BATCH = 2
@@ -55,10 +55,10 @@ class RecordType(enum.IntEnum):
 
 class BadRecord(Exception):
     """
-    Data that is not a valid record.
+    The bytes that were read are not a valid log record.
 
-    @ivar offset: its position in the data that was read.
-    @ivar why: the reason.
+    @ivar offset: the position of the invalid bytes in the data that was read.
+    @ivar why: what is wrong with the bytes.
     """
 
     def __init__(self, offset: int, why: str) -> None:
@@ -72,7 +72,7 @@ _ENTRY_TYPES: Final = {int(kind): kind for kind in EntryType}
 
 
 def encode_record(kind: RecordType, body: bytes) -> bytes:
-    """Encode a record of any type."""
+    """Encode a log record of type `kind`, with its length and checksum."""
     covered = bytes([kind]) + body
     return HEAD.pack(len(covered), crc32c(covered)) + covered
 
@@ -97,9 +97,9 @@ def encode_entry(entry: Entry) -> bytes:
 
 def decode_record(buffer: bytes, offset: int) -> tuple[int, bytes, int]:
     """
-    Decode the record at `offset`.
+    Decode the log record at `offset` in `buffer`, and verify its checksum.
 
-    @return: its type, its body, and the offset after it.
+    @return: the record's type, its body, and the offset after the record.
     @raise BadRecord: there is no valid record.
     """
     start = offset + HEAD.size
@@ -117,9 +117,9 @@ def decode_record(buffer: bytes, offset: int) -> tuple[int, bytes, int]:
 
 def decode_entries(buffer: bytes, offset: int, count: int) -> list[Entry]:
     """
-    Decode `count` entries' records from `offset` on.
+    Decode the records of `count` consecutive log entries, starting at `offset`.
 
-    @raise BadRecord: one of them is missing or invalid.
+    @raise BadRecord: one of the records is missing or invalid.
     """
     entries = []
     size = len(buffer)

@@ -32,7 +32,7 @@ from kvdb.wal.records import (
 BATCH: Final = struct.Struct(">QI")
 
 BATCH_BYTES: Final = HEAD.size + 1 + BATCH.size
-"""The size of the BATCH record at the head of a batch."""
+"""The size of the BATCH record with which each batch in a segment begins."""
 
 _BATCH_START: Final = struct.pack(">I", 1 + BATCH.size)
 _PLACE_BITS: Final = 32
@@ -42,17 +42,22 @@ _ENTRY: Final = int(RecordType.ENTRY)
 
 
 def to_place(number: int, offset: int) -> int:
-    """The place at `offset` in segment `number`."""
+    """
+    Combine a segment's number and an offset in it into a place: one integer that sorts
+    in the order of the log.
+    """
     return number << _PLACE_BITS | offset
 
 
 def from_place(place: int) -> tuple[int, int]:
-    """The segment number and the offset of a place."""
+    """
+    Split a place in the log into its segment number and its offset in that segment.
+    """
     return place >> _PLACE_BITS, place & _OFFSET_MASK
 
 
 class CorruptLog(Exception):
-    """The log is damaged."""
+    """Data of the Raft log that was durable is damaged or missing."""
 
     def __init__(self, path: str, offset: int, why: str) -> None:
         super().__init__(
@@ -69,9 +74,9 @@ class CorruptLog(Exception):
 @frozen(slots=True)
 class TornEnd:
     """
-    Where the log was incomplete, as after a crash.
+    An incomplete write at the end of the log, such as a crash leaves.
 
-    @ivar offset: the log was erased from here on.
+    @ivar offset: the position in the file `path` from which the log was erased.
     """
 
     path: str
@@ -85,7 +90,7 @@ class TornEnd:
 @define(slots=True)  # not frozen, which would slow down each start
 class SegmentRecord:
     """
-    A record and its offset.
+    A log record that was read from a segment, with its offset in the file.
 
     @ivar body: empty for an entry's record.
     """
@@ -99,9 +104,9 @@ class SegmentRecord:
 @frozen(slots=True)
 class Batch:
     """
-    The data of one write.
+    The records that one write has added to a segment; valid as a whole or not at all.
 
-    @ivar end: the offset after it.
+    @ivar end: the offset after the batch.
     @ivar durable: the place up to which the log was known to be durable at the time.
     """
 
@@ -114,6 +119,8 @@ class Batch:
 @define(slots=True, eq=False)
 class Segment:
     """
+    One preallocated file of the log, which holds a sequence of batches.
+
     @ivar number: segments are read in this order.
     @ivar size: the length that the segment may reach.
     @ivar length: the offset of the next batch.
@@ -128,15 +135,15 @@ class Segment:
 
     @property
     def end(self) -> int:
-        """The place of the next batch."""
+        """The place (segment number and offset) after this segment's last batch."""
         return self.number << _PLACE_BITS | self.length
 
     def write(self, durable: int, records: Sequence[bytes]) -> int:
         """
-        Write a batch.
+        Append `records` to the segment as one batch, without syncing them.
 
         @param durable: the place up to which the log is known to be durable.
-        @return: the place of its first record.
+        @return: the place of the batch's first record.
         """
         length = sum(map(len, records))
         head = encode_record(RecordType.BATCH, BATCH.pack(durable, length))
@@ -146,7 +153,7 @@ class Segment:
         return to_place(self.number, first)
 
     def batches(self) -> Iterator[Batch]:
-        """The valid batches, up to the first invalid one."""
+        """Yield the segment's batches in order, and stop at the first invalid one."""
         buffer = self.file.read(0, self.size)
         offset = 0
         while offset < len(buffer):
@@ -158,7 +165,10 @@ class Segment:
             offset = batch.end
 
     def what_is_bad(self) -> BadRecord | None:
-        """The error in the data at `length`; None if it is all zeros."""
+        """
+        Return why the data after the segment's last accepted batch is invalid; None if
+        the rest of the file is all zeros.
+        """
         buffer = self.file.read(self.length, self.size - self.length)
         if not buffer.strip(b"\0"):
             return None
@@ -190,23 +200,29 @@ class Segment:
 
     def erase(self) -> None:
         """
-        Overwrite everything from `length` on with zeros, so that it is not mistaken for
-        batches that follow the next one.
+        Overwrite everything after the segment's last accepted batch with zeros, so that
+        old data is not later mistaken for new batches.
         """
         buffer = self.file.read(self.length, self.size - self.length)
-        # Not by truncating and allocating again: the disk may be full.
+        # Truncating the file and allocating it again could fail on a full disk.
         left = len(buffer.rstrip(b"\0"))
         if left:
             self.file.write(self.length, bytes(left))
 
     def write_again(self, start: int) -> None:
-        """Write the content from `start` on again, unchanged."""
+        """
+        Rewrite the segment's content from `start` on, unchanged, so that the next sync
+        writes it to the disk even if an earlier sync has failed.
+        """
         if start < self.length:
             self.file.write(start, self.file.read(start, self.length - start))
 
 
 def find_batch(buffer: bytes, offset: int) -> Batch | None:
-    """The first complete batch from `offset` on."""
+    """
+    Return the first valid batch in `buffer` at or after `offset`; None if there is
+    none.
+    """
     offset = buffer.find(_BATCH_START, offset)
     while offset != -1:
         try:
@@ -218,7 +234,7 @@ def find_batch(buffer: bytes, offset: int) -> Batch | None:
 
 def decode_batch(buffer: bytes, start: int) -> Batch:
     """
-    Decode the batch at `start`.
+    Decode the batch of log records that begins at `start` in `buffer`.
 
     @raise BadRecord: there is no complete batch.
     """

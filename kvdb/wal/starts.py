@@ -27,7 +27,7 @@ from typing import Final
 from attrs import frozen
 
 MAX_STARTS: Final = 32
-"""Number of start ids that a history keeps, the newest ones."""
+"""How many of the newest start ids the start history of a data directory keeps."""
 
 MAX_PEERS: Final = 100
 """Maximum number of members whose newest start is recorded."""
@@ -44,10 +44,10 @@ _PEER: Final = struct.Struct(">QQQQ")
 @frozen(slots=True)
 class Start:
     """
-    One start of a member.
+    One start of a member's process, as recorded in its data directory.
 
     @ivar number: the number of starts of its directory, including this one.
-    @ivar id: random.
+    @ivar id: a random number, drawn for this start.
     """
 
     number: int
@@ -60,7 +60,7 @@ class Starts:
     The start history of a data directory.
 
     @ivar count: the number of starts; 0 if none was counted.
-    @ivar ids: of the newest `MAX_STARTS` of them, newest last.
+    @ivar ids: the ids of the newest `MAX_STARTS` starts, newest last.
     """
 
     count: int = 0
@@ -68,15 +68,17 @@ class Starts:
 
     @property
     def newest(self) -> Start | None:
-        """The last start; None if none was counted."""
+        """The most recent start of the data directory; None if none was counted."""
         return Start(self.count, self.ids[-1]) if self.ids else None
 
     def begin(self, start_id: int) -> Starts:
-        """The history with one more start."""
+        """Return a copy of this history with one more start, whose id is `start_id`."""
         return Starts(self.count + 1, (*self.ids, start_id)[-MAX_STARTS:])
 
     def remembers(self, start: Start) -> bool:
-        """Whether `start` is in the history, or too old to tell."""
+        """
+        Whether `start` is in this history, or is too old for the history to disprove.
+        """
         back = self.count - start.number
         if back < 0:
             return False
@@ -86,9 +88,9 @@ class Starts:
 @frozen(slots=True)
 class PeerStart:
     """
-    The newest start seen of a member.
+    The newest start that this member has seen of another member.
 
-    @ivar instance_id: of its data directory.
+    @ivar instance_id: the id of the other member's data directory.
     """
 
     instance_id: int
@@ -96,14 +98,14 @@ class PeerStart:
 
 
 def encode_starts(starts: Starts) -> bytes:
-    """Encode a history, for the log and the handshake."""
+    """Encode a start history for the log and for the handshake between members."""
     ids = b"".join(_ID.pack(start_id) for start_id in starts.ids)
     return _HISTORY.pack(starts.count, len(starts.ids)) + ids
 
 
 def decode_starts(data: bytes) -> Starts:
     """
-    Decode a history; any data after it is ignored.
+    Decode the start history at the beginning of `data`; the rest is ignored.
 
     @raise struct.error: the data is truncated.
     @raise ValueError: there are more ids than starts, or than `MAX_STARTS`.
@@ -122,9 +124,9 @@ def decode_starts(data: bytes) -> Starts:
 
 def encode_peer_starts(peers: Mapping[int, PeerStart]) -> bytes:
     """
-    Encode the newest starts of members, by id.
+    Encode the newest start seen of each other member, for a record in the log.
 
-    @raise ValueError: there are more than `MAX_PEERS`.
+    @raise ValueError: there are more than `MAX_PEERS` members.
     """
     if len(peers) > MAX_PEERS:
         raise ValueError(f"starts of {len(peers)} members; the limit is {MAX_PEERS}")
@@ -137,7 +139,7 @@ def encode_peer_starts(peers: Mapping[int, PeerStart]) -> bytes:
 
 def decode_peer_starts(data: bytes) -> dict[int, PeerStart]:
     """
-    Decode the newest starts of members.
+    Decode the newest start seen of each other member, by member id.
 
     @raise struct.error: the data has a wrong length.
     """

@@ -5,7 +5,7 @@ member has acknowledged.
 With `--sync-interval` a member acknowledges writes before they are on disk.  If only
 the process dies, nothing is lost, as the kernel has the data; a power failure or a
 failed sync may lose it.  A member that may have lost acknowledged writes must no longer
-take part: together with another failed member, it could undo what a quorum had
+take part: together with another failed member, it could undo what a majority had
 committed.  So while there may be such writes, a marker next to the log has the id of
 the machine's current boot::
 
@@ -30,7 +30,7 @@ MARK: Final = "unsynced"
 MAX_BOOT_ID_BYTES: Final = 64
 
 BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
-"""See random(4)."""
+"""The file in which Linux provides the id of the current boot, see random(4)."""
 
 LOST: Final = (
     "the machine or its disk failed while this member acknowledged writes before they"
@@ -52,15 +52,19 @@ def this_boot() -> str:
 
 
 class PowerWasLost(Exception):
-    """Acknowledged writes may be lost: the data must not be used."""
+    """
+    The machine or its disk failed while this member had acknowledged writes that were
+    not synced, so its data must not be used.
+    """
 
 
 @frozen(slots=True)
 class UnsyncedMarker:
     """
-    The marker of one log.
+    The file next to a log that says that acknowledged writes may not be synced yet
+    (`--sync-interval`).
 
-    @ivar boot_id: of the machine's current boot; no other boot has it.
+    @ivar boot_id: the id of the machine's current boot.
     """
 
     filesystem: FileSystem
@@ -69,15 +73,18 @@ class UnsyncedMarker:
 
     @property
     def path(self) -> str:
-        """The path of the marker."""
+        """The path of the marker file, in the log's directory."""
         return f"{self.directory}/{MARK}"
 
     def is_set(self) -> bool:
-        """Whether there is a marker, of any boot."""
+        """Whether the marker file exists, no matter in which boot it was written."""
         return self.filesystem.exists(self.path)
 
     def is_of_before(self) -> bool:
-        """Whether there is a marker of another boot, or of a failed sync."""
+        """
+        Whether the marker is from an earlier boot or from a failed sync, in which case
+        acknowledged writes may be lost.
+        """
         if not self.is_set():
             return False
         file = self.filesystem.open(self.path)
@@ -88,7 +95,11 @@ class UnsyncedMarker:
         return found != self.boot_id.encode()
 
     def check(self) -> None:
-        """@raise PowerWasLost: there is a marker, and not of this boot."""
+        """
+        Check that no acknowledged write can have been lost before it was synced.
+
+        @raise PowerWasLost: there is a marker of an earlier boot, or of a failed sync.
+        """
         if self.is_of_before():
             raise PowerWasLost(f"{self.path}: {LOST}.  What to do: {REMEDY}")
 
