@@ -1,7 +1,8 @@
 """
 The command that changes users and roles, and its encoding.
 
-Rules: as in `kvdb.store.command_codec`; secrets are hashed before they are proposed.
+Rules: the meaning of encoded bytes never changes; secrets are hashed before they are
+proposed.
 """
 
 from __future__ import annotations
@@ -15,10 +16,13 @@ from kvdb.store.field_codec import FieldReader, encode_range, encode_text
 
 
 class AccountChange(enum.IntEnum):
-    """What `ChangeAccounts` does; the values are those in entries."""
+    """
+    The kinds of change that a `ChangeAccounts` command makes; the numbers are stored in
+    log entries.
+    """
 
     ENABLE = 1
-    """Restrict all clients to their rights."""
+    """Enable access control, which restricts every client to its permissions."""
     DISABLE = 2
     ADD_USER = 3
     DELETE_USER = 4
@@ -30,7 +34,7 @@ class AccountChange(enum.IntEnum):
     GRANT_KEYS = 10
     REVOKE_KEYS = 11
     SET_TOKEN_KEY = 12
-    """Set the key with which tokens are signed, unless there is one."""
+    """Set the key with which tokens are signed, unless a key is already set."""
 
 
 class KeyRight(enum.IntEnum):
@@ -43,7 +47,7 @@ class KeyRight(enum.IntEnum):
 
 @frozen(slots=True)
 class KeyGrant:
-    """A right of a role."""
+    """A role's permission to read or write a range of keys."""
 
     keys: KeyRange
     right: KeyRight
@@ -52,13 +56,14 @@ class KeyGrant:
 @frozen(slots=True)
 class ChangeAccounts:
     """
-    Change users or roles.
+    The command that changes users or roles.
 
-    @ivar name: of the user, or of the role if no user is concerned; in UTF-8.
-    @ivar role: which the user gains or loses.
+    @ivar name: the name of the user, or of the role if no user is concerned, in UTF-8.
+    @ivar role: the role that the user gains or loses.
     @ivar secret: the user's hashed secret (`kvdb.access.secrets`), empty for none; or
         the key for tokens.
-    @ivar grant: which the role gains; to revoke one, its keys suffice.
+    @ivar grant: the permission that the role gains or loses.  For a revocation, only
+        its key range matters.
     """
 
     kind: AccountChange
@@ -69,14 +74,18 @@ class ChangeAccounts:
 
 
 def encode_account_change(command: ChangeAccounts) -> bytes:
-    """Encode the arguments of the command."""
+    """Encode the arguments of a `ChangeAccounts` command for a log entry."""
     texts = map(encode_text, (command.name, command.role, command.secret))
     grant = b"" if command.grant is None else encode_grant(command.grant)
     return bytes([command.kind]) + b"".join(texts) + grant
 
 
 def decode_account_change(data: bytes) -> ChangeAccounts:
-    """@raise ValueError, struct.error: the data is malformed."""
+    """
+    Decode the arguments of a `ChangeAccounts` command.
+
+    @raise ValueError, struct.error: the data is malformed.
+    """
     reader = FieldReader(data)
     kind = AccountChange(reader.take(1)[0])
     name, role, secret = reader.text(), reader.text(), reader.text()
@@ -87,11 +96,15 @@ def decode_account_change(data: bytes) -> ChangeAccounts:
 
 
 def encode_grant(grant: KeyGrant) -> bytes:
-    """Encode a right of a role."""
+    """Encode a role's permission on a key range."""
     return bytes([grant.right]) + encode_range(grant.keys)
 
 
 def decode_grant(reader: FieldReader) -> KeyGrant:
-    """@raise ValueError, struct.error: the data is malformed."""
+    """
+    Read a role's permission on a key range from `reader`.
+
+    @raise ValueError, struct.error: the data is malformed.
+    """
     right = KeyRight(reader.take(1)[0])
     return KeyGrant(reader.keys(), right)

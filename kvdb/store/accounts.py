@@ -3,12 +3,12 @@ Users and roles, as in the Auth service of etcd.
 
 =====  =======================================  ==================================
 ``u``  user name                                its hashed secret and its roles
-``o``  role name                                what it may do with which keys
-``ma``                                          the rest: `AccountState`
+``o``  role name                                its permissions on key ranges
+``ma``                                          the `AccountState`
 =====  =======================================  ==================================
 
-Nothing is restricted until the accounts are enabled.  The store only keeps them;
-`kvdb.access` enforces them.
+"Accounts" means users and roles together.  Nothing is restricted until the accounts are
+enabled.  The store only keeps the accounts; `kvdb.access` enforces their permissions.
 
 Rules: a change that fails changes nothing; while accounts are enabled there is a user
 `root` with the role `root`, which may do everything; the numbers of users, roles and
@@ -37,14 +37,22 @@ from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.field_codec import FieldReader, encode_text
 
 ROOT: Final = b"root"
-"""The user that must exist, and its role."""
+"""
+The name of the administrator, who must exist while accounts are enabled, and of the
+role that has every permission.
+"""
 
 MAX_ACCOUNTS: Final = 10_000
-"""Users, and as many roles; the same on every member, as are the other limits here:
-changing it requires a new format."""
+"""
+The maximum number of users, and also of roles.  The limit must be equal on all members,
+so changing it requires a new store format.
+"""
 
 MAX_GRANTS: Final = 1000
-"""Ranges of keys in one role."""
+"""
+The maximum number of key ranges on which one role has permissions.  Changing the limit
+requires a new store format.
+"""
 
 _STATE_KEY: Final = b"ma"
 _STATE: Final = struct.Struct(">BQQ")
@@ -53,8 +61,11 @@ _STATE: Final = struct.Struct(">BQQ")
 @frozen(slots=True)
 class UserRecord:
     """
-    @ivar secret: hashed; empty for a user without one, who is known by a certificate.
-    @ivar roles: in order.
+    The stored secret and roles of one user.
+
+    @ivar secret: the hashed secret; empty for a user who authenticates by certificate
+        only.
+    @ivar roles: the names of the user's roles, sorted.
     """
 
     secret: bytes = field(repr=False)
@@ -64,9 +75,13 @@ class UserRecord:
 @frozen(slots=True)
 class AccountState:
     """
-    @ivar revision: counts the changes of users and roles.
-    @ivar revoked: the revision of the last change that may have taken rights away.
-    @ivar token_key: signs tokens; empty until one is requested.
+    The state of access control that belongs to no single user or role.
+
+    @ivar revision: a counter of the changes to users and roles.
+    @ivar revoked: the value of `revision` at the last change that may have removed a
+        permission.
+    @ivar token_key: the key that signs tokens; empty until the first token is
+        requested.
     """
 
     is_enabled: bool = False
@@ -76,12 +91,14 @@ class AccountState:
 
 
 def encode_user(user: UserRecord) -> bytes:
-    """Encode a user."""
+    """Encode a user's hashed secret and role names as the value of an engine record."""
     return b"".join(map(encode_text, (user.secret, *user.roles)))
 
 
 def decode_user(data: bytes) -> UserRecord:
-    """Decode a user."""
+    """
+    Decode a user's hashed secret and role names from the value of an engine record.
+    """
     reader = FieldReader(data)
     secret, roles = reader.text(), []
     while not reader.is_at_end:
@@ -90,12 +107,12 @@ def decode_user(data: bytes) -> UserRecord:
 
 
 def encode_role(grants: Collection[KeyGrant]) -> bytes:
-    """Encode a role."""
+    """Encode the permissions of a role as the value of an engine record."""
     return b"".join(map(encode_grant, grants))
 
 
 def decode_role(data: bytes) -> tuple[KeyGrant, ...]:
-    """Decode a role."""
+    """Decode the permissions of a role from the value of an engine record."""
     reader = FieldReader(data)
     grants = []
     while not reader.is_at_end:
@@ -104,13 +121,13 @@ def decode_role(data: bytes) -> tuple[KeyGrant, ...]:
 
 
 def encode_accounts(state: AccountState) -> bytes:
-    """Encode what belongs to no single user or role."""
+    """Encode an `AccountState` as the value of the engine record ``ma``."""
     head = _STATE.pack(state.is_enabled, state.revision, state.revoked)
     return head + state.token_key
 
 
 def decode_accounts(data: bytes) -> AccountState:
-    """Decode what belongs to no single user or role."""
+    """Decode an `AccountState` from the value of the engine record ``ma``."""
     is_enabled, revision, revoked = _STATE.unpack_from(data)
     return AccountState(bool(is_enabled), revision, revoked, data[_STATE.size :])
 
@@ -118,12 +135,14 @@ def decode_accounts(data: bytes) -> AccountState:
 @define(slots=True, eq=False)
 class AccountTable:
     """
-    A change replaces the record of a user, or the grants of a role, and leaves all
-    others the same objects: `kvdb.etcd.accounts` relies on that.
+    All users and roles, kept in memory and written through to the engine.
 
-    @ivar users: by name.
-    @ivar roles: their grants, in order of the keys, by name.
-    @ivar state: another object after each change.
+    A change replaces only the object of the affected user or role.
+    `kvdb.etcd.accounts` relies on the identity of the others staying the same.
+
+    @ivar users: the users, by name.
+    @ivar roles: the permissions of each role, sorted by key range, by role name.
+    @ivar state: the common state; each change replaces the object.
     """
 
     users: dict[bytes, UserRecord] = field(factory=dict)
@@ -132,7 +151,7 @@ class AccountTable:
 
     @classmethod
     def load(cls, engine: Engine) -> AccountTable:
-        """Load the accounts from an engine."""
+        """Load all users and roles from an engine."""
         users = {name[1:]: decode_user(data) for name, data in engine.scan(b"u", b"v")}
         roles = {name[1:]: decode_role(data) for name, data in engine.scan(b"o", b"p")}
         data = engine.get(_STATE_KEY)
@@ -142,9 +161,10 @@ class AccountTable:
 
     def change(self, batch: WriteBatch, command: ChangeAccounts) -> Outcome:
         """
-        Apply a command.
+        Apply a command that changes users or roles.
 
-        @return: the outcome; its revision is that of the accounts.
+        @return: the outcome, whose revision is `AccountState.revision` and not the
+            store's.
         """
         reason = _CHANGES[command.kind](self, batch, command)
         if reason is not None:
@@ -153,9 +173,10 @@ class AccountTable:
 
     def open_if_locked(self, batch: WriteBatch) -> bool:
         """
-        Disable the accounts if nobody could manage them, as there is no user `root`.
+        Disable access control if it is enabled without a user `root` who has the role
+        `root`, because nobody could then manage the accounts.
 
-        @return: whether that was the case.
+        @return: whether access control was disabled by this call.
         """
         root = self.users.get(ROOT)
         if not self.state.is_enabled or (root is not None and ROOT in root.roles):
@@ -169,8 +190,8 @@ class AccountTable:
         self.state = state
         batch.changes[_STATE_KEY] = encode_accounts(state)
 
-    def _count(self, batch: WriteBatch, *, revokes: bool = False) -> None:
-        """Users or roles were changed."""
+    def _advance_revision(self, batch: WriteBatch, *, revokes: bool = False) -> None:
+        """Count a change of users or roles; `revokes` if it may remove a permission."""
         revision = self.state.revision + 1
         revoked = revision if revokes else self.state.revoked
         self._set_state(batch, evolve(self.state, revision=revision, revoked=revoked))
@@ -185,7 +206,7 @@ class AccountTable:
         self.roles[name] = grants
         batch.changes[b"o" + name] = encode_role(grants)
 
-    # Changes; each returns why it was refused, or None.
+    # One method for each `AccountChange`.  Each returns why it refused, or None.
 
     def _enable(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
         root = self.users.get(ROOT)
@@ -199,9 +220,9 @@ class AccountTable:
 
     def _disable(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
         if self.state.is_enabled:
-            # Without the key, no token is valid that was made before.
+            # Dropping the signing key invalidates every token that was issued so far.
             self._set_state(batch, evolve(self.state, is_enabled=False, token_key=b""))
-            self._count(batch)
+            self._advance_revision(batch)
         return None
 
     def _set_token_key(
@@ -217,7 +238,7 @@ class AccountTable:
         if len(self.users) >= MAX_ACCOUNTS:
             return Reason.TOO_MANY_ACCOUNTS
         self._put_user(batch, command.name, UserRecord(command.secret))
-        self._count(batch)
+        self._advance_revision(batch)
         return None
 
     def _delete_user(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -227,17 +248,17 @@ class AccountTable:
             return Reason.NO_USER
         del self.users[command.name]
         batch.changes[b"u" + command.name] = None
-        self._count(batch, revokes=True)
+        self._advance_revision(batch, revokes=True)
         return None
 
     def _set_secret(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
         user = self.users.get(command.name)
         if user is None:
             return Reason.NO_USER
-        if user.secret:  # else the user was added to have none
+        if user.secret:  # a user who was added without a secret never gets one
             changed = evolve(user, secret=command.secret)
             self._put_user(batch, command.name, changed)
-        self._count(batch, revokes=True)
+        self._advance_revision(batch, revokes=True)
         return None
 
     def _grant_role(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -249,7 +270,7 @@ class AccountTable:
         if command.role not in user.roles:
             roles = tuple(sorted((*user.roles, command.role)))
             self._put_user(batch, command.name, evolve(user, roles=roles))
-            self._count(batch)
+            self._advance_revision(batch)
         return None
 
     def _revoke_role(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -261,7 +282,7 @@ class AccountTable:
         if command.role not in user.roles:
             return Reason.ROLE_NOT_GRANTED
         self._take_role(batch, command.name, user, command.role)
-        self._count(batch, revokes=True)
+        self._advance_revision(batch, revokes=True)
         return None
 
     def _take_role(
@@ -276,7 +297,7 @@ class AccountTable:
         if len(self.roles) >= MAX_ACCOUNTS:
             return Reason.TOO_MANY_ACCOUNTS
         self._put_role(batch, command.name, ())
-        self._count(batch)
+        self._advance_revision(batch)
         return None
 
     def _delete_role(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -289,7 +310,7 @@ class AccountTable:
         for name, user in self.users.items():
             if command.name in user.roles:
                 self._take_role(batch, name, user, command.name)
-        self._count(batch, revokes=True)
+        self._advance_revision(batch, revokes=True)
         return None
 
     def _grant_keys(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -297,13 +318,13 @@ class AccountTable:
         grants = self.roles.get(command.name)
         if grants is None:
             return Reason.NO_ROLE
-        others = _without(grants, command.grant.keys)
+        others = _grants_except(grants, command.grant.keys)
         if len(others) >= MAX_GRANTS:
             return Reason.TOO_MANY_ACCOUNTS
-        changed = tuple(sorted((*others, command.grant), key=_place))
+        changed = tuple(sorted((*others, command.grant), key=_grant_order))
         self._put_role(batch, command.name, changed)
-        # It may replace a greater right to the same keys.
-        self._count(batch, revokes=len(others) < len(grants))
+        # The grant may replace a wider permission on the same keys.
+        self._advance_revision(batch, revokes=len(others) < len(grants))
         return None
 
     def _revoke_keys(self, batch: WriteBatch, command: ChangeAccounts) -> Reason | None:
@@ -311,21 +332,23 @@ class AccountTable:
         grants = self.roles.get(command.name)
         if grants is None:
             return Reason.NO_ROLE
-        others = _without(grants, command.grant.keys)
+        others = _grants_except(grants, command.grant.keys)
         if len(others) == len(grants):
             return Reason.KEYS_NOT_GRANTED
         self._put_role(batch, command.name, others)
-        self._count(batch, revokes=True)
+        self._advance_revision(batch, revokes=True)
         return None
 
 
-def _without(grants: Collection[KeyGrant], keys: KeyRange) -> tuple[KeyGrant, ...]:
-    """The grants for other ranges."""
+def _grants_except(
+    grants: Collection[KeyGrant], keys: KeyRange
+) -> tuple[KeyGrant, ...]:
+    """The grants whose key range is not exactly `keys`."""
     return tuple([grant for grant in grants if grant.keys != keys])
 
 
-def _place(grant: KeyGrant) -> tuple[bytes, bool, bytes]:
-    """The order of grants: by their keys."""
+def _grant_order(grant: KeyGrant) -> tuple[bytes, bool, bytes]:
+    """The sort key of a grant: its first key, then the end of its range."""
     keys = grant.keys
     return keys.low, keys.high is None, keys.high or b""
 

@@ -1,6 +1,6 @@
 """
-Alarms that clients have activated: while there is one, keys can be deleted, but not set
-(etcd's alarm `NOSPACE`).
+Alarms that clients have activated (etcd's alarm `NOSPACE`).  While an alarm is active,
+keys can be deleted but not set.
 
 ======  ======================================================================
 ``ml``  the members for which it is active, as clients named them (8 bytes each)
@@ -19,19 +19,26 @@ from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
 
 MAX_ALARMS: Final = 1000
-"""Active alarms.  The same on every member: changing it requires a new format."""
+"""
+The maximum number of active alarms.  The limit must be equal on all members, so
+changing it requires a new store format.
+"""
 
 _KEY: Final = b"ml"
 
 
 def decode_alarms(data: bytes) -> tuple[int, ...]:
-    """Decode the ids for which the alarm is active."""
+    """Decode the ids of the members for which the alarm `NOSPACE` is active."""
     return struct.unpack(f">{len(data) // 8}Q", data)
 
 
 @define(slots=True, eq=False)
 class AlarmTable:
-    """@ivar active: ids for which the alarm is active, in order of activation."""
+    """
+    The active `NOSPACE` alarms, kept in memory and written through to the engine.
+
+    @ivar active: the ids of the members with an alarm, in order of activation.
+    """
 
     active: dict[int, None] = field(factory=dict)
 

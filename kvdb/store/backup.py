@@ -41,8 +41,9 @@ BACKUP_FORMAT: Final = 1
 
 MAX_BACKUP_BODY_BYTES: Final = 1 << 30
 """
-The longest body that is read.  Those written have little more than a chunk and
-`kvdb.store.snapshot.MAX_PAIR_BYTES`; earlier releases wrote longer records whole.
+The longest chunk body that is accepted when a backup is read.  This release writes
+bodies of at most about 16.5 MiB, but earlier releases wrote records of any length in
+one body.
 """
 
 _HEADER: Final = struct.Struct(">8sHQQQQQQ")
@@ -68,9 +69,10 @@ class LaterBackup(BadBackup):
 @frozen(slots=True)
 class BackupHeader:
     """
-    The metadata of a backup.
+    The metadata at the start of a backup: its cluster, and its position in the log.
 
-    @ivar time_ms: when it was started, by its member's clock.
+    @ivar time_ms: when the backup was started, by the clock of the member that wrote
+        it.
     """
 
     cluster_id: int
@@ -132,7 +134,10 @@ def decode_header(data: bytes, *, or_later: bool = False) -> BackupHeader:
 
 
 def backup_pieces(header: BackupHeader, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Generate a backup, in pieces of about one chunk; each is made on demand."""
+    """
+    Generate the bytes of a backup from a snapshot's chunks.  Each piece holds about one
+    chunk, and is created on demand.
+    """
     digest = hashlib.sha256()
     piece = encode_header(header)
     digest.update(piece)
@@ -147,13 +152,13 @@ def backup_pieces(header: BackupHeader, chunks: Iterator[bytes]) -> Iterator[byt
 @define(slots=True, eq=False)
 class BackupReader:
     """
-    Decodes a backup from pieces of any size.
+    Decodes and validates a backup that arrives in pieces of any size.
 
-    @ivar header: None until it is received.
-    @ivar finished: the end was received, and everything was valid.
+    @ivar header: the backup's header; None until it is received.
+    @ivar finished: whether the end was received, and everything was valid.
     @ivar size: bytes received.
-    @ivar digest: SHA-256 of the backup, in hexadecimal, once it is finished; identifies
-        the backup.
+    @ivar digest: the SHA-256 that identifies the backup, in hexadecimal; empty until
+        the backup is finished.
     """
 
     header: BackupHeader | None = None
@@ -166,7 +171,8 @@ class BackupReader:
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """
-        Decode the next data; yield the chunks that are complete with it.
+        Decode the next bytes of the backup, and yield the snapshot chunks that they
+        complete.
 
         @raise BadBackup: the data is damaged; the message says where.
         """
@@ -180,8 +186,8 @@ class BackupReader:
                     decode_header(bytes(self._buffer))
                 return
             self.header = decode_header(bytes(self._buffer[:HEADER_BYTES]))
-            self._take(HEADER_BYTES)
-        while (chunk := self._next()) is not None:
+            self._consume(HEADER_BYTES)
+        while (chunk := self._next_chunk()) is not None:
             yield chunk
         if self.finished and self._buffer:
             raise BadBackup(
@@ -190,9 +196,9 @@ class BackupReader:
 
     def finish(self) -> BackupHeader:
         """
-        Check that the backup is complete.
+        Check that the whole backup was received, and return its header.
 
-        @raise BadBackup: something is missing.
+        @raise BadBackup: the backup is truncated.
         """
         if not self.finished or self.header is None:
             raise BadBackup(
@@ -201,33 +207,33 @@ class BackupReader:
             )
         return self.header
 
-    def _take(self, length: int) -> bytes:
+    def _consume(self, length: int) -> bytes:
         data = bytes(self._buffer[:length])
         del self._buffer[:length]
         self._offset += length
         self._hash.update(data)
         return data
 
-    def _next(self) -> bytes | None:
+    def _next_chunk(self) -> bytes | None:
         if self.finished or len(self._buffer) < _CRC.size:
             return None
         (length,) = _CRC.unpack_from(self._buffer)
         if length == 0:
             if len(self._buffer) >= _END.size:
-                self._end()
+                self._check_end()
             return None
         if length > MAX_BACKUP_BODY_BYTES:
             raise BadBackup(f"the chunk at byte {self._offset} has an invalid length")
         if len(self._buffer) < _CHUNK.size + length:
             return None
         place = self._offset
-        piece = self._take(_CHUNK.size + length)
+        piece = self._consume(_CHUNK.size + length)
         chunk = piece[_CHUNK.size :]
         if _CHUNK.unpack_from(piece)[1] != crc32c(chunk):
             raise BadBackup(f"the chunk at byte {place} is damaged")
         return chunk
 
-    def _end(self) -> None:
+    def _check_end(self) -> None:
         written = _END.unpack_from(self._buffer)[1]
         if written != self._hash.digest():
             raise BadBackup(

@@ -1,10 +1,10 @@
 """
 The encoding of commands in log entries.
 
-The data of a log entry is a sequence of commands that one node proposed together, each
-preceded by its length (4 bytes, big-endian).  A command is (big-endian)::
+The data of a log entry is a sequence of commands that one member proposed together,
+each preceded by its length (4 bytes, big-endian).  A command is (big-endian)::
 
-     0  8  session      identifies the run of the node that waits for the outcome
+     0  8  session      identifies the run of the member that waits for the outcome
      8  8  sequence     identifies the proposal within the session
     16  8  time         milliseconds since 1970, by the proposer's clock
     24  1  operation
@@ -52,7 +52,7 @@ from kvdb.store.transaction_codec import decode_transaction, encode_transaction
 
 
 class CommandType(enum.IntEnum):
-    """Command types; the values are those in entries and on disk."""
+    """The number that identifies each kind of command in log entries and on disk."""
 
     PUT = 1
     DELETE = 2
@@ -71,16 +71,16 @@ class CommandType(enum.IntEnum):
 
 
 class UnknownCommand(Exception):
-    """An entry that this release cannot apply."""
+    """A log entry is malformed, or has a command that this release cannot apply."""
 
 
 @frozen(slots=True)
 class Envelope:
     """
-    The proposer of a command, and when it was proposed.
+    The header of an encoded command: which proposal it is, and when it was proposed.
 
-    @ivar payload: operation and arguments, without the idempotency key: two commands
-        with the same payload are the same request.
+    @ivar payload: the encoded operation and arguments, without the idempotency key.
+        Two commands with the same payload are the same request.
     """
 
     session: int
@@ -96,18 +96,21 @@ _ENVELOPE: Final = struct.Struct(">QQQ")
 # Envelope, operation, condition kind, its revision, lease, lengths of idempotency
 # key and key.
 _WRITE_ENTRY: Final = struct.Struct(">QQQBBQQHI")
-_PAIR: Final = struct.Struct(">QQ")
-_ONE: Final = struct.Struct(">Q")
-_TOKEN: Final = struct.Struct(">H")
+_TWO_U64: Final = struct.Struct(">QQ")
+_U64: Final = struct.Struct(">Q")
+_IDEMPOTENCY_KEY_LENGTH: Final = struct.Struct(">H")
 _CHANGE: Final = struct.Struct(">QQQQHH")
 # Index up to which the learner was known to have the log, number of reachable members,
 # length of the idempotency key.
-_JUDGED: Final = struct.Struct(">QHH")
-_IS_JUDGED: Final = 0xFFFF
-"""In place of the length of the idempotency key: a `_JUDGED` structure follows."""
+_VALIDATION_FACTS: Final = struct.Struct(">QHH")
+_HAS_VALIDATION_FACTS: Final = 0xFFFF
+"""
+The value that replaces the length of the idempotency key in a membership change to
+announce that a `_VALIDATION_FACTS` structure follows the URL.
+"""
 
 MAX_REACHED: Final = 4096
-"""Maximum number of members that a change may list as reachable."""
+"""The maximum number of members that a membership change may list as reachable."""
 
 _CONDITIONS: Final = {int(kind): kind for kind in ConditionKind}
 
@@ -115,7 +118,10 @@ _CONDITIONS: Final = {int(kind): kind for kind in ConditionKind}
 def encode_command(
     session: int, sequence: int, time_ms: int, command: Command
 ) -> bytes:
-    """Encode a command for an entry."""
+    """
+    Encode a command for a log entry, with the session, sequence number and time of its
+    proposal.
+    """
     if isinstance(command, (Put, Delete)):
         operation, lease, value = _DELETE, 0, b""
         if type(command) is Put:
@@ -135,20 +141,24 @@ def encode_command(
         return fixed + token + key + value
     envelope = _ENVELOPE.pack(session, sequence, time_ms)
     if isinstance(command, Compact):
-        return envelope + bytes([CommandType.COMPACT]) + _ONE.pack(command.revision)
+        return envelope + bytes([CommandType.COMPACT]) + _U64.pack(command.revision)
     if isinstance(command, Transaction):
         token = command.idempotency_key
-        head = bytes([CommandType.TRANSACTION]) + _TOKEN.pack(len(token)) + token
+        head = (
+            bytes([CommandType.TRANSACTION])
+            + _IDEMPOTENCY_KEY_LENGTH.pack(len(token))
+            + token
+        )
         return envelope + head + encode_transaction(command)
     if isinstance(command, ChangeAccounts):
         arguments = encode_account_change(command)
         return envelope + bytes([CommandType.CHANGE_ACCOUNTS]) + arguments
     if isinstance(command, SetMember):
         texts = "\0".join((command.url, command.name, *command.client_urls))
-        head = bytes([CommandType.SET_MEMBER]) + _ONE.pack(command.node_id)
+        head = bytes([CommandType.SET_MEMBER]) + _U64.pack(command.node_id)
         return envelope + head + texts.encode()
     if isinstance(command, SetAlarm):
-        numbers = _PAIR.pack(command.member_id, command.is_active)
+        numbers = _TWO_U64.pack(command.member_id, command.is_active)
         return envelope + bytes([CommandType.SET_ALARM]) + numbers
     return envelope + _encode_numbers(command)
 
@@ -158,26 +168,26 @@ def _encode_numbers(
 ) -> bytes:
     """Encode a command whose arguments are numbers."""
     if isinstance(command, RegisterInstance):
-        numbers = _PAIR.pack(command.node_id, command.instance_id)
+        numbers = _TWO_U64.pack(command.node_id, command.instance_id)
         return bytes([CommandType.REGISTER_INSTANCE]) + numbers
     if isinstance(command, AdvanceLeaseClock):
-        numbers = _PAIR.pack(command.term, command.milliseconds)
+        numbers = _TWO_U64.pack(command.term, command.milliseconds)
         return bytes([CommandType.ADVANCE_LEASE_CLOCK]) + numbers
     if isinstance(command, AdvanceRevision):
-        return bytes([CommandType.ADVANCE_REVISION]) + _ONE.pack(command.revision)
+        return bytes([CommandType.ADVANCE_REVISION]) + _U64.pack(command.revision)
     if isinstance(command, RenewLeases):
         ids = command.lease_ids
         return struct.pack(f">B{len(ids)}Q", CommandType.RENEW_LEASES, *ids)
     lease = command.lease_id
     if isinstance(command, GrantLease):
-        return bytes([CommandType.GRANT_LEASE]) + _PAIR.pack(lease, command.ttl)
+        return bytes([CommandType.GRANT_LEASE]) + _TWO_U64.pack(lease, command.ttl)
     if isinstance(command, RenewLease):
-        return bytes([CommandType.RENEW_LEASE]) + _ONE.pack(lease)
-    return bytes([CommandType.END_LEASE]) + _PAIR.pack(lease, command.renewed_index)
+        return bytes([CommandType.RENEW_LEASE]) + _U64.pack(lease)
+    return bytes([CommandType.END_LEASE]) + _TWO_U64.pack(lease, command.renewed_index)
 
 
 def join_commands(commands: Iterable[bytes]) -> bytes:
-    """The data of an entry with `commands`, in order."""
+    """Join encoded commands into the data of one log entry, each after its length."""
     parts: list[bytes] = []
     for command in commands:
         parts += (_LENGTH.pack(len(command)), command)
@@ -211,9 +221,11 @@ def decode_plain_put(
     data: bytes,
 ) -> tuple[int, int, int, bytes, bytes, int, int] | None:
     """
-    Session, sequence, time, key, value, and the condition's kind and revision, of a PUT
-    without lease and idempotency key, the most frequent command; None for any other,
-    which `decode_command` decodes.
+    Decode the most frequent command, a put without lease or idempotency key, without
+    creating objects for it.
+
+    @return: session, sequence number, time, key, value, and the condition's kind and
+        revision; None for any other command, which needs `decode_command`.
     """
     start, size = _WRITE_ENTRY.size, len(data)
     if size < start or data[_ENVELOPE.size] != _PUT:
@@ -229,9 +241,9 @@ def decode_plain_put(
 
 def decode_command(data: bytes) -> tuple[Envelope, Command]:
     """
-    Decode a command.
+    Decode one command of a log entry into its envelope and the command itself.
 
-    @raise UnknownCommand: it is unknown to this release.
+    @raise UnknownCommand: the command is malformed, or unknown to this release.
     """
     try:
         return _decode(data)
@@ -251,29 +263,29 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
     body = data[_ENVELOPE.size + 1 :]
     envelope = Envelope(session, sequence, time_ms, body)
     if operation == CommandType.COMPACT:
-        return envelope, Compact(*_ONE.unpack(body))
+        return envelope, Compact(*_U64.unpack(body))
     if operation == CommandType.ADVANCE_REVISION:
-        return envelope, AdvanceRevision(*_ONE.unpack(body))
+        return envelope, AdvanceRevision(*_U64.unpack(body))
     if operation == CommandType.REGISTER_INSTANCE:
-        return envelope, RegisterInstance(*_PAIR.unpack(body))
+        return envelope, RegisterInstance(*_TWO_U64.unpack(body))
     if operation == CommandType.GRANT_LEASE:
-        return envelope, GrantLease(*_PAIR.unpack(body))
+        return envelope, GrantLease(*_TWO_U64.unpack(body))
     if operation == CommandType.RENEW_LEASE:
-        return envelope, RenewLease(*_ONE.unpack(body))
+        return envelope, RenewLease(*_U64.unpack(body))
     if operation == CommandType.RENEW_LEASES:
         return envelope, RenewLeases(struct.unpack(f">{len(body) // 8}Q", body))
     if operation == CommandType.END_LEASE:
-        return envelope, EndLease(*_PAIR.unpack(body))
+        return envelope, EndLease(*_TWO_U64.unpack(body))
     if operation == CommandType.ADVANCE_LEASE_CLOCK:
-        return envelope, AdvanceLeaseClock(*_PAIR.unpack(body))
+        return envelope, AdvanceLeaseClock(*_TWO_U64.unpack(body))
     if operation == CommandType.CHANGE_ACCOUNTS:
         return envelope, decode_account_change(body)
     if operation == CommandType.SET_ALARM:
-        member_id, is_active = _PAIR.unpack(body)
+        member_id, is_active = _TWO_U64.unpack(body)
         return envelope, SetAlarm(member_id, bool(is_active))
     if operation == CommandType.SET_MEMBER:
-        url, name, *client_urls = body[_ONE.size :].decode().split("\0")
-        node_id = _ONE.unpack_from(body)[0]
+        url, name, *client_urls = body[_U64.size :].decode().split("\0")
+        node_id = _U64.unpack_from(body)[0]
         return envelope, SetMember(node_id, url, name, tuple(client_urls))
     raise UnknownCommand(
         f"an entry has operation {operation}, which is unknown to this release of kvdb:"
@@ -283,8 +295,8 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
 
 def _decode_transaction(data: bytes) -> tuple[Envelope, Command]:
     start = _ENVELOPE.size + 1
-    length = _TOKEN.unpack_from(data, start)[0]
-    start += _TOKEN.size
+    length = _IDEMPOTENCY_KEY_LENGTH.unpack_from(data, start)[0]
+    start += _IDEMPOTENCY_KEY_LENGTH.size
     token = data[start : start + length]
     start += length
     transaction = decode_transaction(data, start, token)
@@ -325,12 +337,12 @@ def _decode_write(data: bytes) -> tuple[Envelope, Command]:
 @frozen(slots=True)
 class Judged:
     """
-    The facts on which a membership change was accepted by its proposer, so that it can
-    be validated again when it is applied.
+    The facts on which the proposer accepted a membership change.  They are recorded in
+    the entry, so that every member can validate the change again when applying it.
 
     @ivar reached: ids of the reachable members, including the proposer.
-    @ivar match: the index up to which a learner that becomes a voter was known to have
-        the log; otherwise 0.
+    @ivar match: for the promotion of a learner, the index up to which the learner was
+        known to have the log; otherwise 0.
     """
 
     reached: tuple[int, ...]
@@ -340,10 +352,12 @@ class Judged:
 @frozen(slots=True)
 class MemberChange:
     """
-    The context of a membership change.
+    What kvdb stores in the context field of a Raft membership change: the proposal's
+    identity, and the member that is added, promoted or removed.
 
-    @ivar url: of the member that is added; otherwise empty.
-    @ivar judged: None in the entries of releases before protocol version 3.
+    @ivar url: the peer URL of a member that is added; otherwise empty.
+    @ivar judged: the facts for validating the change; None in entries from releases
+        before protocol version 3.
     """
 
     session: int
@@ -365,9 +379,9 @@ def encode_member_change(
     judged: Judged | None = None,
 ) -> bytes:
     """
-    Encode the context of a membership change.
+    Encode a `MemberChange` for the context field of a Raft membership change.
 
-    @raise ValueError: it lists more than `MAX_REACHED` members.
+    @raise ValueError: `validated` lists more than `MAX_REACHED` members.
     """
     encoded = url.encode()
     token = len(idempotency_key)
@@ -377,8 +391,8 @@ def encode_member_change(
         count = len(judged.reached)
         if count > MAX_REACHED:
             raise ValueError(f"{count} reachable members; the limit is {MAX_REACHED}")
-        length = _IS_JUDGED
-        rest = _JUDGED.pack(judged.match, count, token)
+        length = _HAS_VALIDATION_FACTS
+        rest = _VALIDATION_FACTS.pack(judged.match, count, token)
         rest += struct.pack(f">{count}Q", *judged.reached)
     fixed = _CHANGE.pack(session, sequence, time_ms, member_id, len(encoded), length)
     return fixed + encoded + rest + idempotency_key
@@ -386,7 +400,7 @@ def encode_member_change(
 
 def decode_member_change(context: bytes) -> MemberChange:
     """
-    Decode the context of a membership change.
+    Decode a `MemberChange` from the context field of a Raft membership change.
 
     @raise UnknownCommand: the context is malformed.
     """
@@ -398,9 +412,9 @@ def decode_member_change(context: bytes) -> MemberChange:
         start = _CHANGE.size
         url = context[start : start + url_length].decode()
         start += url_length
-        if token_length == _IS_JUDGED:
-            match, count, token_length = _JUDGED.unpack_from(context, start)
-            start += _JUDGED.size
+        if token_length == _HAS_VALIDATION_FACTS:
+            match, count, token_length = _VALIDATION_FACTS.unpack_from(context, start)
+            start += _VALIDATION_FACTS.size
             reached = struct.unpack_from(f">{count}Q", context, start)
             start += 8 * count
             judged = Judged(reached, match)

@@ -6,8 +6,9 @@ random values) is chosen by the proposer and is part of the command, so that app
 gives the same state on every member.
 
 Rules: the meaning of an encoded command never changes; new kinds get new numbers; this
-module does not depend on Raft, peers or HTTP.  No instance is changed; those that each
-request makes are not frozen, as that triples their cost.
+module does not depend on Raft, peers or HTTP. Instances are never modified.  The
+classes that every request instantiates are still not frozen, because freezing triples
+the cost of creating them.
 """
 
 from __future__ import annotations
@@ -21,14 +22,19 @@ from kvdb.store.account_change import ChangeAccounts
 from kvdb.store.transaction import Transaction
 
 NO_REVISION: Final = 0
-"""The revision of a missing key."""
+"""The revision that is reported for a key that does not exist."""
 
 REVISION_STEP: Final = 10**9
-"""How far revisions are advanced by default: more than a cluster writes between its
-last backup and its loss."""
+"""
+The default number of revisions that a restored cluster skips.  The step is meant to
+exceed what a cluster writes between its last backup and its loss.
+"""
 
 MAX_FIRST_REVISION: Final = 2**53
-"""How far they may be advanced: the highest integer that is exact in JavaScript."""
+"""
+The highest revision to which a cluster may skip: JavaScript cannot represent all
+integers above it.
+"""
 
 MAX_IDEMPOTENCY_KEY_BYTES: Final = 256
 
@@ -38,16 +44,18 @@ class ConditionKind(enum.IntEnum):
 
     ALWAYS = 0
     EXISTS = 1
-    """`If-Match: *`"""
+    """The write requires that the key exists (`If-Match: *`)."""
     ABSENT = 2
-    """`If-None-Match: *`"""
+    """The write requires that the key does not exist (`If-None-Match: *`)."""
     REVISION = 3
-    """`If-Match: "N"`: the key exists and was last changed at revision N."""
+    """
+    The write requires that the key was last changed at revision N (`If-Match: "N"`).
+    """
 
 
 @define(slots=True, unsafe_hash=True)
 class Condition:
-    """A compare-and-set's compare."""
+    """The condition that a key must meet for a put or delete to take effect."""
 
     kind: ConditionKind = ConditionKind.ALWAYS
     revision: int = NO_REVISION
@@ -59,10 +67,10 @@ ALWAYS: Final = Condition()
 @define(slots=True, unsafe_hash=True)
 class Put:
     """
-    Set a key.
+    The command that sets a key to a value, if its condition holds.
 
-    @ivar idempotency_key: empty for none; otherwise a retry with the same one gets the
-        first outcome, and changes nothing.
+    @ivar idempotency_key: empty for none.  A retry with the same idempotency key gets
+        the first outcome, and changes nothing.
     @ivar lease: the lease that the key is attached to; 0 for none.
     """
 
@@ -75,7 +83,7 @@ class Put:
 
 @frozen(slots=True)
 class Delete:
-    """Remove a key."""
+    """The command that removes one key, if its condition holds."""
 
     key: bytes
     condition: Condition = ALWAYS
@@ -85,8 +93,8 @@ class Delete:
 @frozen(slots=True)
 class Compact:
     """
-    Discard the history before `revision`; current records are kept.  Refused if that is
-    not newer than the last compaction, or in the future.
+    The command that discards the history before `revision`, and keeps current records.
+    It is refused if `revision` is in the future, or not newer than the last compaction.
     """
 
     revision: int
@@ -95,8 +103,9 @@ class Compact:
 @frozen(slots=True)
 class AdvanceRevision:
     """
-    Continue at `revision`, unless the store is beyond it, and discard the history
-    before it: a revision of another store then counts as compacted.
+    The command that raises the store's revision to `revision`, if it is lower, and
+    discards the history before `revision`.  Revisions that clients remember from
+    another cluster then count as compacted.
     """
 
     revision: int
@@ -104,7 +113,10 @@ class AdvanceRevision:
 
 @frozen(slots=True)
 class RegisterInstance:
-    """Record a member's data directory, if none is recorded yet."""
+    """
+    The command that records the instance id of a member's data directory, if none is
+    recorded yet.
+    """
 
     node_id: int
     instance_id: int
@@ -113,10 +125,10 @@ class RegisterInstance:
 @frozen(slots=True)
 class GrantLease:
     """
-    Create a lease.
+    The command that creates a lease.
 
     @ivar lease_id: an unsigned 64-bit number, not 0.
-    @ivar ttl: seconds that it lasts after each renewal.
+    @ivar ttl: the seconds for which the lease lasts after each renewal.
     """
 
     lease_id: int
@@ -125,14 +137,17 @@ class GrantLease:
 
 @frozen(slots=True)
 class RenewLease:
-    """Let a lease last for its whole time again."""
+    """The command that restarts a lease's time to live."""
 
     lease_id: int
 
 
 @frozen(slots=True)
 class RenewLeases:
-    """The same for several; `Outcome.results` has 1 or 0 for each."""
+    """
+    The command that restarts the time to live of several leases.  For each lease,
+    `Outcome.results` has 1 if it was renewed, and 0 if it had ended.
+    """
 
     lease_ids: tuple[int, ...]
 
@@ -140,10 +155,10 @@ class RenewLeases:
 @frozen(slots=True)
 class EndLease:
     """
-    End a lease, and delete its keys.
+    The command that ends a lease and deletes its keys.
 
-    @ivar renewed_index: only if the entry with this index was the last one to grant or
-        renew it; 0: in any case.
+    @ivar renewed_index: if not 0, the lease ends only if its grant or last renewal is
+        in the entry with this index.
     """
 
     lease_id: int
@@ -153,8 +168,8 @@ class EndLease:
 @frozen(slots=True)
 class AdvanceLeaseClock:
     """
-    Record that so many milliseconds have passed, as measured by the leader of `term`;
-    ignored in an entry of another term.
+    The command that adds `milliseconds`, measured by the leader of `term`, to the lease
+    clock.  The command is ignored in an entry of another term.
     """
 
     term: int
@@ -164,9 +179,10 @@ class AdvanceLeaseClock:
 @frozen(slots=True)
 class SetAlarm:
     """
-    Activate or deactivate the alarm `NOSPACE`; see `kvdb.store.alarms`.
+    The command that activates or deactivates the alarm `NOSPACE`, during which no key
+    can be set.
 
-    @ivar member_id: whom it concerns, as clients name it: 0 for all.
+    @ivar member_id: the member that the client named; 0 for all members.
     """
 
     member_id: int
@@ -176,11 +192,11 @@ class SetAlarm:
 @frozen(slots=True)
 class SetMember:
     """
-    Change what is recorded of a member; what is empty here stays as it is.  None of the
-    texts contains a NUL character.
+    The command that changes a member's peer URL, name or client URLs.  An empty field
+    leaves the recorded value unchanged.  No field may contain a NUL character.
 
-    @ivar url: its new peer URL, validated as that of a new member is.
-    @ivar client_urls: where it serves clients.
+    @ivar url: the new peer URL, which is validated like that of a new member.
+    @ivar client_urls: the URLs at which the member serves clients.
     """
 
     node_id: int
@@ -205,15 +221,20 @@ Command = (
 
 
 def adds_data(command: Command) -> bool:
-    """Whether a full disk refuses a command.  The others free space, or keep the
-    cluster and its leases alive meanwhile."""
+    """
+    Whether a command adds data, and so is refused while a disk is full.  The other
+    commands free space, or keep the cluster and its leases alive.
+    """
     if isinstance(command, Transaction):
         return command.sets_keys
     return isinstance(command, Put | GrantLease)
 
 
 def may_be_long(command: Command) -> bool:
-    """Whether a command may concern many more keys than it names."""
+    """
+    Whether applying a command may take long, because the command can touch many more
+    keys than it names.
+    """
     if isinstance(command, Transaction):
         return command.has_ranges
     return isinstance(command, EndLease)
@@ -222,12 +243,13 @@ def may_be_long(command: Command) -> bool:
 @frozen(slots=True)
 class Member:
     """
-    A member in the replicated membership.
+    A member of the cluster, as the replicated state records it.
 
     @ivar url: its peer URL, `http://host:port`.
     @ivar instance_id: the random id of its data directory; 0 until known.
     @ivar name: empty until the member has started.
-    @ivar client_urls: where it serves clients, likewise.
+    @ivar client_urls: the URLs at which the member serves clients; empty until it has
+        started.
     """
 
     id: int
@@ -256,55 +278,75 @@ class Record:
 
 
 class OutcomeStatus(enum.IntEnum):
-    """The result of a command."""
+    """The kind of result that applying a command had."""
 
     DONE = 0
     NOT_FOUND = 1
-    """A delete of a missing key: nothing was changed."""
+    """
+    The command changed nothing, because its key, lease or member does not exist, or its
+    alarm already had the requested state.
+    """
     CONDITION_FAILED = 2
-    """Nothing was changed; `Outcome.revision` is the key's current
-    mod_revision, or `NO_REVISION`."""
+    """
+    The command changed nothing, because its condition did not hold.  For a put or
+    delete, `Outcome.revision` is the key's current mod_revision, or `NO_REVISION`.
+    """
     REFUSED = 3
-    """Nothing was changed, for the reason in `Outcome.reason`."""
+    """The command changed nothing, for the reason in `Outcome.reason`."""
     UNFINISHED = 4
-    """The end of a lease with many keys: repeat the command for the rest."""
+    """
+    An `EndLease` deleted only some of the lease's keys, and must be proposed again for
+    the rest.
+    """
 
 
 class Reason(enum.IntEnum):
     """
-    Why a command was refused; the values are those on disk.  The message for users is
-    made when it is shown, by the API.
+    Why a command was refused.  The numbers are stored on disk, and each API turns them
+    into its own messages for users.
     """
 
     NOT_KEPT = 0
-    """An earlier release refused it, and stored a text."""
+    """
+    No reason is known: the command was not refused, or an earlier release refused it
+    and stored a message instead of a number.
+    """
     OTHER_REQUEST = 1
     """The idempotency key was used for another request."""
     OTHER_DIRECTORY = 2
     """The member is registered with another data directory."""
     NOT_ONE_MEMBER = 3
-    """A change must concern exactly one member."""
+    """A membership change does not concern exactly one member."""
     NOT_SUPPORTED = 4
-    """This release does not support this kind of change."""
+    """This release does not support the requested kind of membership change."""
     NO_MEMBER = 5
     ONLY_VOTER = 6
     IS_MEMBER = 7
     WAS_REMOVED = 8
     BAD_URL = 9
     URL_TAKEN = 10
-    """`Outcome.number` is the member that uses it."""
+    """
+    Another member has the requested peer URL; `Outcome.number` is that member's id.
+    """
     NO_LEARNER = 11
     TOO_FEW_REACHED = 12
-    """`Outcome.number` is the number of reachable voters among those after the
-    change."""
+    """
+    No majority would be reachable after a membership change; `Outcome.number` is the
+    number of voters that would be reachable.
+    """
     NOT_CAUGHT_UP = 13
-    """`Outcome.number` is the number of entries that the learner was behind."""
+    """
+    A learner is too far behind to become a voter; `Outcome.number` is the number of
+    entries that the learner lacks.
+    """
     LEASE_EXISTS = 14
     NO_LEASE = 15
     """The lease was not granted, or has ended."""
     TOO_MANY_LEASES = 16
     NO_KEY = 17
-    """A transaction keeps the value or the lease of a missing key."""
+    """
+    A transaction asks to keep the value or the lease of a key that does not exist.
+    """
     DUPLICATE_KEY = 18
     """A transaction changes a key twice."""
     TOO_MANY_KEYS = 19
@@ -318,7 +360,7 @@ class Reason(enum.IntEnum):
     ROLE_NOT_GRANTED = 26
     """The user does not have the role that is to be revoked."""
     KEYS_NOT_GRANTED = 27
-    """The role has no right to the range that is to be revoked."""
+    """The role has no permission on the key range that is to be revoked."""
     NO_ROOT_USER = 28
     NO_ROOT_ROLE = 29
     """The user `root` does not have the role `root`."""
@@ -332,15 +374,15 @@ class Reason(enum.IntEnum):
 @define(slots=True, unsafe_hash=True)
 class Outcome:
     """
-    The outcome of a command.
+    The result of applying a command, which the proposer turns into a response.
 
     @ivar revision: the key's mod_revision after the command; for a delete, the revision
         of the deletion.
-    @ivar reason: only with REFUSED.
+    @ivar reason: why the command was refused; meaningful only with the status REFUSED.
     @ivar number: a detail of the reason, if it has one.
-    @ivar results: of a transaction: 1 or 0, whether its compares held; the same for
-        each nested one in the branches executed; then for each deletion the number of
-        keys deleted.
+    @ivar results: for a transaction, first 1 or 0 for whether its compares held, then
+        such a number for each nested transaction that was executed, then the number of
+        keys that each deletion deleted.  For `RenewLeases`, 1 or 0 for each lease.
     """
 
     status: OutcomeStatus

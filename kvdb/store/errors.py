@@ -9,7 +9,9 @@ from kvdb.telemetry.limits import Limit
 
 class DatabaseError(Exception):
     """
-    @ivar hint: what the caller can do, one sentence; may be empty.
+    The base class of the errors with which a request to the database fails.
+
+    @ivar hint: one sentence that says what the caller can do; may be empty.
     @ivar limit: the limit that the request has hit, if that is why it failed.
     """
 
@@ -21,14 +23,20 @@ class DatabaseError(Exception):
         self.limit = limit
 
     def again(self) -> Self:
-        """The same for another caller: an exception keeps the traceback of one."""
+        """
+        Create a copy of this error for another caller.  Callers cannot share one
+        exception, because an exception keeps its traceback.
+        """
         error = type(self)(str(self), self.hint)
         error.limit = self.limit
         return error
 
 
 class Unavailable(DatabaseError):
-    """Nothing was done: no leader, too busy, or stopping.  Retry."""
+    """
+    The request had no effect and can be retried: there is no leader, or the member is
+    too busy or is stopping.
+    """
 
 
 class CompactedRevision(DatabaseError):

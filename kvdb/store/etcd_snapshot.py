@@ -1,14 +1,15 @@
 """
-A store as a file of etcd, for `etcdctl snapshot`: its keys and leases as they are, as
-if everything before had been compacted.  Members, users and roles are not in it.
+Writes a store in the snapshot format of etcd, for `etcdctl snapshot`.  The file has the
+current keys and leases, as if all history had been compacted.  It has no members, users
+or roles.
 
 etcd orders keys by revision, the store by name.  So the names and lengths of all keys
 are first put in order in an engine beside the current one; it needs some 50 bytes of
 disk for each key, beside its name.
 
-Rules: the file is made while it is read, in pieces of a bounded size; all of it shows
-the store at one moment; it ends with the SHA-256 of everything before; it takes no disk
-space that the current store needs for what it has yet to write.
+Rules: the file is generated while it is read, in pieces of a bounded size; all of it
+shows the store at one moment; it ends with the SHA-256 of everything before; it takes
+no disk space that the current store needs for what it has yet to write.
 """
 
 from __future__ import annotations
@@ -37,20 +38,26 @@ from kvdb.store.record_codec import decode_record
 from kvdb.wal.filesystem import DiskFull
 
 BOLT_PIECE_BYTES: Final = 8 << 10
-"""Bytes of a piece, unless a single key is longer.  It is read in one turn of the
-reactor, with a look-up for each key."""
+"""
+The size of the pieces in which a snapshot in etcd's format is generated, unless one key
+needs more.  Each piece takes one turn of the reactor, with one engine read for each
+key.
+"""
 
 SORTED_KEYS: Final = 200
+"""The most keys that are read in one turn while keys are sorted by revision."""
+
 SORTED_BYTES: Final = 256 << 10
-"""How much is read in one turn while the keys are put in order: keys, and bytes of
-their records, which one more may exceed."""
+"""The bytes of records after which sorting keys by revision pauses for one turn."""
 
 UNCHECKED_BYTES: Final = 4 << 20
-"""Names that may be put in order on a disk without room: a full one must not prevent a
-snapshot of a small store."""
+"""
+The bytes of key names that may be sorted without checking for free space, so that a
+full disk does not prevent a snapshot of a small store.
+"""
 
 _KEY: Final = b"k"
-_AFTER_KEYS: Final = b"l"
+_END_OF_KEYS: Final = b"l"
 _AFTER_LEASES: Final = b"m"
 _U64: Final = struct.Struct(">Q")
 _LENGTH: Final = struct.Struct(">I")
@@ -59,10 +66,13 @@ _LENGTH: Final = struct.Struct(">I")
 @define(slots=True, eq=False)
 class EtcdSnapshot:
     """
-    @ivar room: returns the bytes of disk space that may be used.
-        @raise DiskFull: there are none.
-    @ivar index, term: of the last applied entry.
-    @ivar size: bytes of the file without its checksum; 0 until they are known.
+    The keys and leases of a store at one moment, to be streamed in etcd's file format.
+
+    The argument `room` returns the bytes of free space that sorting may use, and raises
+    `DiskFull` if there are none.
+
+    @ivar index, term: the position of the last applied entry.
+    @ivar size: the bytes of the file without its checksum; 0 until they are known.
     """
 
     _view: View
@@ -75,7 +85,10 @@ class EtcdSnapshot:
     _order: Engine | None = field(default=None, init=False)
 
     def pieces(self) -> Iterator[bytes]:
-        """Generate the file.  A piece without bytes is a pause in the preparation."""
+        """
+        Generate the bytes of the file.  An empty piece means that preparation is still
+        in progress, and lets the caller yield to the reactor.
+        """
         self._order = order = self._engines.stage()
         yield from self._sort(order)
         writer = BoltWriter([self._bucket(name, order) for name in BUCKETS])
@@ -94,7 +107,10 @@ class EtcdSnapshot:
         yield digest.digest()
 
     def close(self) -> None:
-        """Release the snapshot."""
+        """
+        Close the engine view, and remove the temporary engine in which keys were
+        sorted.
+        """
         self._view.close()
         if self._order is not None:
             self._engines.discard(self._order)
@@ -102,13 +118,15 @@ class EtcdSnapshot:
 
     def _sort(self, order: Engine) -> Iterator[bytes]:
         """
-        Write revision, name and length of each key into `order`.
+        Write the revision, name and encoded length of each key into the temporary
+        engine `order`, which sorts them by revision.  Yields an empty piece after each
+        slice.
 
-        @raise DiskFull: there is no room for them.
+        @raise DiskFull: the disk has no free space for the temporary engine.
         """
         batch: dict[bytes, bytes | None] = {}
         size = names = 0
-        for key, data in self._view.scan(_KEY, _AFTER_KEYS):
+        for key, data in self._view.scan(_KEY, _END_OF_KEYS):
             entry = _key_value(key[1:], data)
             length = _LENGTH.pack(len(encode_key_value(entry)))
             batch[_U64.pack(entry.mod_revision) + entry.key] = length
@@ -129,9 +147,10 @@ class EtcdSnapshot:
         if name == KEYS:
             return Bucket(
                 name,
-                lambda: ((key, length) for key, _, length in _in_order(order)),
+                lambda: ((key, length) for key, _, length in _keys_by_revision(order)),
                 lambda: (
-                    (key, self._value(stored)) for key, stored, _ in _in_order(order)
+                    (key, self._value(stored))
+                    for key, stored, _ in _keys_by_revision(order)
                 ),
             )
         if name == LEASES:
@@ -152,18 +171,23 @@ class EtcdSnapshot:
         return Bucket.of(name)
 
     def _value(self, key: bytes) -> bytes:
-        """The encoded key, which the view is known to have."""
+        """
+        The current record of `key`, which must exist, encoded as etcd's `KeyValue`.
+        """
         [(_, data)] = self._view.scan(_KEY + key, _KEY + key + b"\0")
         return encode_key_value(_key_value(key, data))
 
     def _leases(self) -> Iterator[tuple[bytes, bytes]]:
-        for key, data in self._view.scan(_AFTER_KEYS, _AFTER_LEASES):
+        for key, data in self._view.scan(_END_OF_KEYS, _AFTER_LEASES):
             (lease_id,) = _U64.unpack(key[1:])
             yield key[1:], encode_lease(lease_id, decode_lease(lease_id, data).ttl)
 
 
-def _in_order(order: Engine) -> Iterator[tuple[bytes, bytes, int]]:
-    """The revisions of all keys, their names, and their lengths."""
+def _keys_by_revision(order: Engine) -> Iterator[tuple[bytes, bytes, int]]:
+    """
+    Yield etcd's revision key, the name and the encoded length of each key, in order of
+    revisions.
+    """
     before, change = 0, 0
     for key, length in order.scan(b"", b"\xff"):
         (revision,) = _U64.unpack_from(key)

@@ -1,7 +1,8 @@
 """
 Fields of variable length in commands and records: texts and ranges of keys.
 
-Rules: as in `kvdb.store.command_codec`; lengths are checked before they are used.
+Rules: the meaning of encoded bytes never changes; lengths are checked before they are
+used.
 """
 
 from __future__ import annotations
@@ -15,16 +16,18 @@ from kvdb.key_range import KeyRange
 
 _LENGTH: Final = struct.Struct(">I")
 _NO_HIGH: Final = 0xFFFFFFFF
-"""In place of the length of a range's upper limit: there is none."""
+"""The value that replaces the length of a key range's end if the range has no end."""
 
 
 def encode_text(text: bytes) -> bytes:
-    """Encode a text, after its length."""
+    """Encode a byte string as its length (4 bytes) followed by its bytes."""
     return _LENGTH.pack(len(text)) + text
 
 
 def encode_range(keys: KeyRange) -> bytes:
-    """Encode a range."""
+    """
+    Encode a key range as its first key and its exclusive end, each after its length.
+    """
     high = _LENGTH.pack(_NO_HIGH) if keys.high is None else encode_text(keys.high)
     return encode_text(keys.low) + high
 
@@ -32,10 +35,10 @@ def encode_range(keys: KeyRange) -> bytes:
 @define(slots=True)
 class FieldReader:
     """
-    Decodes one field after the other; all methods raise ValueError or struct.error if
-    the data is malformed.
+    Decodes consecutive fields from a byte string.  All methods raise ValueError or
+    struct.error if the data is malformed.
 
-    @ivar at: where the next field begins.
+    @ivar at: the offset at which the next field begins.
     """
 
     data: bytes
@@ -47,13 +50,13 @@ class FieldReader:
         return self.at == len(self.data)
 
     def unpack(self, layout: struct.Struct) -> tuple[int, ...]:
-        """Fields of a fixed length."""
+        """Read the next fields of fixed length, as `layout` describes them."""
         fields = layout.unpack_from(self.data, self.at)
         self.at += layout.size
         return fields
 
     def take(self, length: int) -> bytes:
-        """The next `length` bytes."""
+        """Read the next `length` bytes."""
         end = self.at + length
         if end > len(self.data):
             raise ValueError("a field is truncated")
@@ -62,11 +65,11 @@ class FieldReader:
         return taken
 
     def text(self) -> bytes:
-        """A text."""
+        """Read a byte string that is preceded by its length."""
         return self.take(self.unpack(_LENGTH)[0])
 
     def keys(self) -> KeyRange:
-        """A range."""
+        """Read a key range that `encode_range` wrote."""
         low = self.text()
         length = self.unpack(_LENGTH)[0]
         return KeyRange(low, None if length == _NO_HIGH else self.take(length))

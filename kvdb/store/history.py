@@ -12,9 +12,9 @@ The history of keys: replaced records, and the events that replaced them.
 
 Compaction only advances `compacted`; the space is reclaimed later, in slices.
 
-Rules: the state and the changes of revision `compacted` can be read, and nothing before
-it, whether it has been swept or not; the size of the history is known without reading
-it.
+Rules: the state and the changes of revision `compacted` can be read, but nothing older,
+even if its space has not been reclaimed ("swept") yet; the size of the history is known
+without reading it.
 """
 
 from __future__ import annotations
@@ -39,23 +39,26 @@ from kvdb.store.record_codec import (
 )
 
 _U64: Final = struct.Struct(">Q")
-_TOP: Final = 2**64 - 1
+_MAX_REVISION: Final = 2**64 - 1
 _PUT: Final = int(CommandType.PUT)
 _JOINING_PUT: Final = _PUT | JOINS
 
 MARK_BYTES: Final = 1 << 20
-"""Bytes of history between two marks; history that is too large is compacted up to a
-mark.  The same on every member: changing it requires a new format."""
+"""
+The bytes of history between two marks.  A mark records how much history had been
+written at a revision, and compaction by size goes up to a mark.  The value must be
+equal on all members, so changing it requires a new store format.
+"""
 
 
 @frozen(slots=True)
 class KeyChange:
     """
-    A change of one key.
+    A put or delete of one key, with its revision and time.
 
     @ivar record: the new record; None if the key was deleted.
-    @ivar time_ms: when it was proposed, by the proposer's clock, in milliseconds since
-        1970; None if its event was discarded.
+    @ivar time_ms: when the change was proposed, by the proposer's clock, in
+        milliseconds since 1970; None if compaction has discarded its event.
     """
 
     revision: int
@@ -73,34 +76,36 @@ def _prefix(key: bytes) -> bytes:
 
 def history_key(key: bytes, revision: int) -> bytes:
     """The engine's key of the record that `key` had from `revision` on."""
-    return _prefix(key) + _U64.pack(_TOP - revision)
+    return _prefix(key) + _U64.pack(_MAX_REVISION - revision)
 
 
 def unescape_key(prefix: bytes) -> bytes:
-    """The key in a history key without its revision."""
+    """Extract the client's key from a history key whose revision has been cut off."""
     return prefix[1:-2].replace(b"\0\xff", b"\0")
 
 
 def decode_history_key(name: bytes) -> tuple[bytes, int]:
     """
-    The key and the revision in a history key without its `v`.
+    Decode the client's key and the revision from a history key without its leading `v`.
 
-    @raise ValueError: it is not one.
+    @raise ValueError: `name` is not a history key.
     """
     prefix, revision = name[:-8], name[-8:]
     if not prefix.endswith(b"\0\x01"):
         raise ValueError("the name of a replaced record has no end")
-    return unescape_key(b"v" + prefix), _TOP - _U64.unpack(revision)[0]
+    return unescape_key(b"v" + prefix), _MAX_REVISION - _U64.unpack(revision)[0]
 
 
 @define(slots=True, eq=False)
 class History:
     """
-    @ivar compacted: history before this revision is discarded.
-    @ivar swept: the revision up to which space was reclaimed.
+    The replaced records and the events of a store, and the counters that describe them.
+
+    @ivar compacted: the compacted revision; history before that revision is discarded.
+    @ivar swept: the revision up to which the space of discarded history was reclaimed.
     @ivar written: bytes of history ever written.
-    @ivar joined: number of changes that shared a revision with an earlier one, until
-        `Store.take_joined` resets it.
+    @ivar joined: the number of changes that shared a revision with an earlier change,
+        since `Store.take_joined` last reset the counter.
     @ivar deleted: bytes of the records that were deleted since the store was opened.
     """
 
@@ -124,15 +129,15 @@ class History:
         joins: bool = False,
     ) -> None:
         """
-        Record that `key` was set.
+        Record in the history that `key` was set.
 
-        @param previous: its previous mod_revision; 0 if it was missing.
-        @param old: the replaced record; None if it was missing.
-        @param joins: the change has the revision of the one before it.
+        @param previous: the key's previous mod_revision; 0 if the key was missing.
+        @param old: the encoded record that was replaced; None if the key was missing.
+        @param joins: whether this change has the same revision as the change before it.
         """
         length = len(key)
         if old is not None:
-            batch.changes[_prefix(key) + _U64.pack(_TOP - previous)] = old
+            batch.changes[_prefix(key) + _U64.pack(_MAX_REVISION - previous)] = old
             self._records_bytes += length + len(old)
         operation = _PUT
         if joins:
@@ -150,7 +155,13 @@ class History:
         time_ms: int,
         joins: bool = False,
     ) -> None:
-        """Record that `key` was deleted at `revision`; otherwise like `note_put`."""
+        """
+        Record in the history that `key` was deleted at `revision`.
+
+        @param previous: the mod_revision of the deleted record.
+        @param old: the encoded record that was deleted.
+        @param joins: whether this change has the same revision as the change before it.
+        """
         batch.changes[history_key(key, previous)] = old
         batch.changes[history_key(key, revision)] = b""
         self._records_bytes += 2 * len(key) + len(old)
@@ -160,9 +171,12 @@ class History:
         self._events.append(encode_event(event))
 
     def end_entry(self, batch: WriteBatch, revision: int) -> None:
-        """Finish an entry whose last change has `revision`."""
+        """
+        Add the events collected for the current entry to the batch, under `revision`,
+        the revision of the entry's last change.
+        """
         if self._events:
-            # One record for all events of an entry: separate ones are expensive.
+            # For speed, all events of an entry share one engine record.
             events = b"".join(self._events)
             batch.changes[b"h" + _U64.pack(revision)] = events
             before = self.written
@@ -176,7 +190,10 @@ class History:
     # Reading.
 
     def record_at(self, batch: WriteBatch, key: bytes, revision: int) -> Record | None:
-        """The replaced record that `key` had at `revision`, or None."""
+        """
+        The record that `key` had at `revision`, if that record has since been replaced;
+        None if the history has none, or the key was deleted at the time.
+        """
         found = self.replaced_at(batch, key, revision)
         return decode_record(found[1]) if found is not None and found[1] else None
 
@@ -184,20 +201,20 @@ class History:
         self, batch: WriteBatch, key: bytes, revision: int
     ) -> tuple[int, bytes] | None:
         """
-        The newest replaced record of `key` up to `revision`, and its revision; it is
-        empty for a deletion.
+        The revision and the encoded record of the newest history record of `key` at or
+        before `revision`.  The record is empty for a deletion.
         """
         prefix = _prefix(key)
-        start = prefix + _U64.pack(_TOP - revision)
-        end = prefix + _U64.pack(_TOP) + b"\0"
+        start = prefix + _U64.pack(_MAX_REVISION - revision)
+        end = prefix + _U64.pack(_MAX_REVISION) + b"\0"
         for name, past in batch.engine.scan(start, end):
-            return _TOP - _U64.unpack(name[-8:])[0], past
+            return _MAX_REVISION - _U64.unpack(name[-8:])[0], past
         return None
 
     def time_of(self, batch: WriteBatch, revision: int) -> int | None:
         """
-        When the changes of a revision, which has some, were proposed; None if that was
-        discarded.
+        When the changes at `revision` were proposed, in milliseconds since 1970; None
+        if compaction has discarded them.  The revision must have changes.
         """
         if revision <= self.start:
             return None
@@ -208,17 +225,17 @@ class History:
         self, batch: WriteBatch, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        The revisions above `after`, in order, each with its changes.
+        Yield each revision above `after` with its events, in order.
 
-        @param just_applied: include those that are discarded, but not swept.
-        @raise CompactedRevision: some of them have been compacted.
+        @param just_applied: include events that are compacted but still in the engine.
+        @raise CompactedRevision: some of the requested revisions have been compacted.
         """
         if after < (self.swept if just_applied else self.start):
             raise CompactedRevision(
                 f"events after revision {after} have been compacted: history begins at"
                 f" {self.compacted}"
             )
-        for entry in self._entries(batch, after, _TOP):
+        for entry in self._entries(batch, after, _MAX_REVISION):
             for revision, events in entry:
                 if revision > after:
                     yield revision, events
@@ -227,8 +244,8 @@ class History:
         self, batch: WriteBatch, after: int, to: int
     ) -> Iterator[list[tuple[int, list[Event]]]]:
         """
-        For each entry whose last revision is in `after < r <= to`: its revisions, with
-        their events.
+        For each log entry whose last revision r is in `after < r <= to`, yield a list
+        of the entry's revisions with their events.
         """
         low, high = b"h" + _U64.pack(after + 1), b"h" + _U64.pack(to) + b"\0"
         for key, data in batch.engine.scan(low, high):
@@ -243,8 +260,8 @@ class History:
 
     def replaced(self, batch: WriteBatch, event: Event) -> Record | None:
         """
-        The record that an event replaced; None if the key was missing.  It is kept as
-        long as the event: they are swept together.
+        The record that an event replaced; None if the key was missing.  The record is
+        available as long as the event is, because both are removed together.
         """
         if not event.previous:
             return None
@@ -256,7 +273,8 @@ class History:
 
     def size(self, batch: WriteBatch) -> int:
         """
-        Approximate size in bytes, without what was written before sizes were recorded.
+        The approximate size of the retained history in bytes.  History from releases
+        that did not record sizes is not counted.
         """
         for _, written in self._marks(batch):
             return self.written - written
@@ -264,7 +282,8 @@ class History:
 
     def within(self, batch: WriteBatch, max_bytes: int) -> int:
         """
-        The lowest mark with at most `max_bytes` of history after it, or the last mark.
+        The revision to compact to so that at most `max_bytes` of history remain: the
+        lowest size mark that achieves this, or else the newest mark.
         """
         last = self.compacted
         for revision, written in self._marks(batch):
@@ -274,8 +293,14 @@ class History:
         return last
 
     def _marks(self, batch: WriteBatch) -> Iterator[tuple[int, int]]:
-        """Revisions above `compacted`, and the bytes written up to each."""
-        low, high = b"b" + _U64.pack(self.compacted + 1), b"b" + _U64.pack(_TOP)
+        """
+        Yield the size marks above the compacted revision: each is a revision, and the
+        bytes of history written up to that revision.
+        """
+        low, high = (
+            b"b" + _U64.pack(self.compacted + 1),
+            b"b" + _U64.pack(_MAX_REVISION),
+        )
         for key, data in batch.engine.scan(low, high):
             yield _U64.unpack(key[1:])[0], _U64.unpack(data)[0]
 
@@ -288,7 +313,8 @@ class History:
     @property
     def start(self) -> int:
         """The revision after which all changes can be read."""
-        # All changes are swept if the store began anew from that of another cluster.
+        # A restored store has no events at all up to its first revision, so there
+        # `swept` equals `compacted`.
         return max(self.compacted - 1, self.swept)
 
     @property
@@ -303,7 +329,8 @@ class History:
         Add to the batch the removal of about `max_events` discarded events, in whole
         entries.
 
-        @param goal: the last revision to remove, if not the one before `compacted`.
+        @param goal: the last revision to remove; by default the revision before
+            `compacted`.
         """
         swept = 0
         before = self.swept

@@ -7,8 +7,8 @@ is not applied again.
 ``j``  number                                   the idempotency key, oldest first
 =====  =======================================  ==================================
 
-Rules: the number of keys is limited, and the oldest is dropped first.  This is the same
-on every member: otherwise they would respond differently.
+Rules: the number of keys is limited, and the oldest is dropped first.  All members drop
+the same keys, or they would respond differently to a retry.
 """
 
 from __future__ import annotations
@@ -26,19 +26,27 @@ from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.record_codec import decode_outcome, encode_outcome
 
 MAX_IDEMPOTENCY_KEYS: Final = 100_000
-"""Number of outcomes kept for retries; the oldest is dropped first.  The same on every
-member: changing it requires a new format."""
+"""
+The number of outcomes that are kept for retries; the oldest is dropped first.  The
+limit must be equal on all members, so changing it requires a new store format.
+"""
 
 _U64: Final = struct.Struct(">Q")
 
 
 def fingerprint(envelope: Envelope) -> bytes:
-    """Distinguishes commands with the same idempotency key."""
+    """
+    An 8-byte hash of a command's operation and arguments, which distinguishes a retry
+    from a different request that reuses the idempotency key.
+    """
     return hashlib.blake2b(envelope.payload, digest_size=8).digest()
 
 
 def fingerprint_of_change(change: ConfChangeV2, record: MemberChange) -> bytes:
-    """Like `fingerprint`, for a membership change."""
+    """
+    An 8-byte hash of a membership change, which distinguishes a retry from a different
+    request that reuses the idempotency key.
+    """
     kinds = [int(single.type) for single in change.changes]
     text = f"[{', '.join(map(str, kinds))}] {record.member_id} {record.url}"
     return hashlib.blake2b(text.encode(), digest_size=8).digest()
@@ -47,15 +55,22 @@ def fingerprint_of_change(change: ConfChangeV2, record: MemberChange) -> bytes:
 @define(slots=True, eq=False)
 class IdempotencyTable:
     """
-    @ivar first: the number of the oldest key that is kept.
-    @ivar next: the number of the next key.
+    The stored outcomes of requests with an idempotency key, numbered in order of
+    arrival.
+
+    @ivar first: the number of the oldest idempotency key that is kept.
+    @ivar next: the number that the next idempotency key will get.
     """
 
     first: int = 0
     next: int = 0
 
     def known(self, batch: WriteBatch, token: bytes, mark: bytes) -> Outcome | None:
-        """The stored outcome of the idempotency key `token`, if there is one."""
+        """
+        The stored outcome for the idempotency key `token`; None if the key is new.  The
+        result is a refusal if the request's fingerprint, `mark`, differs from the
+        stored one.
+        """
         data = batch.read(b"i" + token)
         if data is None:
             return None
@@ -67,7 +82,10 @@ class IdempotencyTable:
     def remember(
         self, batch: WriteBatch, token: bytes, outcome: Outcome, mark: bytes
     ) -> None:
-        """Store the outcome of a request with `token`."""
+        """
+        Store a request's outcome and its fingerprint, `mark`, under the idempotency key
+        `token`.  The oldest outcome is dropped if the table is full.
+        """
         changes = batch.changes
         changes[b"i" + token] = encode_outcome(outcome, mark)
         changes[b"j" + _U64.pack(self.next)] = token

@@ -15,10 +15,13 @@ from attrs import define
 from kvdb.store.engine.base import Engine
 
 COUNT_SLICE_KEYS: Final = 5000
-"""Keys that are counted in one turn of the reactor."""
+"""The most keys that are counted in one turn of the reactor."""
 
 COUNT_SLICE_BYTES: Final = 4 << 20
-"""Bytes of their records, which the engine reads with them."""
+"""
+The bytes of records after which counting keys stops for one turn of the reactor.  The
+engine reads each key's record along with the key.
+"""
 
 _FIRST: Final = b"k"
 _END: Final = b"l"
@@ -27,11 +30,11 @@ _END: Final = b"l"
 @define(slots=True, eq=False)
 class KeyCount:
     """
-    Counts the current records of an engine.
+    Counts the current keys of an engine, one slice at a time.
 
-    @ivar keys: the number of records whose names in the engine are below `reached`.
-        Whoever creates or deletes one of them changes it.
-    @ivar reached: the name at which counting continues.
+    @ivar keys: the number of keys whose engine keys are below `reached`.  Code that
+        creates or deletes such a key must adjust the number.
+    @ivar reached: the engine key at which counting continues.
     """
 
     keys: int = 0
@@ -39,7 +42,7 @@ class KeyCount:
 
     @property
     def has_begun(self) -> bool:
-        """Whether a slice was counted."""
+        """Whether at least one slice of keys has been counted."""
         return self.reached != _FIRST
 
     @property
@@ -48,7 +51,10 @@ class KeyCount:
         return self.reached == _END
 
     def count_slice(self, engine: Engine) -> None:
-        """Count some more keys, if any are left.  No batch may be pending."""
+        """
+        Count the next slice of keys, if any remain.  The caller must have no unwritten
+        batch, because only the engine is read.
+        """
         if self.is_complete:
             return
         keys = size = 0

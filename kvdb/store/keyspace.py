@@ -1,12 +1,13 @@
 """
-The keys: current records, their history, and the changes of single keys.
+The current record of each key, and the changes of single keys.
 
 =====  =======================================  ==================================
 ``k``  key                                      the current record
 =====  =======================================  ==================================
 
 Rules: each change moves the replaced record to the history, writes the new one, and
-moves the key between leases; all of it is in the current batch, which reads see.
+moves the key between leases; all three steps go into the current batch, and reads see
+that batch.
 """
 
 from __future__ import annotations
@@ -30,11 +31,15 @@ from kvdb.store.transaction import PutKey
 @define(slots=True, eq=False)
 class Keyspace:
     """
-    @ivar revision: of the newest change.
+    Reads and changes current keys, and keeps the history, the leases and the rolling
+    hash in step with each change.
+
+    @ivar revision: the revision of the newest change.
     @ivar recent: a cache of current records.
     @ivar rolling_hash: hashes of the applied state.
-    @ivar compared: keys that compares have read since this was last reset.
-    @ivar count: the number of keys, as far as they were counted.
+    @ivar compared: the number of keys that compares have read since `Store.apply` last
+        reset the counter.
+    @ivar count: the number of keys, as far as they have been counted.
     """
 
     batch: WriteBatch
@@ -47,16 +52,20 @@ class Keyspace:
     count: KeyCount = field(factory=KeyCount)
 
     def read_ahead(self, record_keys: Iterable[bytes]) -> None:
-        """Prepare for `current` of these keys."""
+        """
+        Fetch the uncached records of several keys in one engine call, so that the
+        following calls of `current` are faster.
+        """
         missing = self.recent.missing(record_keys)
         if len(missing) > 1:
             self.batch.read_ahead(missing)
 
     def current(self, record_key: bytes) -> bytes | None:
         """
-        A key's current record, including the changes of the current batch.
+        A key's current encoded record, including the changes of the current batch; None
+        if the key does not exist.
 
-        @param record_key: the key after a `k`.
+        @param record_key: the engine key, which is `k` followed by the client's key.
         """
         record = self.recent.get(record_key)
         if record is None:
@@ -80,10 +89,11 @@ class Keyspace:
         joins: bool = False,
     ) -> Outcome:
         """
-        Set a key.
+        Set a key, and move its previous record to the history.
 
-        @param current: its current record, if it has one.
-        @param joins: the change belongs to the revision of the change before it.
+        @param current: the key's current encoded record; None if the key does not
+            exist.
+        @param joins: whether this change has the same revision as the change before it.
         """
         if not joins:
             self.revision += 1
@@ -107,7 +117,12 @@ class Keyspace:
     def remove(
         self, key: bytes, time_ms: int, current: bytes, joins: bool = False
     ) -> None:
-        """Delete a key; the parameters are as in `put`."""
+        """
+        Delete a key, and move its record to the history.
+
+        @param current: the key's current encoded record.
+        @param joins: whether this change has the same revision as the change before it.
+        """
         if not joins:
             self.revision += 1
         _, previous, _, lease = RECORD.unpack_from(current)
@@ -124,7 +139,10 @@ class Keyspace:
 
 
 def record_after(put: PutKey, before: Record | None, revision: int) -> Record:
-    """The record that `Keyspace.put` makes at `revision` in place of `before`."""
+    """
+    The record that a key has after `put` is applied at `revision`, if the key's record
+    was `before`.
+    """
     value, lease, create, version = put.value, put.lease, revision, 1
     if before is not None:
         create, version = before.create_revision, before.version + 1
@@ -135,5 +153,8 @@ def record_after(put: PutKey, before: Record | None, revision: int) -> Record:
 
 
 def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:
-    """The bounds of a range's current records in the engine."""
+    """
+    The lowest engine key and the exclusive highest engine key of the current records in
+    a key range.
+    """
     return b"k" + keys.low, b"l" if keys.high is None else b"k" + keys.high

@@ -7,14 +7,14 @@ Leases: keys attached to a lease are deleted when it ends.
 ``mt``                                          `LeaseTable.clock_ms`
 =====  =======================================  ==================================
 
-The store does not know the time: each node measures how long ago it applied the last
+The store does not know the time: each member measures how long ago it applied the last
 renewal of a lease, and a leader proposes the end of those that are due
 (`kvdb.node.lease_expiry`).  For members that restart, leaders record how time passes.
 
-Rules: a lease ends only if it was not renewed since that was decided, which the index
-of the entry that renewed it tells, also if it has ended meanwhile and another one was
-granted with the same id; a lease that is ending cannot be renewed, and no key can be
-attached to it; the number of leases is limited.
+Rules: a lease expires only if it has not been renewed since the leader decided to end
+it (the index of the last renewal shows that, also when the id has been reused for a new
+lease); a lease that is ending cannot be renewed, and no key can be attached to it; the
+number of leases is limited.
 """
 
 from __future__ import annotations
@@ -37,12 +37,17 @@ from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
 
 MAX_LEASES: Final = 500_000
-"""Leases at the same time; all are kept in memory, at about 200 bytes each.  The same
-on every member: changing it requires a new format."""
+"""
+The maximum number of leases at one time.  All leases are kept in memory, at about 200
+bytes each.  The limit must be equal on all members, so changing it requires a new store
+format.
+"""
 
 MAX_CLOCK_STEP_MS: Final = 3000
-"""By how much one command advances the clock of leases at most.  The same on every
-member: changing it requires a new format."""
+"""
+The most milliseconds by which one command advances the lease clock.  The limit must be
+equal on all members, so changing it requires a new store format.
+"""
 
 _CLOCK_KEY: Final = b"mt"
 _LEASE: Final = struct.Struct(">QQQB")
@@ -52,10 +57,12 @@ _U64: Final = struct.Struct(">Q")
 @define(slots=True, unsafe_hash=True)
 class Lease:
     """
-    @ivar ttl: seconds that it lasts after each renewal.
-    @ivar renewed_ms: `LeaseTable.clock_ms` when it was granted or renewed last.
-    @ivar renewed_index: of the entry in which it was granted or renewed last.
-    @ivar is_ending: some of its keys are deleted, the others will be.
+    A granted lease: its time to live, and when it was last renewed.
+
+    @ivar ttl: the seconds for which the lease lasts after each renewal.
+    @ivar renewed_ms: `LeaseTable.clock_ms` at the grant or the last renewal.
+    @ivar renewed_index: the index of the entry with the grant or the last renewal.
+    @ivar is_ending: whether some of the lease's keys are deleted, and the rest will be.
     """
 
     id: int
@@ -66,14 +73,14 @@ class Lease:
 
 
 def encode_lease(lease: Lease) -> bytes:
-    """Encode a lease; its id is in the key."""
+    """Encode a lease as the value of an engine record, whose key holds the lease id."""
     return _LEASE.pack(
         lease.ttl, lease.renewed_ms, lease.renewed_index, lease.is_ending
     )
 
 
 def decode_lease(lease_id: int, data: bytes) -> Lease:
-    """Decode a lease."""
+    """Decode the lease `lease_id` from the value of its engine record."""
     ttl, renewed_ms, index, is_ending = _LEASE.unpack(data)
     return Lease(lease_id, ttl, renewed_ms, index, bool(is_ending))
 
@@ -81,10 +88,13 @@ def decode_lease(lease_id: int, data: bytes) -> Lease:
 @define(slots=True, eq=False)
 class LeaseTable:
     """
-    @ivar by_id: all leases.
-    @ivar changed: ids of those granted, renewed or ended since the node last emptied
-        it.
-    @ivar clock_ms: how much time has passed, as far as leaders have recorded it.
+    All leases, kept in memory and written through to the engine.
+
+    @ivar by_id: the leases, by id.
+    @ivar changed: the ids of leases that were granted, renewed or ended since the node
+        last emptied this collection.
+    @ivar clock_ms: the lease clock: the milliseconds that leaders have recorded as
+        elapsed.
     @ivar removed: the number of leases that have ended since the table was loaded.
     """
 
@@ -122,9 +132,9 @@ class LeaseTable:
 
     def grant(self, batch: WriteBatch, command: GrantLease, index: int) -> Outcome:
         """
-        Create a lease.
+        Create a lease, unless its id is in use or there are too many leases.
 
-        @param index: of the entry.
+        @param index: the index of the entry that is being applied.
         """
         if command.lease_id in self.by_id:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.LEASE_EXISTS)
@@ -136,9 +146,10 @@ class LeaseTable:
 
     def renew(self, batch: WriteBatch, lease_id: int, index: int) -> bool:
         """
-        Let a lease last for its whole time again; false if it has ended.
+        Restart a lease's time to live; return False if the lease has ended or is
+        ending.
 
-        @param index: of the entry.
+        @param index: the index of the entry that is being applied.
         """
         lease = self.by_id.get(lease_id)
         if lease is None or lease.is_ending:
@@ -147,25 +158,28 @@ class LeaseTable:
         return True
 
     def advance(self, batch: WriteBatch, milliseconds: int) -> Outcome:
-        """Advance the clock."""
+        """
+        Advance the lease clock by `milliseconds`, but by at most `MAX_CLOCK_STEP_MS`.
+        """
         self.clock_ms += min(milliseconds, MAX_CLOCK_STEP_MS)
         batch.changes[_CLOCK_KEY] = _U64.pack(self.clock_ms)
         return Outcome(OutcomeStatus.DONE)
 
     def ms_since_renewal(self, lease: Lease) -> int:
         """
-        How long ago a lease was renewed, at least, in milliseconds.
+        A lower bound on the milliseconds since a lease was last renewed.
 
-        The step of the clock that followed the renewal may have begun before it.
+        One clock step is subtracted, because the first step after the renewal may
+        include time from before the renewal.
         """
         return max(0, self.clock_ms - lease.renewed_ms - MAX_CLOCK_STEP_MS)
 
     def begin_to_end(self, batch: WriteBatch, lease: Lease) -> None:
-        """Some of its keys are deleted, and more are left."""
+        """Mark a lease as ending: some of its keys are deleted, and more remain."""
         self._put(batch, evolve(lease, is_ending=True))
 
     def remove(self, batch: WriteBatch, lease_id: int) -> None:
-        """Remove a lease without keys."""
+        """Remove a lease whose keys have all been deleted."""
         del self.by_id[lease_id]
         self.removed += 1
         del self._ids[bisect_left(self._ids, lease_id)]
@@ -180,7 +194,10 @@ class LeaseTable:
     # Keys.
 
     def move(self, batch: WriteBatch, key: bytes, before: int, after: int) -> None:
-        """Attach `key` to the lease `after` in place of `before`; 0 for none."""
+        """
+        Detach `key` from the lease `before` and attach it to the lease `after`; the id
+        0 means no lease.
+        """
         if before == after:
             return
         if before:
@@ -200,9 +217,10 @@ class LeaseTable:
 
     def stray(self, engine: Engine, after: bytes) -> Iterator[bytes]:
         """
-        The attachments to leases that do not exist, in order.
+        The engine keys of attachments whose lease does not exist, in order.
 
-        @param after: an attachment, or `b"a"`; only those from there on.
+        @param after: the engine key at which the search starts; `b"a"` for the
+            beginning.
         """
         for name, _ in engine.scan(after, b"b"):
             if _U64.unpack_from(name, 1)[0] not in self.by_id:

@@ -1,11 +1,11 @@
 """
-What one command may store.
+Limits on the size of what one command may store.
 
 Each command becomes an entry of the log, and what it stores becomes records of the
-engine.  Both must fit what carries them: an entry a record of the log and a frame
-between members, an engine record a chunk of a snapshot and of a backup.  The limits
-here are chosen so that they do; tests/store/test_limits.py carries the largest allowed
-form of each command through all of these formats.
+engine.  An entry must fit in a record of the log and in a frame between members, and an
+engine record must fit in a chunk of a snapshot or backup.  The limits here are chosen
+so that they do; tests/store/test_limits.py carries the largest allowed form of each
+command through all of these formats.
 
 Rules:
 
@@ -46,30 +46,39 @@ from kvdb.wal.records import MAX_ENTRY_BYTES
 
 MAX_KEY_BYTES: Final = 8 << 10
 """
-The longest key, and the longest bound of a role's range: a role has up to 1000 ranges
-in one record, and a request line of 16 KiB must have space for the percent-encoded key.
-`--max-key-bytes` is at most this.
+The longest key, and the longest bound of a key range in a role.  `--max-key-bytes`
+cannot exceed this limit.
+
+A role keeps up to 1000 ranges in one engine record, and a request line of 16 KiB must
+have space for the percent-encoded key.
 """
 
 MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
 """
-The longest value, and the most that `--max-request-bytes` may allow in one request.
-The rest of an entry is for the encoding of a transaction with the most operations.
-Every release can carry such an entry, and the record that it stores; but a leader of an
-earlier release may drop a forwarded write with a value over 8 MiB.
+The longest value, and the highest setting of `--max-request-bytes`.
+
+The remaining MiB of an entry is for the encoding of a transaction with the most
+operations.  Every release can carry such an entry and the record that it stores, but a
+leader of an earlier release may drop a forwarded write with a value over 8 MiB.
 """
 
 MAX_NAME_BYTES: Final = 256
-"""The longest name of a user or role: a user has up to 10,000 roles in one record."""
+"""
+The longest name of a user or role.  The names of a user's roles, up to 10,000, must fit
+in one engine record.
+"""
 
 MAX_HASH_BYTES: Final = 1024
-"""The longest hashed secret, or key for tokens."""
+"""The longest hashed secret of a user, and the longest key for signing tokens."""
 
 MAX_MEMBER_BYTES: Final = 16 << 10
-"""The name and all URLs of a member."""
+"""The maximum total size of a member's name, peer URL and client URLs."""
 
 NEVER_TOO_LONG: Final = 256
-"""The size of an encoded command up to which nothing in it can exceed a limit."""
+"""
+An encoded command of at most this many bytes cannot exceed any size limit, so its parts
+need no check.
+"""
 
 APPLIED_LIMITS: Final[Mapping[Reason, tuple[Limit, str]]] = {
     Reason.TOO_MANY_KEYS: (
@@ -92,22 +101,24 @@ APPLIED_LIMITS: Final[Mapping[Reason, tuple[Limit, str]]] = {
         f"{MAX_ALARMS} alarms are active, which is the maximum",
     ),
 }
-"""The limits that are checked only when a command is applied, each with a message for
-users, by the reason of the refusal."""
+"""
+The limits that can be checked only when a command is applied.  Maps the reason of each
+refusal to the limit and a message for users.
+"""
 
 _LENGTH_BYTES: Final = 4
-"""What precedes each command in an entry."""
+"""The size of the length prefix that precedes each command in an entry."""
 
 _Part = tuple[str, int, int]
-"""What is stored, its size, and the limit."""
+"""A part of a command to check: its description for users, its size, and its limit."""
 
 
 def excess_of(command: Command, encoded: bytes) -> str | None:
     """
-    Why a command must not be proposed, as a message for users: something in it is too
-    long.  None if it may be.
+    A message for users that says which part of a command is too long to be proposed;
+    None if the command is within all size limits.
 
-    @param encoded: the same command, as it will be in its entry.
+    @param encoded: the encoding of `command`, as it will appear in its entry.
     """
     if len(encoded) <= NEVER_TOO_LONG:
         return None
@@ -124,38 +135,41 @@ def excess_of(command: Command, encoded: bytes) -> str | None:
 
 
 def _parts(command: Command) -> Iterable[_Part]:
-    """The parts of a command that are stored."""
+    """The parts of a command that the store keeps, each with its size and limit."""
     match command:
         case Put():
             return (
                 ("the key", len(command.key), MAX_KEY_BYTES),
                 ("the value", len(command.value), MAX_STORED_BYTES),
-                _token(command.idempotency_key),
+                _idempotency_key_part(command.idempotency_key),
             )
         case Transaction():
-            return (_token(command.idempotency_key), *_in_transaction(command))
+            return (
+                _idempotency_key_part(command.idempotency_key),
+                *_transaction_parts(command),
+            )
         case ChangeAccounts():
-            return _in_accounts(command)
+            return _account_parts(command)
         case SetMember():
-            return _in_member(command)
+            return _member_parts(command)
     token = getattr(command, "idempotency_key", b"")
-    return (_token(token),) if token else ()
+    return (_idempotency_key_part(token),) if token else ()
 
 
-def _token(key: bytes) -> _Part:
+def _idempotency_key_part(key: bytes) -> _Part:
     return "the idempotency key", len(key), MAX_IDEMPOTENCY_KEY_BYTES
 
 
-def _in_transaction(transaction: Transaction) -> Iterable[_Part]:
+def _transaction_parts(transaction: Transaction) -> Iterable[_Part]:
     for step in (*transaction.success, *transaction.failure):
         if isinstance(step, PutKey):
             yield "a key", len(step.key), MAX_KEY_BYTES
             yield "a value", len(step.value or b""), MAX_STORED_BYTES
         elif isinstance(step, Transaction):
-            yield from _in_transaction(step)
+            yield from _transaction_parts(step)
 
 
-def _in_accounts(command: ChangeAccounts) -> Iterable[_Part]:
+def _account_parts(command: ChangeAccounts) -> Iterable[_Part]:
     yield "the hashed secret", len(command.secret), MAX_HASH_BYTES
     if command.kind in (AccountChange.ADD_USER, AccountChange.ADD_ROLE):
         yield "the name", len(command.name), MAX_NAME_BYTES
@@ -167,6 +181,6 @@ def _in_accounts(command: ChangeAccounts) -> Iterable[_Part]:
         yield "the end of the range", len(high), MAX_KEY_BYTES
 
 
-def _in_member(command: SetMember) -> Iterable[_Part]:
+def _member_parts(command: SetMember) -> Iterable[_Part]:
     texts = (command.url, command.name, *command.client_urls)
     yield "the member's record", len("\0".join(texts).encode()), MAX_MEMBER_BYTES

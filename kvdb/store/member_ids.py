@@ -37,13 +37,19 @@ ID_ROTATION: Final = 32
 """The bits by which the member ids of a new cluster are rotated."""
 
 ROTATION_FORMAT: Final = 4
-"""The first store format that has the record of the rotation."""
+"""The first store format that records the rotation of member ids."""
 
 ROTATE_IDS: Final = RegisterInstance(NO_NODE, ID_ROTATION)
-"""The command that records the rotation on every member."""
+"""
+The command that records on every member that member ids are shown rotated to clients of
+etcd.
+"""
 
 KEEP_IDS: Final = RegisterInstance(NO_NODE, 0)
-"""The command that tells members to expect no rotation.  It changes no record."""
+"""
+The command that makes members show plain, unrotated member ids unless a rotation is
+recorded.  The command changes nothing in the engine.
+"""
 
 _KEY: Final = b"mi"
 _U64: Final = struct.Struct(">Q")
@@ -52,11 +58,11 @@ _U64: Final = struct.Struct(">Q")
 @define(slots=True, eq=False)
 class MemberIdForm:
     """
-    The rotation of member ids, as far as this member knows it.
+    Whether this member shows member ids to clients of etcd plain or bit-rotated.
 
     @ivar recorded: the rotation in the store, in bits; 0 if it has none.
-    @ivar is_pending: whether this member shows rotated ids, and has yet to see the log
-        record that on every member.
+    @ivar is_pending: whether this member shows rotated ids although the log has not yet
+        recorded the rotation on every member.
     """
 
     recorded: int = 0
@@ -64,7 +70,10 @@ class MemberIdForm:
 
     @classmethod
     def load(cls, engine: Engine, store_format: int) -> MemberIdForm:
-        """Load the rotation from the engine of a store of that format."""
+        """
+        Load the rotation of member ids from an engine whose store has the format
+        `store_format`.
+        """
         recorded = int.from_bytes(engine.get(_KEY) or b"", "big")
         # In an earlier format only a founder of release 5ce5d46 can have written the
         # record, so other members may lack it.
@@ -76,7 +85,10 @@ class MemberIdForm:
         return self.recorded or (ID_ROTATION if self.is_pending else 0)
 
     def expect_rotation(self) -> None:
-        """Show rotated ids until the log, or an earlier release, says otherwise."""
+        """
+        Show rotated member ids provisionally, until the log or a member of an earlier
+        release rules the rotation out.
+        """
         self.is_pending = True
 
     def expect_no_rotation(self) -> None:
@@ -87,7 +99,10 @@ class MemberIdForm:
     def apply(
         self, batch: WriteBatch, command: RegisterInstance, store_format: int
     ) -> None:
-        """Apply `ROTATE_IDS` or `KEEP_IDS` to a store of that format."""
+        """
+        Apply `ROTATE_IDS` or `KEEP_IDS` to a store with the format `store_format`, and
+        ignore any other command.
+        """
         if command == KEEP_IDS:
             self.expect_no_rotation()
         elif command == ROTATE_IDS and store_format >= ROTATION_FORMAT:

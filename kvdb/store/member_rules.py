@@ -1,7 +1,7 @@
 """
 Validation of membership changes.
 
-Pure functions, the same on every member, called when a change is applied.  They depend
+Every member calls these pure functions when it applies a change.  They depend
 only on the entry and on the membership at its index.
 
 Rules:
@@ -27,13 +27,16 @@ from kvdb.store.commands import Member, Outcome, OutcomeStatus, Reason, SetMembe
 from kvdb.store.peer_urls import MAX_URL_BYTES, read_url, url_problem
 
 CAUGHT_UP_ENTRIES: Final = 100
-"""How many entries a learner may be behind to become a voter.  The same on every
-member: changing it requires a new form of entry."""
+"""
+The most entries that a learner may lack when it is promoted to a voter.  The limit must
+be equal on all members, so changing it requires a new form of entry.
+"""
 
 TRANSIENT: Final = frozenset({Reason.TOO_FEW_REACHED, Reason.NOT_CAUGHT_UP})
 """
-Reasons that may pass: when the same change is requested again, it is validated again,
-even with the same idempotency key.
+The reasons for refusing a membership change that are temporary.  A change that was
+refused for one of them is validated again on a retry, even with the same idempotency
+key.
 """
 
 
@@ -46,9 +49,10 @@ def refusal(
     conf_state: ConfState,
 ) -> Outcome | None:
     """
-    The outcome that refuses `change`; None if the change is valid.
+    Validate a membership change: return the outcome that refuses it, or None if it is
+    valid.
 
-    @param index: of its entry.
+    @param index: the index of the change's entry.
     @param removed: ids of former members.
     """
     if len(change.changes) != 1 or change.changes[0].node_id != record.member_id:
@@ -64,7 +68,7 @@ def refusal(
         left = voters - {node}
         return None if left == voters else _without_quorum(left, record.judged)
     if kind is ConfChangeType.ADD_LEARNER_NODE:
-        return _addition(record, members, removed)
+        return _addition_refusal(record, members, removed)
     if kind is ConfChangeType.ADD_NODE:
         if node not in conf_state.learners:
             return _refused(Reason.NO_LEARNER)
@@ -92,7 +96,12 @@ def _refused(reason: Reason, number: int = 0) -> Outcome:
 
 
 def _without_quorum(voters: set[int], judged: Judged | None) -> Outcome | None:
-    """Refuse a change after which `voters` could not commit."""
+    """
+    Refuse a membership change if no majority of `voters`, the voters after the change,
+    was reachable; otherwise return None.
+    """
+    # Entries of earlier releases do not record who was reachable.  Those releases
+    # accepted the change, so refusing it here would make members differ.
     if judged is None:
         return None
     if can_commit(voters, judged.reached):
@@ -100,7 +109,7 @@ def _without_quorum(voters: set[int], judged: Judged | None) -> Outcome | None:
     return _refused(Reason.TOO_FEW_REACHED, len(voters.intersection(judged.reached)))
 
 
-def _addition(
+def _addition_refusal(
     record: MemberChange, members: Mapping[int, Member], removed: Collection[int]
 ) -> Outcome | None:
     node, url = record.member_id, record.url
@@ -111,12 +120,18 @@ def _addition(
     if record.judged is not None:
         bad = url_problem(url) is not None
     else:
+        # Earlier releases used Python's URL parser, whose results vary between
+        # versions.  The proposer has run it, so only the portable checks remain.
         bad = len(url) > MAX_URL_BYTES or not url.isascii()
-    return _refused(Reason.BAD_URL) if bad else _taken(node, url, members)
+    return _refused(Reason.BAD_URL) if bad else _url_taken_refusal(node, url, members)
 
 
-def _taken(node: int, url: str, members: Mapping[int, Member]) -> Outcome | None:
-    """Refuse a URL that another member has."""
+def _url_taken_refusal(
+    node: int, url: str, members: Mapping[int, Member]
+) -> Outcome | None:
+    """
+    Refuse `url` if another member has the same host and port; otherwise return None.
+    """
     for member in members.values():
         if member.id != node and read_url(member.url)[1:] == read_url(url)[1:]:
             return _refused(Reason.URL_TAKEN, member.id)
@@ -131,15 +146,16 @@ def update_refusal(command: SetMember, members: Mapping[int, Member]) -> Outcome
         return None
     if url_problem(command.url) is not None:
         return _refused(Reason.BAD_URL)
-    return _taken(command.node_id, command.url, members)
+    return _url_taken_refusal(command.node_id, command.url, members)
 
 
 def explain(outcome: Outcome, node: int = 0, url: str = "") -> str:
     """
-    Why a change of members was refused, as a message for users.  It is never stored.
+    A message for users that says why a membership change was refused.  The message is
+    never stored.
 
     @param node: the member that a membership change concerns.
-    @param url: of a member to be added.
+    @param url: the peer URL of a member that was to be added.
     """
     number = outcome.number
     texts = {

@@ -47,10 +47,13 @@ _U64: Final = struct.Struct(">Q")
 @define(slots=True, eq=False)
 class MemberTable:
     """
-    @ivar by_id: in order of ids; another object after each change of members or URLs.
+    The current and former members, kept in memory and written through to the engine.
+
+    @ivar by_id: the current members, in order of ids.  Each change of members or URLs
+        replaces the dictionary, so callers can detect a change by identity.
     @ivar removed: ids of former members.
-    @ivar former_urls: member ids and URLs that were replaced since the node last
-        emptied it.
+    @ivar former_urls: the (member id, peer URL) tuples of URLs that were replaced since
+        the node last emptied the set.
     @ivar id_form: the form in which clients of etcd see the ids.
     """
 
@@ -62,16 +65,20 @@ class MemberTable:
 
     @property
     def id_rotation(self) -> int:
-        """The bits by which ids are rotated for clients of etcd."""
+        """The number of bits by which member ids are rotated for clients of etcd."""
         return self.id_form.rotation
 
     @classmethod
     def load(cls, engine: Engine, store_format: int) -> MemberTable:
-        """Load the membership from the engine of a store of that format."""
+        """
+        Load the membership from an engine whose store has the format `store_format`.
+        """
         data = engine.get(_CONF_STATE_KEY)
         removed = {_U64.unpack(key[1:])[0] for key, _ in engine.scan(b"r", b"s")}
         members = cls({}, removed, decode_conf_state(data) if data else ConfState())
-        members._set(decode_member(data) for _, data in engine.scan(b"n", b"o"))
+        members._rebuild_by_id(
+            decode_member(data) for _, data in engine.scan(b"n", b"o")
+        )
         members.id_form = MemberIdForm.load(engine, store_format)
         return members
 
@@ -91,7 +98,10 @@ class MemberTable:
     def change(
         self, batch: WriteBatch, kind: ConfChangeType, record: MemberChange
     ) -> None:
-        """Apply a valid change; `set_conf_state` must follow."""
+        """
+        Add or remove the member that a validated membership change names.  The caller
+        must call `set_conf_state` next.
+        """
         node = record.member_id
         if kind is ConfChangeType.REMOVE_NODE:
             del self.by_id[node]
@@ -104,7 +114,10 @@ class MemberTable:
     def register_instance(
         self, batch: WriteBatch, command: RegisterInstance
     ) -> Outcome:
-        """Record a member's data directory."""
+        """
+        Record the instance id of a member's data directory.  The command is refused if
+        another instance id is already recorded for the member.
+        """
         member = self.by_id.get(command.node_id)
         if member is None:
             return Outcome(OutcomeStatus.NOT_FOUND)
@@ -114,9 +127,9 @@ class MemberTable:
         return Outcome(OutcomeStatus.DONE)
 
     def update(self, batch: WriteBatch, command: SetMember) -> Outcome:
-        """Apply a valid change of a member's record."""
+        """Apply a validated `SetMember`, which changes a member's URLs or name."""
         member = self.by_id[command.node_id]
-        self.by_id = dict(self.by_id)  # tells the node that URLs may have changed
+        self.by_id = dict(self.by_id)  # the node detects changes by identity
         changed = evolve(
             member,
             url=command.url or member.url,
@@ -129,16 +142,16 @@ class MemberTable:
         return Outcome(OutcomeStatus.DONE)
 
     def set_conf_state(self, batch: WriteBatch, conf_state: ConfState) -> None:
-        """Set the voters and learners."""
+        """Record which members are voters and which are learners."""
         self.conf_state = conf_state
         batch.changes[_CONF_STATE_KEY] = encode_conf_state(conf_state)
-        self._set(self.by_id.values())
+        self._rebuild_by_id(self.by_id.values())
 
     def _put(self, batch: WriteBatch, member: Member) -> None:
         self.by_id[member.id] = member
         batch.changes[b"n" + _U64.pack(member.id)] = encode_member(member)
 
-    def _set(self, members: Iterable[Member]) -> None:
+    def _rebuild_by_id(self, members: Iterable[Member]) -> None:
         learners = self.conf_state.learners
         self.by_id = {
             member.id: evolve(member, learner=member.id in learners)

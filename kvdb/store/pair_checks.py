@@ -1,9 +1,9 @@
 """
-Whether the records of an engine agree with each other.  `kvdb.store.pair_kinds` says
-which check belongs to which kind.
+The checks with which `kvdbctl fsck` finds engine records that contradict each other.
+`kvdb.store.pair_kinds` says which check belongs to which kind of record.
 
-Rules: a check raises `WrongPair` if a release of kvdb has left the record so, which
-says how to mend it; any other `ValueError` means damage.
+Rules: a check raises `WrongPair`, with a remedy, for a known fault of an earlier
+release of kvdb; any other `ValueError` means damage.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvdb.store.record_codec import RECORD, Event
 _U64: Final = struct.Struct(">Q")
 _CHANGES: Final = (CommandType.PUT, CommandType.DELETE)
 
-_MADE_ANEW: Final = (
+_RESTORE_COMMANDS: Final = (
     "`kvdbctl snapshot save` and `snapshot restore`, or `kvdbctl recover`"
 )
 
@@ -31,9 +31,9 @@ _MADE_ANEW: Final = (
 @frozen(slots=True)
 class Beside:
     """
-    What an engine record is compared with.
+    The rest of the store, against which one engine record is checked.
 
-    @ivar get: the value at another key of the engine, or None.
+    @ivar get: returns the value at an engine key, or None.
     @ivar newest: the revision of the newest change.
     """
 
@@ -43,10 +43,10 @@ class Beside:
 
 class WrongPair(ValueError):
     """
-    A release of kvdb has left an engine record so.
+    An engine record is inconsistent because of a known fault of an earlier release.
 
-    @ivar remedy: what to do.
-    @ivar is_error: whether the data is wrong; otherwise it may be meant so.
+    @ivar remedy: what the operator should do.
+    @ivar is_error: whether the data is certainly wrong; otherwise it may be intended.
     """
 
     def __init__(self, what: str, remedy: str, *, is_error: bool = True) -> None:
@@ -56,7 +56,10 @@ class WrongPair(ValueError):
 
 
 def check_record(found: tuple[bytes, Record], beside: Beside) -> None:
-    """Its revisions exist, and its lease knows the key."""
+    """
+    Check that a key's revisions exist, and that a key with a lease is attached to that
+    lease.
+    """
     key, record = found
     if not 0 < record.create_revision <= record.mod_revision <= beside.newest:
         raise ValueError(
@@ -80,12 +83,14 @@ def check_record(found: tuple[bytes, Record], beside: Beside) -> None:
     raise WrongPair(
         f"a key names lease {record.lease:016x}, but is not attached, and will outlive"
         " it: an earlier release of kvdb restored it",
-        f"{_MADE_ANEW} with this release: they attach it again",
+        f"{_RESTORE_COMMANDS} with this release: they attach it again",
     )
 
 
 def check_lease(lease: Lease, beside: Beside) -> None:
-    """It was granted, and lasts."""
+    """
+    Check that a lease has an id, a time to live, and the index of its last renewal.
+    """
     if not lease.id or not lease.renewed_index or not lease.ttl:
         raise ValueError(
             f"lease {lease.id:016x} of {lease.ttl} s was renewed at index"
@@ -94,7 +99,10 @@ def check_lease(lease: Lease, beside: Beside) -> None:
 
 
 def check_attached(found: tuple[int, bytes], beside: Beside) -> None:
-    """The lease exists, and the key's record names it."""
+    """
+    Check that the lease of an attachment exists, and that the attached key's record
+    names that lease.
+    """
     lease, key = found
     if beside.get(b"l" + _U64.pack(lease)) is None:
         raise ValueError(f"a key is attached to lease {lease:016x}, which is missing")
@@ -104,14 +112,16 @@ def check_attached(found: tuple[int, bytes], beside: Beside) -> None:
 
 
 def check_replaced(found: tuple[int, Record | None], beside: Beside) -> None:
-    """It has the revision that its key says."""
+    """Check that a history record has the mod revision under which it is stored."""
     revision, record = found
     if record is not None and record.mod_revision != revision:
         raise ValueError(f"a record of {record.mod_revision} kept as of {revision}")
 
 
 def check_events(found: tuple[int, Sequence[Event]], beside: Beside) -> None:
-    """They are changes of keys, at revisions that exist."""
+    """
+    Check that an entry's history events are puts and deletes at revisions that exist.
+    """
     last, events = found
     if not events or events[0].joins:
         raise ValueError(f"revision {last} has no first event")
@@ -123,36 +133,38 @@ def check_events(found: tuple[int, Sequence[Event]], beside: Beside) -> None:
 
 
 def check_mark(found: tuple[int, int], beside: Beside) -> None:
-    """Its revision exists."""
+    """Check that a mark of the history's size is not beyond the store's revision."""
     if found[0] > beside.newest:
         raise ValueError("a mark for a revision that does not exist")
 
 
 def check_token(found: tuple[int, bytes], beside: Beside) -> None:
-    """There is an outcome for the idempotency key."""
+    """Check that an outcome is stored for a listed idempotency key."""
     if beside.get(b"i" + found[1]) is None:
         raise ValueError("the outcome is missing")
 
 
 def check_member(found: tuple[int, Member], beside: Beside) -> None:
-    """It is stored under its own id."""
+    """Check that a member's record is stored under the member's own id."""
     if found[0] != found[1].id:
         raise ValueError(f"member {found[1].id} is stored as {found[0]}")
 
 
 def check_user(found: tuple[bytes, UserRecord], beside: Beside) -> None:
-    """Its roles exist."""
+    """Check that every role of a user exists."""
     for role in found[1].roles:
         if role != ROOT and beside.get(b"o" + role) is None:
             raise ValueError("a user has a role that is missing")
 
 
 def check_accounts(state: AccountState, beside: Beside) -> None:
-    """Somebody can manage the accounts."""
+    """
+    Check that a user `root` with the role `root` exists if access control is enabled.
+    """
     root = beside.get(b"u" + ROOT)
     if state.is_enabled and (root is None or ROOT not in decode_user(root).roles):
         raise WrongPair(
             "users and roles are enabled, but there is no user root: an earlier release"
             " of kvdb restored them without users, and nobody can log in",
-            f"{_MADE_ANEW} with this release: the new cluster has them disabled",
+            f"{_RESTORE_COMMANDS} with this release: the new cluster has them disabled",
         )

@@ -1,20 +1,20 @@
 """
-Every kind of engine record in the engine, in one table.
+The table of every kind of record in the engine.
 
-What reads or copies a whole store asks the table, and has no list of its own::
+Code that reads or copies a whole store uses this table, and has no list of its own::
 
     restore, recover --> pairs_taken_over --> the store of a new cluster
     fsck             --> decode, check    --> findings
     dump             --> decode, show     --> lines
     open, install    --> check_kinds      --> "start a later release"
 
-A snapshot, a backup and the digest of a store have all records.
+A snapshot, a backup and the digest of a store include every kind.
 
 Rules:
 
 * each record is of one kind: no prefix begins with another one;
-* a store with an engine record of no kind is of a later release, and is refused:
-  nothing drops what it does not know;
+* a store with a record of an unknown kind comes from a later release, and is refused so
+  that no copy silently drops the record;
 * what a new cluster takes over is a function of the records alone, so all of its
   members begin alike.  It names no member, no index, no clock and no secret of the old
   cluster.
@@ -56,26 +56,34 @@ _U64: Final = struct.Struct(">Q")
 T = TypeVar("T")
 
 Fields = dict[str, Any]
-"""What a dump shows of an engine record.  Bytes are names that clients chose."""
+"""
+The fields that `kvdbctl dump` shows for one engine record.  A value of type bytes is a
+name that a client chose.
+"""
 
 
-def _is_right(found: object, beside: Beside) -> None:
-    """What can be decoded is right."""
+def _check_nothing(found: object, beside: Beside) -> None:
+    """
+    Accept any record: the default check, for kinds that only need to be decodable.
+    """
 
 
 @frozen(slots=True, eq=False)
 class PairKind(Generic[T]):
     """
-    One kind of engine record.
+    One kind of engine record, and how to decode, restore, check and show it.
 
-    @ivar prefix: with which its engine keys begin.
-    @ivar name: what an engine record is.
-    @ivar owner: the module that writes it.
-    @ivar decode: decodes an engine record, without the prefix. @raise ValueError,
-        struct.error: it is damaged.
-    @ivar taken_over: the records that a new cluster gets for one; None: it gets none.
-    @ivar check: compares it with other records. @raise ValueError: it contradicts them.
-    @ivar show: what a dump has of it; None: how many there are, and their bytes.
+    @ivar prefix: the bytes with which the engine keys of this kind begin.
+    @ivar name: what reports call a record of this kind.
+    @ivar owner: the module that writes such records.
+    @ivar decode: decodes an engine key without its prefix, and its value.  Raises
+        ValueError or struct.error if the record is damaged.
+    @ivar taken_over: returns the records that a restored cluster gets in place of one
+        record; None if a restore drops this kind.
+    @ivar check: compares a decoded record with other records, and raises ValueError if
+        it contradicts them.
+    @ivar show: returns the fields that a dump shows; None if a dump shows only the
+        number and size of such records.
     """
 
     prefix: bytes
@@ -83,25 +91,26 @@ class PairKind(Generic[T]):
     owner: str
     decode: Callable[[bytes, bytes], T]
     taken_over: Callable[[bytes, bytes], Iterable[Pair]] | None
-    check: Callable[[T, Beside], None] = _is_right
+    check: Callable[[T, Beside], None] = _check_nothing
     show: Callable[[T, Beside], Fields] | None = None
 
     def scan(self, engine: Engine) -> Iterator[Pair]:
-        """All records of this kind."""
-        return engine.scan(self.prefix, _after(self.prefix))
+        """Yield the key and value of every record of this kind in `engine`."""
+        return engine.scan(self.prefix, _prefix_end(self.prefix))
 
 
 # What a new cluster takes over.
 
 
 def _same(key: bytes, value: bytes) -> Iterable[Pair]:
+    """Copy an engine record to the restored cluster unchanged."""
     return ((key, value),)
 
 
 def _record_and_lease(key: bytes, value: bytes) -> Iterable[Pair]:
     """
-    With the attachment to its lease, which is not taken over by itself: stores that an
-    earlier release has restored lack it.
+    Copy a key's record, and recreate the key's attachment to its lease.  Attachments
+    are not copied, because stores that an earlier release restored lack them.
     """
     lease = RECORD.unpack_from(value)[3]
     if not lease:
@@ -109,15 +118,21 @@ def _record_and_lease(key: bytes, value: bytes) -> Iterable[Pair]:
     return (key, value), (attachment(lease, key[1:]), b"")
 
 
-def _renewed(key: bytes, value: bytes) -> Iterable[Pair]:
-    """As if the first entry had renewed it: it lasts for its whole time again."""
+def _renewed_lease(key: bytes, value: bytes) -> Iterable[Pair]:
+    """
+    Copy a lease as if the new cluster's first entry had renewed it, so that the lease
+    gets its full time to live.
+    """
     lease = decode_lease(0, value)
     renewed = evolve(lease, renewed_ms=0, renewed_index=BOOTSTRAP_INDEX)
     return ((key, encode_lease(renewed)),)
 
 
 def _without_token_key(key: bytes, value: bytes) -> Iterable[Pair]:
-    """Tokens of one cluster are not valid in another one."""
+    """
+    Copy the state of the accounts without the signing key, so that tokens of the old
+    cluster are not valid in the new one.
+    """
     state = decode_accounts(value)
     return ((key, encode_accounts(evolve(state, token_key=b""))),)
 
@@ -162,7 +177,7 @@ def _numbered_key(name: bytes, value: bytes) -> tuple[int, bytes]:
     return _number(name[:8]), name[8:]
 
 
-def _replaced(name: bytes, value: bytes) -> tuple[int, Record | None]:
+def _decode_replaced(name: bytes, value: bytes) -> tuple[int, Record | None]:
     return decode_history_key(name)[1], decode_record(value) if value else None
 
 
@@ -276,7 +291,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         "lease",
         "kvdb.store.leases",
         lambda name, value: decode_lease(_number(name), value),
-        _renewed,
+        _renewed_lease,
         checks.check_lease,
         _show_lease,
     ),
@@ -294,7 +309,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         b"v",
         "replaced record",
         "kvdb.store.history",
-        _replaced,
+        _decode_replaced,
         None,
         checks.check_replaced,
     ),
@@ -316,16 +331,16 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     ),
     RECORDS,
 )
-"""All kinds, in the order of a dump."""
+"""Every kind of engine record, in the order in which `kvdbctl dump` shows them."""
 
 _BY_PREFIX: Final[Mapping[bytes, PairKind[Any]]] = {one.prefix: one for one in KINDS}
 
 
 def kind_of(key: bytes) -> PairKind[Any]:
     """
-    The kind of the record with this engine key.
+    The kind of the record that has the engine key `key`.
 
-    @raise StoreFormatError: there is none, so a later release wrote it.
+    @raise StoreFormatError: the kind is unknown, so a later release wrote the record.
     """
     kind = _BY_PREFIX.get(key[:1]) or _BY_PREFIX.get(key[:2])
     if kind is None:
@@ -336,7 +351,7 @@ def kind_of(key: bytes) -> PairKind[Any]:
     return kind
 
 
-def _after(prefix: bytes) -> bytes:
+def _prefix_end(prefix: bytes) -> bytes:
     """The first key after all that begin with `prefix`."""
     return prefix[:-1] + bytes([prefix[-1] + 1])
 
@@ -346,7 +361,7 @@ def _gaps() -> Iterator[tuple[bytes, bytes]]:
     for prefix in sorted(_BY_PREFIX):
         if low < prefix:
             yield low, prefix
-        low = _after(prefix)
+        low = _prefix_end(prefix)
     yield low, b"\xff"
 
 
@@ -354,7 +369,11 @@ _GAPS: Final = tuple(_gaps())
 
 
 def check_kinds(engine: Engine) -> None:
-    """@raise StoreFormatError: an engine has an engine record of no kind."""
+    """
+    Check that this release knows the kind of every record in `engine`.
+
+    @raise StoreFormatError: a later release wrote a record of an unknown kind.
+    """
     for low, high in _GAPS:
         for key, _ in engine.scan(low, high):
             kind_of(key)
@@ -362,10 +381,11 @@ def check_kinds(engine: Engine) -> None:
 
 def pairs_taken_over(pairs: Iterable[Pair]) -> Iterator[Pair]:
     """
-    What a new cluster begins with if the old one had `records`.
+    Yield the engine records with which a restored cluster starts, given the old
+    cluster's records.
 
-    @raise StoreFormatError: a later release wrote one.
-    @raise ValueError, struct.error: one is damaged.
+    @raise StoreFormatError: a later release wrote one of the records.
+    @raise ValueError, struct.error: one of the records is damaged.
     """
     for key, value in pairs:
         taken_over = kind_of(key).taken_over
@@ -379,7 +399,10 @@ def is_of_accounts(key: bytes) -> bool:
 
 
 def all_taken_over(engine: Engine) -> Iterator[Pair]:
-    """The records of an engine from which those of a new cluster are made, in order."""
+    """
+    Yield the records of `engine` that a restore or recovery uses for the new cluster,
+    in order of keys.
+    """
     for kind in sorted(KINDS, key=lambda one: one.prefix):
         if kind.taken_over is not None:
             yield from kind.scan(engine)

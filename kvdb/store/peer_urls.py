@@ -44,8 +44,9 @@ _TO_LOWER: Final = {ord(u): low for u, low in zip(_UPPER, _LOWER, strict=True)}
 
 def read_url(url: str) -> tuple[str, str, str]:
     """
-    The scheme and the host, in lower case, and the port; each is empty if it is
-    missing.  For an invalid URL the result is arbitrary, but the same on every member.
+    Split a peer URL into its scheme and host, in lower case, and its port.  A missing
+    part is empty.  For an invalid URL the result is arbitrary, but equal on every
+    member.
     """
     scheme, _, rest = url.partition("://")
     for end in "/?#":
@@ -67,7 +68,7 @@ def url_problem(url: str) -> str | None:
         return _not(url)
     scheme, host, port = read_url(url)
     bare = url.translate(_TO_LOWER)
-    if bare not in (made := _made_of(scheme, host, port), made + "/"):
+    if bare not in (made := _join_url(scheme, host, port), made + "/"):
         return _not(url)
     if scheme not in SCHEMES or not host or not port:
         return _not(url)
@@ -78,12 +79,13 @@ def url_problem(url: str) -> str | None:
     return None if why is None else _not(url, why)
 
 
-def _made_of(scheme: str, host: str, port: str) -> str:
+def _join_url(scheme: str, host: str, port: str) -> str:
     bracketed = f"[{host}]" if ":" in host else host
     return f"{scheme}://{bracketed}:{port}"
 
 
 def _not(url: str, why: str = "") -> str:
+    """The message for users that says that `url` is not a peer URL, and `why`."""
     shown = "".join(c if c in _SHOWN else "?" for c in url)
     if why:
         return f'"{shown}" is not a peer URL: {why}'
@@ -130,7 +132,7 @@ def _is_hex_number(label: str) -> bool:
 
 
 def _ipv4(text: str) -> tuple[int, ...] | None:
-    """The four numbers of an IPv4 address."""
+    """Parse an IPv4 address into its four numbers; None if `text` is not one."""
     numbers = [_number(part, 3) for part in text.split(".")]
     found = tuple(n for n in numbers if n is not None and n < 256)
     return found if len(found) == len(numbers) == 4 else None
@@ -171,7 +173,10 @@ def _ipv6_problem(host: str) -> str | None:
 
 
 def _ipv6(text: str) -> tuple[int, ...] | None:
-    """The eight numbers of an IPv6 address (RFC 4291, section 2.2)."""
+    """
+    Parse an IPv6 address (RFC 4291, section 2.2) into its eight 16-bit groups; None if
+    `text` is not one.
+    """
     before, gap, after = text.partition("::")
     left, right = _groups(before, last=not gap), _groups(after, last=True)
     if left is None or right is None:
@@ -184,9 +189,10 @@ def _ipv6(text: str) -> tuple[int, ...] | None:
 
 def _groups(text: str, *, last: bool) -> tuple[int, ...] | None:
     """
-    Some of the numbers of an IPv6 address.
+    Parse the groups on one side of the `::` of an IPv6 address; None if they are
+    invalid.
 
-    @param last: the address ends here, where an IPv4 address is allowed.
+    @param last: whether `text` ends the address, and so may end in an IPv4 address.
     """
     if not text:
         return ()

@@ -1,9 +1,10 @@
 """
-All keys as of one revision, to be read in slices while the store goes on.
+A view of all keys as of one revision, which is read in slices while the store continues
+to change.
 
-A key's record at a revision is its current one, if that is not newer; otherwise the
-newest replaced one that is not.  Both lists are in the order of keys, and are read side
-by side.
+A key's record at a revision is its current one, unless that record is newer than the
+revision.  Otherwise it is the newest replaced record at or before the revision.
+Current and replaced records are both sorted by key, so a scan merges the two.
 
 Rules: what is written after the view was opened is not in it; a view holds files of the
 engine, and must be closed.
@@ -25,18 +26,22 @@ from kvdb.store.record_codec import RECORD
 from kvdb.store.shared_views import Scan, SharedView, SharedViews
 
 _REVISION: Final = struct.Struct(">Q")
-_TOP: Final = 2**64 - 1
+_MAX_REVISION: Final = 2**64 - 1
 
 SKIPPED_ONE_BY_ONE: Final = 8
-"""Newer records of a key that are read one after the other, before the rest of them are
-skipped by a search."""
+"""
+The number of unwanted history records that a scan steps over one at a time before it
+seeks past the rest of the key's records.
+"""
 
 
 @define(slots=True, eq=False, repr=False)
 class RangeView:
     """
-    @ivar revision: the one as of which keys are read.
-    @ivar closed: called once it is closed.
+    One reader's view of all keys as of one revision.  The reader must close the view.
+
+    @ivar revision: the revision as of which keys are read.
+    @ivar closed: a callback that receives the view once it is closed.
     """
 
     revision: int
@@ -47,7 +52,8 @@ class RangeView:
 
     def scan(self, keys: KeyRange) -> Iterator[tuple[bytes, bytes]]:
         """
-        The keys in a range with their records (`RECORD`, then the value), in order.
+        Yield the keys in a range with their encoded records (`RECORD`, then the value),
+        in order.
         """
         shared = self._shared
         while True:
@@ -78,7 +84,9 @@ class RangeView:
         self._views.hold(self._shared)
 
     def close(self) -> None:
-        """Release the engine's files; does nothing the second time."""
+        """
+        Release the view's hold on the engine's files.  A second call does nothing.
+        """
         if not self._is_open:
             return
         self._is_open = False
@@ -114,12 +122,12 @@ class RangeView:
         self, view: View, keys: KeyRange
     ) -> Iterator[tuple[bytes, bytes]]:
         """
-        For each key its newest replaced record up to the revision; empty if it was
-        deleted.
+        Yield each key in the range with its newest history record at or before the
+        view's revision.  The record is empty if the key was deleted.
         """
-        low = history_key(keys.low, _TOP)
-        end = b"w" if keys.high is None else history_key(keys.high, _TOP)
-        newest = _REVISION.pack(_TOP - self.revision)
+        low = history_key(keys.low, _MAX_REVISION)
+        end = b"w" if keys.high is None else history_key(keys.high, _MAX_REVISION)
+        newest = _REVISION.pack(_MAX_REVISION - self.revision)
         done = b""
         while True:
             skipped = 0

@@ -16,14 +16,22 @@ from kvdb.store.command_codec import CommandType
 from kvdb.store.commands import Member, Outcome, OutcomeStatus, Reason, Record
 
 RECORD: Final = struct.Struct(">QQQQ")
-"""Create revision, mod revision, version, lease; the value follows."""
+"""
+The layout of the start of a key's encoded record: create revision, mod revision,
+version and lease id.  The value follows.
+"""
 
 EVENT: Final = struct.Struct(">IBQQ")
-"""Length of the key, operation, the key's previous mod revision, time; the key
-follows."""
+"""
+The layout of the start of an encoded history event: length of the key, operation, the
+key's previous mod revision, and time.  The key follows.
+"""
 
 JOINS: Final = 0x80
-"""Added to an event's operation: it has the revision of the event before it."""
+"""
+The flag in an event's operation byte that says that the event has the same revision as
+the event before it.
+"""
 
 _PUT: Final = CommandType.PUT
 _OUTCOME: Final = struct.Struct(">BQ8s")
@@ -35,7 +43,7 @@ _CONF_STATE: Final = struct.Struct(">BHHHH")
 
 
 def encode_record(record: Record) -> bytes:
-    """Encode a key's record."""
+    """Encode a key's revisions, version, lease and value for the engine."""
     return (
         RECORD.pack(
             record.create_revision, record.mod_revision, record.version, record.lease
@@ -45,7 +53,9 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_record(data: bytes) -> Record:
-    """Decode a key's record."""
+    """
+    Decode a key's revisions, version, lease and value from their form in the engine.
+    """
     create, mod, version, lease = RECORD.unpack_from(data)
     return Record(data[RECORD.size :], create, mod, version, lease)
 
@@ -53,10 +63,10 @@ def decode_record(data: bytes) -> Record:
 @frozen(slots=True)
 class Event:
     """
-    One change of one key.
+    One put or delete of one key, as the history records it.
 
-    @ivar previous: the key's mod_revision before it; 0 if it was absent.
-    @ivar joins: whether it has the revision of the event before it.
+    @ivar previous: the key's mod_revision before the change; 0 if the key was absent.
+    @ivar joins: whether this event has the same revision as the event before it.
     """
 
     operation: CommandType
@@ -75,7 +85,7 @@ def encode_event(event: Event) -> bytes:
 
 def decode_events(data: bytes) -> list[Event]:
     """
-    Decode consecutive events.
+    Decode the concatenated history events of one log entry.
 
     @raise ValueError: the data is truncated.
     """
@@ -103,18 +113,21 @@ def encode_outcome(outcome: Outcome, fingerprint: bytes) -> bytes:
         return fixed + struct.pack(f">{len(outcome.results)}I", *outcome.results)
     if outcome.status is not OutcomeStatus.REFUSED:
         return fixed
-    # Decimal, for earlier releases, which read a text here.
+    # Earlier releases read a text here, so the numbers are written in decimal.
     return fixed + b"%d %d" % (outcome.reason, outcome.number)
 
 
 def decode_outcome(data: bytes) -> tuple[Outcome, bytes]:
-    """Decode an outcome and the fingerprint of its request."""
+    """
+    Decode an outcome that was stored for retries, and the fingerprint of its request.
+    """
     status, revision, fingerprint = _OUTCOME.unpack_from(data)
     reason, number = Reason.NOT_KEPT, 0
     rest = data[_OUTCOME.size :]
     if status == OutcomeStatus.DONE:
         results = struct.unpack(f">{len(rest) // 4}I", rest)
         return Outcome(OutcomeStatus.DONE, revision, results=results), fingerprint
+    # Earlier releases stored the reason as a message, which decodes as `NOT_KEPT`.
     words = rest.split(b" ")
     if len(words) == 2 and all(map(_is_number, words)):
         reason = _REASONS.get(int(words[0]), Reason.NOT_KEPT)
@@ -127,7 +140,10 @@ def _is_number(word: bytes) -> bool:
 
 
 def encode_member(member: Member) -> bytes:
-    """Encode a member; the membership records whether it is a learner."""
+    """
+    Encode a member for the engine.  Whether the member is a learner is stored
+    separately, by `encode_conf_state`.
+    """
     texts = member.url
     if member.name or member.client_urls:
         texts = "\0".join((texts, member.name, *member.client_urls))
@@ -135,7 +151,7 @@ def encode_member(member: Member) -> bytes:
 
 
 def decode_member(data: bytes) -> Member:
-    """Decode a member."""
+    """Decode a member's id, instance id, URLs and name from its engine record."""
     node, instance = _MEMBER.unpack_from(data)
     url, *texts = data[_MEMBER.size :].decode().split("\0")
     if not texts:  # it has not started since it was added
@@ -144,7 +160,7 @@ def decode_member(data: bytes) -> Member:
 
 
 def encode_conf_state(state: ConfState) -> bytes:
-    """Encode the membership."""
+    """Encode the ids of the voters and learners for the engine."""
     groups = (
         state.voters,
         state.learners,
@@ -157,7 +173,7 @@ def encode_conf_state(state: ConfState) -> bytes:
 
 
 def decode_conf_state(data: bytes) -> ConfState:
-    """Decode the membership."""
+    """Decode the ids of the voters and learners from their engine record."""
     auto_leave, *counts = _CONF_STATE.unpack_from(data)
     offset = _CONF_STATE.size
     groups: list[tuple[int, ...]] = []

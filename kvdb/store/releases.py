@@ -1,9 +1,9 @@
 """
-Since when members know each command, each form of one, and each format.
+The first version that supports each command, each form of a command, and each format.
 
-Releases are told apart by the highest version of the peer protocol that they speak,
-which is in the first message between two members: their names may be the same.  The
-numbers below are those versions::
+Two releases may have the same name, so they are distinguished by the highest version of
+the peer protocol that they speak, which is in the first message between two members.
+The numbers below are those versions::
 
     1, 2   before release 0.1.0
     3      release 0.1.0
@@ -11,8 +11,8 @@ numbers below are those versions::
     5      release 0.2.0: revisions that are advanced
     6      many leases renewed together, longer compares
 
-A member stops at a command that it does not know, and cannot open a later format.  So
-a command is proposed, and a format used, only once all members know it
+A member stops at a command that it does not know, and cannot open a later format.  So a
+command is proposed, and a format used, only once all members know it
 (`kvdb.node.capabilities`).  The store records that by its own format: it has the lowest
 one that can hold what was applied, so the first command of a version raises it on every
 member, at the same entry.
@@ -22,8 +22,8 @@ Rules:
 * what entries, stores, logs and peers may contain has a row here;
 * a row never changes once it is released;
 * a version that adds commands adds a format of the store, and members propose one of
-  these commands as soon as they can: then it is known for good that all have them, also
-  while a member is down.
+  these commands as soon as they can: the store's format then proves that all members
+  support the version, even while a member is down.
 """
 
 from __future__ import annotations
@@ -60,8 +60,10 @@ from kvdb.store.transaction import (
 )
 
 MIN_VERSION: Final = 1
+"""The oldest version of the peer protocol that this release speaks."""
+
 MAX_VERSION: Final = 6
-"""The versions of the peer protocol that this release speaks."""
+"""The newest version of the peer protocol that this release speaks."""
 
 COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
     Put: 1,
@@ -79,9 +81,13 @@ COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
     AdvanceRevision: 5,
     RenewLeases: 6,
 }
+"""The first protocol version whose members can apply each kind of command."""
 
 NEWEST: Final = RenewLeases(())
-"""A command of the newest version that changes nothing but the store's format."""
+"""
+A command of the newest protocol version whose only effect is to raise the store's
+format.
+"""
 
 OPERATIONS: Final[Mapping[type[Operation], int]] = {
     PutKey: 4,
@@ -89,7 +95,9 @@ OPERATIONS: Final[Mapping[type[Operation], int]] = {
     ReadAt: 4,
     Transaction: 4,
 }
-"""The operations of a transaction."""
+"""
+The first protocol version whose members can apply each operation of a transaction.
+"""
 
 KIND_VERSIONS: Final[Mapping[type[IntEnum], Mapping[int, int]]] = {
     ConditionKind: {
@@ -131,35 +139,54 @@ KIND_VERSIONS: Final[Mapping[type[IntEnum], Mapping[int, int]]] = {
         KeyRight.READ_WRITE: 4,
     },
 }
-"""What parts of commands are distinguished by a number."""
+"""
+The first protocol version that supports each value of the enumerations in commands.
+"""
 
 LEASED_PUT: Final = 4
-"""A `Put` with a lease.  Earlier releases store its id, and know no leases."""
+"""
+The first protocol version that supports a `Put` with a lease.  Earlier releases would
+store the lease id, but have no leases.
+"""
 
 STRICT_COMPACTION: Final = 4
-"""A `Compact` is refused if its revision is compacted or in the future.  Earlier
-releases then compact up to the newest revision, or do nothing."""
+"""
+The first protocol version that refuses a `Compact` whose revision is compacted or in
+the future.  Earlier releases do nothing in the first case, and compact up to the newest
+revision in the second.
+"""
 
 LONG_COMPARES: Final = 6
-"""Compares may read `MAX_COMPARED_KEYS`, not only `FORMER_COMPARED_KEYS`."""
+"""
+The first protocol version in which a transaction's compares may read
+`MAX_COMPARED_KEYS` keys instead of `FORMER_COMPARED_KEYS`.
+"""
 
 ALARM_STOPS_GRANTS: Final = 6
-"""A `GrantLease` is refused while an alarm is active."""
+"""The first protocol version that refuses a `GrantLease` while an alarm is active."""
 
 REPORT_VERSION: Final = 2
-"""Members send reports."""
+"""
+The first protocol version in which members send each other reports of their state.
+"""
 
 STARTS_VERSION: Final = 3
-"""A HELLO contains the starts of its sender's data directory."""
+"""
+The first protocol version in which a HELLO lists the recent starts of its sender's data
+directory.
+"""
 
 JUDGED_VERSION: Final = 3
 """
-Membership entries record what they were validated on, and the hashes in reports leave
-out why something was refused.
+The first protocol version in which membership entries record the facts for their
+validation, and the hashes in reports leave out the reasons of refusals.
 """
 
 STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6}
-"""Formats of the store, and so of snapshots and backups, which contain one."""
+"""
+The first protocol version that can open each store format.  Snapshots and backups
+contain a store, so the table also applies to them.
+"""
 
 FOUNDING_FORMAT: Final = 3
 """The store format in which a new cluster of several members starts.  Each founder
@@ -167,8 +194,10 @@ creates that state by itself, perhaps with another release, so it must stay exac
 release 0.2.0 creates: whatever is newer must come through the log."""
 
 FOUNDING_VERSION: Final = 4
-"""The first version whose founders start at revision 1.  Earlier ones start at 0, and
-would give every write another revision."""
+"""
+The first protocol version in which a new cluster starts at revision 1.  Founders of
+earlier versions start at 0, and would give every write a different revision.
+"""
 
 RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
     1: frozenset({b"k", b"v", b"h", b"b", b"i", b"j", b"n", b"r", b"mc", b"ms"}),
@@ -180,14 +209,20 @@ RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
 release 5ce5d46 wrote ``mi`` in format 3, and such stores still open."""
 
 SNAPSHOT_FORMATS: Final[Mapping[int, int]] = {1: 1}
+"""The first protocol version that can read each format of a snapshot's chunks."""
+
 BACKUP_FORMATS: Final[Mapping[int, int]] = {1: 1}
-"""Formats of what is around the store there."""
+"""
+The first protocol version that can read each format of a backup file's header and
+framing.
+"""
 
 LOG_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 3}
+"""The first protocol version that can open each format of the write-ahead log."""
 
 
 def since(command: Command) -> int:
-    """The first version whose members can apply `command`."""
+    """The first protocol version whose members can apply `command`."""
     return max(_versions(command))
 
 
@@ -220,5 +255,7 @@ def _since_kind(kind: IntEnum) -> int:
 
 
 def newest_format(formats: Mapping[int, int], version: int) -> int:
-    """The newest of `formats` that members of `version` know."""
+    """
+    The newest format in the table `formats` that members of protocol `version` support.
+    """
     return max(number for number, since_ in formats.items() if since_ <= version)

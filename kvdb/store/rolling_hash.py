@@ -7,8 +7,8 @@ outcomes.  All replicas must have the same hash at the same index, however the e
 were batched.  If the memory, the disk or the release of a replica has corrupted its
 state, its hash differs as soon as a command touches the corrupted part.
 
-Rules: only a complete window has a hash: one in which a node started or received a
-snapshot is skipped; nothing of it is on disk.
+Rules: only a complete window has a hash, so a window in which the member started or
+received a snapshot is skipped; hashes are not stored on disk.
 """
 
 from __future__ import annotations
@@ -19,10 +19,16 @@ from typing import Final
 from attrs import define, field
 
 WINDOW_ENTRIES: Final = 256
-"""Entries in a window, which ends at each index that is a multiple of this."""
+"""
+The number of log entries that one hash covers.  A window ends at each index that is a
+multiple of this number.
+"""
 
 MAX_WINDOWS: Final = 64
-"""Number of hashes kept, the newest ones."""
+"""
+The number of recent window hashes that a member keeps for comparison with other
+members.
+"""
 
 HASH_BYTES: Final = 8
 
@@ -34,7 +40,11 @@ def _new() -> blake2b:
 @define(slots=True, eq=False)
 class RollingHash:
     """
-    @ivar hashes: of complete windows, by their last index, oldest first.
+    Hashes the results of applied entries in fixed windows, so that members can detect
+    that their states have diverged.
+
+    @ivar hashes: the hashes of complete windows, by each window's last index, oldest
+        first.
     """
 
     hashes: dict[int, int] = field(factory=dict)
@@ -42,17 +52,22 @@ class RollingHash:
     _is_whole: bool = False
 
     def begin(self, applied_index: int) -> None:
-        """Start from the state at `applied_index`, wherever it came from."""
+        """Forget all hashes, and start hashing with the entry after `applied_index`."""
         self.hashes.clear()
         self._hash = _new()
         self._is_whole = applied_index % WINDOW_ENTRIES == 0
 
     def fold(self, data: bytes) -> None:
-        """Add a result to the hash."""
+        """
+        Add the result of a command, such as a new record, to the current window's hash.
+        """
         self._hash.update(data)
 
     def ended(self, index: int) -> None:
-        """Record that the entry at `index` is applied."""
+        """
+        Record that the entry at `index` is applied, and finish the current window if
+        the entry is its last.
+        """
         if index % WINDOW_ENTRIES:
             return
         if self._is_whole:

@@ -23,11 +23,17 @@ from kvdb.store.errors import Unavailable
 from kvdb.telemetry.limits import Limit
 
 MAX_HELD_VIEWS: Final = 256
-"""Views that slow readers may hold.  Readers that share a view count once."""
+"""
+The maximum number of engine views that slow readers may keep open.  A view that several
+readers share counts once.
+"""
 
 REOPENED_FROM: Final = 32
-"""Number of views from which the newest one is reopened.  Below it, a new revision gets
-a new view, which spares the earlier readers a scan of the history."""
+"""
+The number of open views from which the newest view is reopened for a new revision.
+With fewer views, a new revision gets a new view, which spares the earlier readers a
+scan of the history.
+"""
 
 Scan = Generator[Pair, None, None]
 
@@ -60,13 +66,17 @@ class SharedView:
             self.scan = None
 
     def reopen(self, revision: int) -> None:
-        """Move on to the engine's present content, which is that of `revision`."""
+        """
+        Point this view at the engine's present content, whose revision is `revision`.
+        """
         self.close()
         self.current, self.replaced = self.engine.open_view(), self.engine.open_view()
         self.revision = revision
 
     def close(self) -> None:
-        """Release the engine's files."""
+        """
+        Close the engine views, so that the engine can delete the files that they use.
+        """
         self.interrupt_scan()
         self.current.close()
         self.replaced.close()
@@ -74,7 +84,7 @@ class SharedView:
 
 @define(slots=True, eq=False, repr=False)
 class SharedViews:
-    """The open views of a store."""
+    """The open engine views of a store, which reads of ranges share."""
 
     _open: set[SharedView] = field(factory=set)
     _held: set[SharedView] = field(factory=set)
@@ -85,7 +95,7 @@ class SharedViews:
 
     def acquire(self, engine: Engine, newest: int, swept: int, read: int) -> SharedView:
         """
-        A view for one more reader, which must `release` it.
+        Return a view for one more reader, who must pass the view to `release` later.
 
         @param newest: the store's revision.
         @param swept: the revision up to which the engine's history has been removed.
@@ -124,7 +134,9 @@ class SharedViews:
         self._held.add(view)
 
     def release(self, view: SharedView) -> None:
-        """A reader has finished; the last one closes the view."""
+        """
+        Record that a reader has finished with `view`; the last reader closes the view.
+        """
         view.readers -= 1
         if not view.readers:
             view.close()

@@ -1,5 +1,5 @@
 """
-A store as a stream of chunks, and a store built from one.
+Snapshots: turns a store into a stream of chunks, and builds a store from such a stream.
 
 The first chunk is a header, the next ones have records of the engine, and the last one
 has their number and their checksum::
@@ -28,14 +28,18 @@ from kvdb.raft.messages import ConfState
 from kvdb.store.engine.base import Engine, Engines, Pair, View
 
 CHUNK_BYTES: Final = 256 << 10
-"""The size of a chunk, unless a longer record requires more."""
+"""
+The usual size of a snapshot's chunks.  A chunk is larger if one engine record needs it.
+"""
 
 MAX_PAIR_BYTES: Final = 65 << 18
 """
-The longest record in a chunk of type PAIRS, with its lengths: members accept one after
-almost `CHUNK_BYTES` of others.  No command stores a longer one (`kvdb.store.limits`),
-but those of earlier releases did.  It is sent in pieces, which these releases cannot
-read; nor could they read a chunk of that length.
+The longest engine record, with its length fields, that a snapshot sends in one chunk.
+Members accept such a record after almost `CHUNK_BYTES` of other records.
+
+No command stores a longer record (`kvdb.store.limits`), but commands of earlier
+releases did.  A longer record is sent in pieces.  Those releases cannot read pieces,
+but could not read so long a chunk either.
 """
 
 SNAPSHOT_MAGIC: Final = b"kvdbsnap"
@@ -55,7 +59,7 @@ class BadSnapshot(Exception):
 
 @frozen(slots=True, eq=False)
 class StoreSnapshot:
-    """A store at one point in time."""
+    """The content of a store at one applied index, which can be streamed in chunks."""
 
     _view: View
     index: int
@@ -64,9 +68,9 @@ class StoreSnapshot:
 
     def chunks(self, chunk_bytes: int | None = None) -> Iterator[bytes]:
         """
-        Generate the stream; each chunk is made on demand.
+        Generate the snapshot's chunks; each is created on demand.
 
-        @param chunk_bytes: their size, instead of `CHUNK_BYTES`.
+        @param chunk_bytes: the size of a chunk; by default `CHUNK_BYTES`.
         """
         chunk_bytes = CHUNK_BYTES if chunk_bytes is None else chunk_bytes
         yield _HEADER.pack(
@@ -80,7 +84,10 @@ class StoreSnapshot:
         yield _TRAILER.pack(_IS_TRAILER, count, checksum)
 
     def _parts(self, chunk_bytes: int) -> Iterator[tuple[int, int, bytes]]:
-        """The chunks between header and trailer: type, number of records, and data."""
+        """
+        Yield the type, the number of records, and the data of each chunk between the
+        header and the trailer.
+        """
         parts: list[bytes] = []
         size = count = 0
         for key, value in self._view.scan(b"", _END):
@@ -102,18 +109,19 @@ class StoreSnapshot:
             yield _IS_PAIRS, count, b"".join(parts)
 
     def close(self) -> None:
-        """Release the snapshot."""
+        """Close the snapshot's engine view, so that the engine can delete old files."""
         self._view.close()
 
 
 @define(slots=True, eq=False)
 class SnapshotReader:
     """
-    Decodes the records in a stream of chunks.
+    Decodes and validates the engine records in a snapshot's stream of chunks.
 
-    @ivar index: the last entry that the snapshot includes, of term `term`; from its
+    @ivar index: the index of the last entry that the snapshot includes, from its
         header.
-    @ivar whole: the trailer was received, and everything was valid.
+    @ivar whole: whether the trailer was received, and everything was valid.
+    @ivar term: the term of that entry.
     """
 
     index: int = 0
@@ -122,11 +130,12 @@ class SnapshotReader:
     _started: bool = False
     _count: int = 0
     _checksum: int = 0
-    _pieces: bytearray = field(factory=bytearray)  # of a pair that is not complete
+    _pieces: bytearray = field(factory=bytearray)  # of an incomplete long record
 
     def decode(self, chunk: bytes) -> list[Pair]:
         """
-        Decode the records in the next chunk.
+        Decode the snapshot's next chunk, and return the engine records that it
+        completes.
 
         @raise BadSnapshot: the chunk is invalid.
         """
@@ -204,7 +213,9 @@ class SnapshotReader:
 
 @define(slots=True, eq=False)
 class SnapshotReceiver:
-    """A store that is being received, beside the one in use."""
+    """
+    Writes an incoming snapshot into a new engine, beside the engine that is in use.
+    """
 
     _engines: Engines
     _engine: Engine | None
@@ -212,7 +223,7 @@ class SnapshotReceiver:
 
     def write(self, chunk: bytes) -> None:
         """
-        Add the next chunk.
+        Decode the snapshot's next chunk, and write its records to the new engine.
 
         @raise BadSnapshot: the chunk is invalid.
         """
@@ -224,7 +235,7 @@ class SnapshotReceiver:
 
     @property
     def engine(self) -> Engine:
-        """The engine that is written to."""
+        """The new engine into which the snapshot is being written."""
         assert self._engine is not None, "a snapshot was taken, or aborted"
         return self._engine
 
@@ -241,19 +252,26 @@ class SnapshotReceiver:
 
     @property
     def finished(self) -> Engine:
-        """The finished engine, until it is taken."""
+        """
+        The engine with the completely received snapshot; available until `hand_over`.
+        """
         assert self._engine is not None, "a snapshot was taken twice, or aborted"
         assert self._reader.whole, "an incomplete snapshot was taken"
         return self._engine
 
     def hand_over(self) -> Engine:
-        """Hand over the finished engine."""
+        """
+        Return the engine with the complete snapshot and give up its ownership, so that
+        `abort` no longer removes it.
+        """
         engine = self.finished
         self._engine = None
         return engine
 
     def abort(self) -> None:
-        """Discard what was received."""
+        """
+        Remove the engine with the partly received snapshot, unless it was handed over.
+        """
         if self._engine is not None:
             self._engines.discard(self._engine)
             self._engine = None

@@ -1,8 +1,9 @@
 """
-The reading half of the store: current records, past ones, and the changes.
+The reading half of the store: current records, past records, and events.
 
-Rules: nothing here changes the store; what is compacted is never returned, except for
-what was read before in the same turn of the reactor (`before`, `just_applied`).
+Rules: nothing here changes the store; compacted history is never returned, except to
+callers that read about entries applied in the same turn of the reactor (`before`,
+`just_applied`).
 """
 
 from __future__ import annotations
@@ -33,20 +34,23 @@ from kvdb.store.transactor import transact
 from kvdb.telemetry.limits import Limit
 
 MAX_OPEN_RANGES: Final = 65_536
-"""Reads of ranges in flight, from which on further ones are refused.  They share the
-engine's views (`kvdb.store.shared_views`), so each needs little memory."""
+"""
+The maximum number of range reads in flight; further reads are refused.  The reads share
+the engine's views (`kvdb.store.shared_views`), so each needs little memory.
+"""
 
 
 @define(slots=True, eq=False, kw_only=True)
 class StoreReads:
     """
-    The part of `Store` that reads.
+    The base class of `Store`, with the methods that read keys and their history.
 
-    @ivar format_version: of the content.
+    @ivar format_version: the store format of the engine's content.
     @ivar leases: the granted leases.
-    @ivar alarms: those activated by clients.
+    @ivar alarms: the alarms that clients have activated.
     @ivar accounts: users and roles.
-    @ivar accounts_changed: called after each change of these, once it can be read.
+    @ivar accounts_changed: called after each change of users or roles, once the change
+        can be read.
     """
 
     format_version: int = 1
@@ -63,30 +67,35 @@ class StoreReads:
 
     @property
     def id_rotation(self) -> int:
-        """See `MemberTable`."""
+        """The number of bits by which member ids are rotated for clients of etcd."""
         return self._members.id_rotation
 
     @property
     def known_version(self) -> int:
         """
-        The version of the peer protocol that all members are recorded to speak; see
-        `kvdb.store.releases`.
+        The peer protocol version that all members are known to support, as the store's
+        format records it (`kvdb.store.releases`).
         """
         return STORE_FORMATS[self.format_version]
 
     @property
     def engine(self) -> Engine:
-        """The current engine."""
+        """
+        The engine that holds the store's data.  Installing a snapshot replaces it.
+        """
         return self._batch.engine
 
     @property
     def revision(self) -> int:
-        """The revision of the newest change."""
+        """The store's revision, which is that of the newest change to any key."""
         return self._keys.revision
 
     @property
     def compacted_revision(self) -> int:
-        """History before it is discarded."""
+        """
+        The oldest revision that can be read; compaction has discarded all earlier
+        history.
+        """
         return self._history.compacted
 
     @property
@@ -96,7 +105,7 @@ class StoreReads:
 
     def get(self, key: bytes, revision: int | None = None) -> Record | None:
         """
-        A key's record, now or as of a revision.
+        A key's record, now or as of `revision`; None if the key does not exist then.
 
         @raise CompactedRevision: that revision has been compacted.
         @raise ValueError: `revision` is in the future.
@@ -108,11 +117,17 @@ class StoreReads:
         return self.written(key, revision)
 
     def encoded(self, key: bytes) -> bytes | None:
-        """A key's current record: `RECORD`, then the value."""
+        """
+        A key's current record in its encoded form (`RECORD`, then the value); None if
+        the key does not exist.
+        """
         return self._keys.current(b"k" + key)
 
     def written(self, key: bytes, revision: int) -> Record | None:
-        """The record that `key` had after a change that `events` gave."""
+        """
+        The record that `key` had at `revision`, without a check for compaction.  The
+        revision must be one that `events` has just yielded.
+        """
         data = self._keys.current(b"k" + key)
         if data is not None and RECORD.unpack_from(data)[1] <= revision:
             return decode_record(data)
@@ -120,8 +135,8 @@ class StoreReads:
 
     def last_change(self, key: bytes, before: int | None = None) -> KeyChange | None:
         """
-        The newest change of a key, or the newest one before a revision; None if there
-        is none, or if it was compacted.
+        The newest change of a key, or its newest change before the revision `before`;
+        None if there is no such change, or if it was compacted.
         """
         before = self.revision + 1 if before is None else before
         if before <= self.compacted_revision:
@@ -148,8 +163,8 @@ class StoreReads:
 
     def count_keys(self) -> int | None:
         """
-        The number of keys; None if they are still being counted.  The first call begins
-        to count, and `continue_count` continues.
+        The number of keys in the store; None while they are still being counted.  Each
+        call counts one more slice of keys, as `continue_count` does.
         """
         count = self._keys.count
         try:
@@ -178,13 +193,16 @@ class StoreReads:
 
     def before(self, key: bytes, revision: int) -> Record | None:
         """
-        The record that `key` had before the change at `revision`, which was just
-        applied: the history may be discarded after this turn of the reactor.
+        The record that `key` had before the change at `revision`.  The change must have
+        been applied in this turn of the reactor, because the history may be removed
+        afterwards.
         """
         return self._history.record_at(self._batch, key, revision - 1)
 
     def evaluate(self, transaction: Transaction) -> Outcome:
-        """The outcome that a transaction without changes has now."""
+        """
+        Evaluate a read-only transaction against the current state, without a log entry.
+        """
         return transact(self._keys, transaction, None, self.known_version)
 
     @property
@@ -199,14 +217,20 @@ class StoreReads:
         return list(islice(self.leases.keys_of(self._batch, lease_id, after), limit))
 
     def range(self, keys: KeyRange, limit: int) -> Iterator[tuple[bytes, Record]]:
-        """Up to `limit` current records in a range, by key; to be read in this turn."""
+        """
+        Yield up to `limit` keys of a range with their current records, in order.  The
+        caller must finish iterating in this turn of the reactor.
+        """
         for count, (key, data) in enumerate(self._keys.scan(keys)):
             if count >= limit:
                 return
             yield key, decode_record(data)
 
     def few(self, keys: KeyRange, most: int, max_bytes: int) -> list[Pair] | None:
-        """The keys of a range with their encoded records, unless they are more."""
+        """
+        The keys of a small range with their encoded records; None if the range has more
+        than `most` keys or more than `max_bytes` of records.
+        """
         found = []
         for name, record in islice(self.engine.scan(*bounds_of(keys)), most + 1):
             found.append((name[1:], record))
@@ -217,11 +241,12 @@ class StoreReads:
 
     def open_range(self, revision: int | None = None) -> RangeView:
         """
-        All keys as they are now or were at `revision`, to be read in slices.
+        Open a view of all keys as they are now, or were at `revision`, to be read in
+        slices.
 
         @raise CompactedRevision: that revision has been compacted.
         @raise ValueError: `revision` is in the future.
-        @raise Unavailable: too many are open.
+        @raise Unavailable: too many range reads are in flight.
         """
         if revision is not None:
             self._check_revision(revision)
@@ -230,10 +255,10 @@ class StoreReads:
 
     def admit_range(self) -> None:
         """
-        Check that another range may be read.  A request that reads one after its commit
-        calls this before it is proposed.
+        Check that another range read may start.  A request that reads a range after its
+        commit calls this method before it is proposed.
 
-        @raise Unavailable: too many are open.
+        @raise Unavailable: too many range reads are in flight.
         """
         if len(self.open_ranges) >= MAX_OPEN_RANGES:
             raise Unavailable(
@@ -244,8 +269,9 @@ class StoreReads:
 
     def open_range_before(self, revision: int) -> RangeView:
         """
-        All keys as they were before the change at `revision`; see `before`.  No limit
-        applies, because the request may have committed: see `admit_range`.
+        Open a view of all keys as they were before the change at `revision`, which was
+        applied in this turn of the reactor.  No limit is checked, because the request
+        may have committed; callers use `admit_range` beforehand.
         """
         views, read = self.shared_views, revision - 1
         shared = views.acquire(self.engine, self.revision, self._history.swept, read)
@@ -257,14 +283,17 @@ class StoreReads:
         self, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        The revisions above `after`, in order, each with its changes.
+        Yield each revision above `after` with its events, in order.
 
-        @param just_applied: `after` was the newest revision before this turn of the
-            reactor, in which entries were applied that may have compacted it.
-        @raise CompactedRevision: some of them have been compacted.
+        @param just_applied: whether `after` was the newest revision before this turn of
+            the reactor.  Events that were applied and compacted within the turn are
+            then included.
+        @raise CompactedRevision: some of the requested revisions have been compacted.
         """
         return self._history.events(self._batch, after, just_applied=just_applied)
 
     def replaced(self, event: Event) -> Record | None:
-        """The record that an event of `events` replaced, if there was one."""
+        """
+        The record that a history event replaced; None if the key did not exist before.
+        """
         return self._history.replaced(self._batch, event)

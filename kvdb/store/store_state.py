@@ -1,6 +1,6 @@
 """
-What the engine keeps of the store as a whole, in one record: how far it got, and the
-counters that belong to no single kind of engine record.
+The engine record that describes the store as a whole: its format, its applied index,
+and the counters that belong to no other kind of record.
 
 ======  ======================================================================
 ``ms``  format version, then the numbers in docs/internals/store-format.md
@@ -15,12 +15,16 @@ from typing import Final
 STATE_KEY: Final = b"ms"
 
 STORE_FORMAT: Final = 4
-"""Version 1 has no events that share a revision, no leases, users and alarms, and no
-names of members.  Version 2 has no revisions that were skipped.  Version 3 has lower
-limits for compares."""
+"""
+The newest store format that this release reads and writes.
+
+Format 2 added events that share a revision, leases, users, alarms and the names of
+members.  Format 3 added skipped revisions.  Format 4 raised the limits for compares,
+and added the record of the rotation of member ids.
+"""
 
 BOOTSTRAP_INDEX: Final = 1
-"""The index of a new cluster's initial state."""
+"""The log index at which a new cluster's initial state counts as applied."""
 
 _STATE: Final = struct.Struct(">HQQQQQQQQQ")
 _VERSION: Final = struct.Struct(">H")
@@ -31,17 +35,19 @@ class StoreFormatError(Exception):
 
 
 def encode_state(*numbers: int) -> bytes:
-    """Encode the format version and the numbers, in their order on the disk."""
+    """
+    Encode the store's format version and its counters, given in their order on disk.
+    """
     return _STATE.pack(*numbers)
 
 
 def decode_state(data: bytes) -> tuple[int, ...]:
     """
-    Decode the format version and the numbers.
+    Decode the store's format version and its counters, in their order on disk.
 
-    @raise StoreFormatError: a later release wrote them.
+    @raise StoreFormatError: a later release wrote the store.
     """
-    # Before anything else: a later format may have another length.
+    # Check the version first, because a later format may have another length.
     version = _VERSION.unpack_from(data)[0]
     if version > STORE_FORMAT:
         raise StoreFormatError(

@@ -1,6 +1,6 @@
 """
-Transactions: compares, and the operations to execute if they all hold, or if not (etcd
-v3, `KV.Txn`).
+Transactions, as in etcd's `KV.Txn`: a list of compares, the operations to execute if
+all compares hold, and the operations to execute otherwise.
 
 Reads are not among the operations: they change nothing, so the member that proposed the
 transaction reads afterwards, at the revision before it.  Only a read as of an explicit
@@ -23,28 +23,43 @@ from attrs import frozen
 from kvdb.key_range import KeyRange
 
 MAX_CHANGED_KEYS: Final = 1000
-"""Keys that one transaction may change; one that several deletions find counts for each
-of them."""
+"""
+The maximum number of keys that one transaction may change.  A key that several
+deletions match counts once for each deletion.
+"""
 
 MAX_REPLACED_BYTES: Final = 8 << 20
-"""Bytes of the records that it may delete, not counting the last one."""
+"""
+The maximum bytes of records that one transaction may delete, not counting the last
+record.
+"""
 
 MAX_COMPARED_KEYS: Final = 50_000
-"""Keys that the compares of one transaction may read: that takes less than a tick."""
+"""
+The maximum number of keys that the compares of one transaction may read.  Reading that
+many takes less than a tick.
+"""
 
 FORMER_COMPARED_KEYS: Final = 2048
-"""The same until all members know that (`kvdb.store.releases`)."""
+"""
+The maximum number of keys that the compares of one transaction may read until all
+members support the higher `MAX_COMPARED_KEYS` (`kvdb.store.releases`).
+"""
 
 MAX_COMPARED_BYTES: Final = 8 << 20
-"""Bytes of the records that its compares of ranges may read, not counting the last
-one."""
+"""
+The maximum bytes of records that one transaction's compares of key ranges may read, not
+counting the last record.
+"""
 
 MAX_DEPTH: Final = 16
-"""Transactions within each other."""
+"""The maximum depth to which transactions may be nested."""
 
 
 class Target(enum.IntEnum):
-    """What is compared; the values are those of etcd."""
+    """
+    The field of a key's record that a compare tests; the numbers are those of etcd.
+    """
 
     VERSION = 0
     CREATE = 1
@@ -54,7 +69,10 @@ class Target(enum.IntEnum):
 
 
 class Relation(enum.IntEnum):
-    """How it must compare to the operand; the values are those of etcd."""
+    """
+    The operator with which a compare tests a key's field against the operand; the
+    numbers are those of etcd.
+    """
 
     EQUAL = 0
     GREATER = 1
@@ -75,12 +93,12 @@ class Relation(enum.IntEnum):
 @frozen(slots=True)
 class Compare:
     """
-    A compare, which must hold for every key in `keys`.
+    One condition of a transaction, which must hold for every key in `keys`.
 
-    A missing key counts as one with all numbers 0 and without a value: a compare of
-    values does not hold for it.  So does a range without keys.
+    A missing key counts as having all numbers 0 and no value, so a compare of values
+    never holds for it.  An empty range is treated like one missing key.
 
-    @ivar operand: bytes for `Target.VALUE`, else a signed 64-bit number.
+    @ivar operand: bytes for `Target.VALUE`, otherwise a signed 64-bit number.
     """
 
     keys: KeyRange
@@ -92,10 +110,10 @@ class Compare:
 @frozen(slots=True)
 class PutKey:
     """
-    Set a key.
+    The operation of a transaction that sets a key.
 
     @ivar value: None to keep the value; then the key must exist.
-    @ivar lease: None to keep the lease; likewise.
+    @ivar lease: None to keep the lease; then the key must exist.
     """
 
     key: bytes
@@ -105,14 +123,17 @@ class PutKey:
 
 @frozen(slots=True)
 class DeleteKeys:
-    """Delete all keys in a range."""
+    """The operation of a transaction that deletes all keys in a range."""
 
     keys: KeyRange
 
 
 @frozen(slots=True)
 class ReadAt:
-    """A read as of `revision`, which must be available."""
+    """
+    Stands for a transaction's read as of `revision`.  The transaction is refused if
+    that revision is compacted or in the future.
+    """
 
     revision: int
 
@@ -120,8 +141,13 @@ class ReadAt:
 @frozen(slots=True)
 class Transaction:
     """
-    @ivar success: executed if all `compares` hold, else `failure` is.
-    @ivar idempotency_key: as in `Put`; empty in a nested transaction.
+    The command that evaluates compares, and then atomically executes one of two lists
+    of operations.
+
+    @ivar success: the operations to execute if all `compares` hold.
+    @ivar idempotency_key: lets a retry get the first outcome; empty for none, and in a
+        nested transaction.
+    @ivar failure: the operations to execute otherwise.
     """
 
     compares: Sequence[Compare] = ()
@@ -131,7 +157,7 @@ class Transaction:
 
     @property
     def sets_keys(self) -> bool:
-        """Whether any branch sets a key."""
+        """Whether either branch of the transaction, or of a nested one, sets a key."""
         return any(
             isinstance(step, PutKey)
             or (isinstance(step, Transaction) and step.sets_keys)
@@ -140,7 +166,10 @@ class Transaction:
 
     @property
     def has_ranges(self) -> bool:
-        """Whether it may compare or delete more keys than it names."""
+        """
+        Whether the transaction compares or deletes a range of keys, and so may touch
+        more keys than it names.
+        """
         if not all(compare.keys.is_one_key for compare in self.compares):
             return True
         return any(
@@ -157,9 +186,11 @@ def branches_of(
     transaction: Transaction, results: Iterator[int]
 ) -> Iterator[PutKey | DeleteKeys | ReadAt]:
     """
-    The operations that were executed, in order.
+    Yield the operations of the branches that a transaction took, in order, with nested
+    transactions flattened.
 
-    @param results: `Outcome.results`; those of the compares are consumed.
+    @param results: an iterator over `Outcome.results`, from which the results of the
+        compares are consumed.
     """
     held = next(results)
     for operation in transaction.success if held else transaction.failure:

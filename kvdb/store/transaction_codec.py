@@ -1,7 +1,8 @@
 """
 The encoding of transactions in log entries (docs/internals/store-format.md).
 
-Rules: as in `kvdb.store.command_codec`; lengths are checked before they are used.
+Rules: the meaning of encoded bytes never changes; lengths are checked before they are
+used.
 """
 
 from __future__ import annotations
@@ -85,9 +86,9 @@ def _encode_operation(operation: Operation, parts: list[bytes]) -> None:
 
 def decode_transaction(data: bytes, start: int, token: bytes) -> Transaction:
     """
-    Decode the transaction that begins at `start` and ends with `data`.
+    Decode the transaction that occupies `data` from offset `start` to the end.
 
-    @param token: its idempotency key.
+    @param token: the transaction's idempotency key.
     @raise ValueError, struct.error, KeyError: the data is malformed.
     """
     reader = _Reader(data, start)

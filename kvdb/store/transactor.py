@@ -44,13 +44,15 @@ _Steps = Sequence[PutKey | DeleteKeys | ReadAt]
 _Found = list[tuple[bytes, bytes]]
 
 
-class _TooMany(Exception):
+class _TooManyKeys(Exception):
     """The transaction concerns more keys than allowed."""
 
 
 @define(slots=True)
-class _Left:
-    """What the compares of a transaction may yet read."""
+class _CompareBudget:
+    """
+    The number of keys and of bytes that the compares of a transaction may still read.
+    """
 
     keys: int
     size: int = MAX_COMPARED_BYTES
@@ -60,24 +62,27 @@ def transact(
     keys: Keyspace, transaction: Transaction, time_ms: int | None, version: int
 ) -> Outcome:
     """
-    Apply a transaction.
+    Apply a transaction to `keys`, or only evaluate a read-only transaction.
 
-    @param time_ms: None if it changes nothing, and is only evaluated.
-    @param version: what all members know, see `kvdb.store.releases`.
-    @return: the outcome; its revision is that of the changes, or the newest one if
-        there were none.
+    @param time_ms: when the transaction was proposed; None to evaluate a read-only one.
+    @param version: the protocol version that all members support
+        (`kvdb.store.releases`).
+    @return: the outcome, whose revision is that of the changes, or the store's revision
+        if nothing changed.
     """
+    # Earlier releases refuse at the lower limit.  While one may be a member, all
+    # members must, or their states would differ.
     most = MAX_COMPARED_KEYS if version >= LONG_COMPARES else FORMER_COMPARED_KEYS
-    left = _Left(most)
+    left = _CompareBudget(most)
     try:
-        branches = _choose(keys, transaction, left)
+        branches = _choose_branches(keys, transaction, left)
         steps = list(branches_of(transaction, iter(branches)))
         deleted = _find_deleted(keys, steps)
-    except _TooMany:
+    except _TooManyKeys:
         return _refused(Reason.TOO_MANY_KEYS)
     finally:
         keys.compared += most - left.keys
-    reason = _find_fault(keys, steps)
+    reason = _find_refusal(keys, steps)
     if reason is not None:
         return _refused(reason)
     if time_ms is None:
@@ -93,20 +98,22 @@ def _refused(reason: Reason) -> Outcome:
 # Compares.
 
 
-def _choose(keys: Keyspace, transaction: Transaction, left: _Left) -> list[int]:
+def _choose_branches(
+    keys: Keyspace, transaction: Transaction, left: _CompareBudget
+) -> list[int]:
     """
-    Whether the compares hold: 1 or 0 for the transaction, then for those nested in the
-    chosen branch, in order.
+    Evaluate the compares.  The result has 1 (held) or 0 for the transaction, and then
+    for each transaction that is nested in the chosen branch, in order.
     """
     held = all(_holds(keys, compare, left) for compare in transaction.compares)
     branches = [int(held)]
     for operation in transaction.success if held else transaction.failure:
         if isinstance(operation, Transaction):
-            branches += _choose(keys, operation, left)
+            branches += _choose_branches(keys, operation, left)
     return branches
 
 
-def _holds(keys: Keyspace, compare: Compare, left: _Left) -> bool:
+def _holds(keys: Keyspace, compare: Compare, left: _CompareBudget) -> bool:
     if compare.keys.is_one_key:
         left.keys -= 1
         record = keys.current(b"k" + compare.keys.low)
@@ -114,7 +121,7 @@ def _holds(keys: Keyspace, compare: Compare, left: _Left) -> bool:
     is_empty = True
     for _, record in keys.scan(compare.keys):
         if left.keys <= 0 or left.size < 0:
-            raise _TooMany
+            raise _TooManyKeys
         left.keys -= 1
         left.size -= len(record)
         is_empty = False
@@ -146,7 +153,9 @@ def _matches(compare: Compare, record: bytes | None) -> bool:
 
 
 def _find_deleted(keys: Keyspace, steps: _Steps) -> list[_Found]:
-    """For each deletion the keys that it deletes, with their records."""
+    """
+    For each deletion among `steps`, list the keys that it deletes, with their records.
+    """
     deleted: list[_Found] = []
     seen: set[bytes] = set()
     read = size = 0
@@ -156,7 +165,7 @@ def _find_deleted(keys: Keyspace, steps: _Steps) -> list[_Found]:
         found: _Found = []
         for key, record in _in_range(keys, step.keys):
             if read >= MAX_CHANGED_KEYS or size > MAX_REPLACED_BYTES:
-                raise _TooMany
+                raise _TooManyKeys
             read += 1
             size += len(record)
             if key in seen:
@@ -174,8 +183,8 @@ def _in_range(keys: Keyspace, wanted: KeyRange) -> Iterable[tuple[bytes, bytes]]
     return [] if record is None else [(wanted.low, record)]
 
 
-def _find_fault(keys: Keyspace, steps: _Steps) -> Reason | None:
-    """Why the operations cannot be executed; None if they can."""
+def _find_refusal(keys: Keyspace, steps: _Steps) -> Reason | None:
+    """The reason to refuse a transaction's operations; None if all can be applied."""
     puts = sorted(step.key for step in steps if isinstance(step, PutKey))
     if len(puts) > MAX_CHANGED_KEYS:
         return Reason.TOO_MANY_KEYS
@@ -242,10 +251,10 @@ def _remove_all(keys: Keyspace, found: _Found, time_ms: int, joins: bool) -> Non
 
 def end_lease(keys: Keyspace, command: EndLease, time_ms: int) -> Outcome:
     """
-    Delete the keys of a lease, at one revision, and then the lease.
+    Delete the keys of a lease at one revision, and then the lease itself.
 
-    @return: UNFINISHED if it has more keys than one command may delete: the rest is
-        deleted by the next command, at another revision.
+    @return: the status UNFINISHED if the lease has more keys than one command may
+        delete.  The next command deletes more of them, at another revision.
     """
     lease = keys.leases.by_id.get(command.lease_id)
     if lease is None:

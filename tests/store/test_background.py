@@ -65,7 +65,7 @@ def test_space_is_reclaimed_once_what_is_left_fits(engine, monkeypatch):
     monkeypatch.setattr(compactions.shutil, "disk_usage", lambda _: disk)
     until(lambda: engine._compactions.is_paused, "compactions are paused")
     assert compactions.may_be_cramped(engine.path)
-    assert not engine._compactions._pairs_fit(disk.free)
+    assert not engine._compactions._live_records_fit(disk.free)
     engine.write({b"%d" % number: None for number in range(1, 50)})
     engine.reclaim()
     until(lambda: size_of(engine) < 200_000, "the space is free")

@@ -5,7 +5,8 @@ An engine maps bytes to bytes, in order of keys.  Writes need not be durable, as
 Raft log is.  But a crash may lose only the newest ones: what is left is the state after
 some whole batch.
 
-No write waits for the disk: whoever writes much has to look at `backlog`.
+No write waits for the disk: a caller that writes much must throttle itself by
+`backlog`.
 
 Engines are kept in a directory, and one of them is current.  A snapshot is received
 into a new one, which then replaces the current one in one step.
@@ -23,11 +24,16 @@ from kvdb.store.errors import Unavailable
 Pair = tuple[bytes, bytes]
 
 MAX_RESERVE_BYTES: Final = 2 << 30
-"""Space that is kept free for compactions: the size of the store, up to this."""
+"""
+The most disk space that is kept free for the engine's compactions.  A smaller store
+reserves only its own size.
+"""
 
 SLOW_BACKLOG: Final = 50
+"""The value of `Engine.backlog` from which callers must slow their writes down."""
+
 FULL_BACKLOG: Final = 100
-"""From the first `Engine.backlog` on writes are to slow down; at the second, stop."""
+"""The value of `Engine.backlog` from which callers must stop writing."""
 
 
 class EngineError(Exception):
@@ -65,14 +71,21 @@ class View(Protocol):
     """The engine's content at one moment, for one scan at a time."""
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        """The records with `low <= key < high`, in order."""
+        """Yield the key and value of each record with `low <= key < high`, in order."""
 
     def close(self) -> None:
-        """Release what only this view uses."""
+        """
+        Close the view, so that the engine can free the files that only this view uses.
+        """
 
 
 class Engine(Protocol):
-    """See the head of this module."""
+    """
+    An ordered map from bytes to bytes, in which the store keeps its data.
+
+    Writes are atomic, but durable only after a flush.  A crash loses the newest writes,
+    and leaves the state after some whole batch.
+    """
 
     @property
     def damage(self) -> Damage:
@@ -82,13 +95,18 @@ class Engine(Protocol):
         """The value at `key`, or None."""
 
     def get_many(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
-        """The value at each of `keys`, in less time than one by one."""
+        """
+        The value at each of `keys`, or None; faster than calling `get` for each key.
+        """
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        """Set keys, or remove those whose value is None: all or none."""
+        """Atomically set the keys in `batch`, and remove those whose value is None."""
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        """Like `View.scan`, of the current content; must not be used across a write."""
+        """
+        Yield the key and value of each current record with `low <= key < high`, in
+        order.  The iterator must not be used after a write.
+        """
 
     def begin_flush(self) -> None:
         """Start making all writes durable, and return immediately."""
@@ -100,29 +118,43 @@ class Engine(Protocol):
         """Make all writes durable before returning."""
 
     def open_view(self) -> View:
-        """A view of the current content."""
+        """
+        Open a view of the engine's current content, which later writes do not affect.
+        """
 
     @property
     def size_bytes(self) -> int:
-        """Approximate size of the content."""
+        """The approximate size of the engine's content, on disk and in memory."""
 
     @property
     def unflushed_bytes(self) -> int:
-        """Approximate size of what is only in memory, and still needs disk space."""
+        """
+        The approximate size of the writes that are only in memory, and will need disk
+        space when the engine flushes.
+        """
 
     @property
     def compaction_bytes(self) -> int:
-        """Further disk space that it needs for a while, to free that of old records."""
+        """
+        The extra disk space that the engine needs temporarily to compact its files, and
+        so to free the space of overwritten and deleted records.
+        """
 
     @property
     def backlog(self) -> int:
-        """How far the disk is behind the writes, in percent; see `SLOW_BACKLOG`."""
+        """
+        How far the disk is behind the writes, in percent.  Callers slow down at
+        `SLOW_BACKLOG`, and stop writing at `FULL_BACKLOG`.
+        """
 
     def reclaim(self) -> None:
-        """Start to free the disk space of all old records, and return immediately."""
+        """
+        Start freeing the disk space of overwritten and deleted records, and return
+        immediately.
+        """
 
     def close(self) -> None:
-        """Close the engine."""
+        """Close the engine, and release its files and threads."""
 
 
 class Engines(Protocol):
@@ -130,13 +162,16 @@ class Engines(Protocol):
 
     @property
     def directory(self) -> str:
-        """The path, for messages."""
+        """The path of the directory that holds the engines, for use in messages."""
 
     def open(self) -> Engine:
         """Open the current engine; create it if there is none."""
 
     def missing_file(self) -> str | None:
-        """The path of a file of the current engine that is gone from the disk."""
+        """
+        The path of a file of the current engine that has disappeared from the disk;
+        None if no file is known to be missing.
+        """
 
     def stage(self) -> Engine:
         """Create a new, empty engine beside the current one."""
@@ -148,4 +183,4 @@ class Engines(Protocol):
         """
 
     def discard(self, staged: Engine) -> None:
-        """Close and remove a staged engine."""
+        """Close and remove an engine that `stage` created."""

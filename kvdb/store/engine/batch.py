@@ -18,7 +18,10 @@ from kvdb.store.engine.base import Engine, Pair
 
 
 class _Missing:
-    """The key is not in the batch: read the engine."""
+    """
+    The type of the marker for a key that is not in the batch, as opposed to a key that
+    the batch deletes.
+    """
 
 
 _MISSING: Final = _Missing()
@@ -27,7 +30,9 @@ _MISSING: Final = _Missing()
 @define(slots=True, eq=False)
 class WriteBatch:
     """
-    @ivar changes: the new value of each key; None to remove it.
+    Pending changes to an engine, which reads see at once and `write` stores atomically.
+
+    @ivar changes: the new value of each engine key; None to remove the key.
     """
 
     engine: Engine
@@ -36,7 +41,10 @@ class WriteBatch:
     _ahead: dict[bytes, bytes | None] = field(factory=dict)
 
     def read_ahead(self, keys: Sequence[bytes]) -> None:
-        """Read what will be read next, before the batch is written."""
+        """
+        Fetch the values of `keys` in one engine call, so that the following calls of
+        `read` are faster.  The values are dropped when the batch is written.
+        """
         self._ahead = dict(zip(keys, self.engine.get_many(keys), strict=True))
 
     def read(self, key: bytes) -> bytes | None:
@@ -50,8 +58,8 @@ class WriteBatch:
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         """
-        The records with `low <= key < high`, in order, including the changes of the
-        batch, which must not change meanwhile.
+        Yield the records with `low <= key < high`, in order, including the changes of
+        the batch.  The batch must not change during the iteration.
         """
         if not self.changes:
             yield from self.engine.scan(low, high)

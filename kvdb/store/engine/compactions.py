@@ -9,8 +9,8 @@ still needed (`SstFileManagerImpl::EnoughRoomForCompaction`).
 Rules:
 
 * RocksDB's own compactions are paused while the next one might not fit;
-* all files are compacted on request: also then, if the records that are left fit;
-* that takes at most half of the time, and runs in a thread.
+* all files are compacted on request, even during such a pause if the live records fit;
+* requested compactions take at most half of the time, and run in a thread.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ from rocksdict import CompactOptions, Rdict
 from kvdb.store.engine.base import MAX_RESERVE_BYTES
 
 STEP_BYTES: Final = 512 << 20
-"""Input of one compaction, except of those from level 0, which take all its files."""
+"""
+The maximum input of one RocksDB compaction.  A compaction from level 0 may exceed it,
+because it takes all files of that level.
+"""
 
 ENGINE_POLL_SECONDS: Final = 0.2
 
 
 def is_writing_files(db: Rdict) -> bool:
-    """Whether a flush or a compaction runs."""
+    """Whether RocksDB is running a flush or a compaction."""
     names = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
     return any(db.property_int_value(name) for name in names)
 
@@ -52,14 +55,22 @@ def _table_bytes(path: str) -> int:
 
 
 def may_be_cramped(path: str) -> bool:
-    """Whether an engine is to be opened with its compactions paused."""
+    """
+    Whether the disk may have too little free space to compact the engine at `path`,
+    which must then be opened with its compactions paused.
+    """
     size = min(_table_bytes(path), MAX_RESERVE_BYTES)
     return size > 0 and shutil.disk_usage(path).free < size
 
 
 @define(slots=True, eq=False)
 class Compactions:
-    """@ivar is_requested: set to have all files compacted."""
+    """
+    A thread that pauses RocksDB's compactions while free space is short, and compacts
+    all files on request.
+
+    @ivar is_requested: set to True to have all files compacted.
+    """
 
     _path: str
     _db: Rdict
@@ -73,46 +84,52 @@ class Compactions:
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread, and all of RocksDB's work in the background."""
+        """Stop the thread, and cancel all of RocksDB's background work."""
         self._stopping.set()
         self._db.cancel_all_background(False)
         self._thread.join()
 
     @property
     def unfinished_bytes(self) -> int:
-        """What running compactions and flushes have written so far."""
+        """
+        The bytes that running compactions and flushes have written to new files so far.
+        """
         if not is_writing_files(self._db):
             return 0
-        return max(0, _table_bytes(self._path) - self._number("total-sst-files-size"))
+        return max(0, _table_bytes(self._path) - self._property("total-sst-files-size"))
 
-    def _number(self, name: str) -> int:
+    def _property(self, name: str) -> int:
         return self._db.property_int_value(f"rocksdb.{name}") or 0
 
     def _run(self) -> None:
-        rested_at = 0.0
+        next_allowed_at = 0.0
         while not self._stopping.wait(ENGINE_POLL_SECONDS):
-            # rocksdict has no type for its errors.  Writes get those that last.
+            # rocksdict has no type for its errors.  A lasting error is not lost: the
+            # next write raises it.
             with suppress(Exception):
-                room = self._pause_without_room()
+                free_bytes = self._pause_if_short_of_space()
                 began = time.monotonic()
-                if self.is_requested and began >= rested_at and room >= 0:
+                if self.is_requested and began >= next_allowed_at and free_bytes >= 0:
                     self.is_requested = False
-                    if not self.is_paused or self._pairs_fit(room):
+                    if not self.is_paused or self._live_records_fit(free_bytes):
                         self._compact_all()
-                    rested_at = 2 * time.monotonic() - began
+                    next_allowed_at = 2 * time.monotonic() - began
 
-    def _pause_without_room(self) -> int:
-        """Pause or resume compactions; return the bytes that they may use."""
-        room = shutil.disk_usage(self._path).free
-        room -= self._number("cur-size-all-mem-tables")
+    def _pause_if_short_of_space(self) -> int:
+        """
+        Pause or resume RocksDB's compactions according to the free space, and return
+        the bytes that compactions may use.
+        """
+        free_bytes = shutil.disk_usage(self._path).free
+        free_bytes -= self._property("cur-size-all-mem-tables")
         is_cramped = (
-            room < MAX_RESERVE_BYTES
-            and room + self.unfinished_bytes < self._largest_input()
+            free_bytes < MAX_RESERVE_BYTES
+            and free_bytes + self.unfinished_bytes < self._largest_input()
         )
         if is_cramped != self.is_paused:
             self.is_paused = is_cramped
             self._db.set_options({"disable_auto_compactions": str(is_cramped).lower()})
-        return room
+        return free_bytes
 
     def _largest_input(self) -> int:
         levels: Counter[int] = Counter()
@@ -122,13 +139,13 @@ class Compactions:
         from_level_0 = levels[0] and levels[0] + levels[below]
         return min(levels.total(), max(from_level_0, STEP_BYTES))
 
-    def _pairs_fit(self, room: int) -> bool:
+    def _live_records_fit(self, free_bytes: int) -> bool:
         pairs: Any = self._db.items()
         for key, value in pairs:
-            room -= len(key) + len(value)
-            if room < 0 or self._stopping.is_set():
+            free_bytes -= len(key) + len(value)
+            if free_bytes < 0 or self._stopping.is_set():
                 return False
-        return room >= 0
+        return free_bytes >= 0
 
     def _compact_all(self) -> None:
         options: Any = CompactOptions()

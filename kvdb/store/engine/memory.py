@@ -20,7 +20,9 @@ CORRUPT_BLOCK: Final = "the engine in memory has a corrupt block: replace this m
 
 @define(slots=True, eq=False)
 class MemoryView:
-    """A copy of the engine's records; values are shared."""
+    """
+    A `View` of a `MemoryEngine`, which holds a shallow copy of the engine's records.
+    """
 
     _pairs: SortedDict[bytes, bytes]
     _corrupt_keys: frozenset[bytes] = frozenset()
@@ -33,13 +35,13 @@ class MemoryView:
             yield key, self._pairs[key]
 
     def close(self) -> None:
-        """There is nothing to release."""
+        """Do nothing, because a view in memory holds no files."""
 
 
 @define(slots=True, eq=False)
 class MemoryEngine:
     """
-    Implements `Engine`.
+    An `Engine` that keeps its records in memory, and can simulate a crash.
 
     @ivar flush_polls: how many times `flushed` returns False before a flush is done.
     @ivar corrupt_keys: keys that stand for a corrupt block: reading one of them raises
@@ -104,7 +106,7 @@ class MemoryEngine:
 
     @property
     def unflushed_bytes(self) -> int:
-        """Always 0: it needs no disk space."""
+        """Always 0, because an engine in memory needs no disk space."""
         return 0
 
     @property
@@ -112,7 +114,10 @@ class MemoryEngine:
         return self.size_bytes
 
     def reclaim(self) -> None:
-        """Nothing old is kept."""
+        """
+        Do nothing, because an engine in memory frees a record as soon as it is
+        replaced.
+        """
 
     def close(self) -> None:
         pass
@@ -130,7 +135,7 @@ class MemoryEngine:
 
 @define(slots=True, eq=False)
 class MemoryEngines:
-    """Implements `Engines`."""
+    """The `Engines` for tests and simulations, which keep all records in memory."""
 
     flush_polls: int = 0
     directory: str = "memory"
@@ -160,7 +165,10 @@ class MemoryEngines:
         self.current.crash()
 
     def copy(self) -> MemoryEngines:
-        """A copy with the same content; this one must have crashed, or be flushed."""
+        """
+        Create independent engines with the same content.  The current engine must have
+        been flushed or crashed first.
+        """
         other = MemoryEngines(self.flush_polls)
         pairs = dict(self.current.open_view().scan(b"", b"\xff"))
         other.current.write(pairs)

@@ -18,15 +18,22 @@ from typing import Final
 from attrs import define, field
 
 MAX_CACHED_BYTES: Final = 4 << 20
-"""Limit for both generations, including the overhead of a dictionary."""
+"""
+The memory limit of the cache of current records, for both of its generations together
+and including the overhead of a dictionary.
+"""
 
 CACHE_OVERHEAD_BYTES: Final = 200
-"""Approximate memory for a record in addition to its key and its content."""
+"""
+The approximate memory that a cached record needs in addition to its key and content.
+"""
 
 
 @define(slots=True, eq=False)
 class RecordCache:
-    """See the head of this module."""
+    """
+    A cache of recently used current records by engine key, limited to `max_bytes`.
+    """
 
     max_bytes: int = MAX_CACHED_BYTES
     _young: dict[bytes, bytes] = field(factory=dict)
@@ -37,12 +44,12 @@ class RecordCache:
         return len(self._young) + len(self._old)
 
     def missing(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Those of `keys` that are not cached."""
+        """The keys among `keys` whose records are not cached."""
         young, old = self._young, self._old
         return [key for key in keys if key not in young and key not in old]
 
     def get(self, key: bytes) -> bytes | None:
-        """The record, or None if it is not cached."""
+        """The cached record of `key`, or None if it is not cached."""
         record = self._young.get(key)
         if record is None:
             record = self._old.get(key)
@@ -51,7 +58,7 @@ class RecordCache:
         return record
 
     def put(self, key: bytes, record: bytes) -> None:
-        """Add a record that was written or read."""
+        """Cache a record that was just written or read."""
         self._young[key] = record
         self._young_bytes += len(key) + len(record) + CACHE_OVERHEAD_BYTES
         if 2 * self._young_bytes > self.max_bytes:
@@ -59,12 +66,12 @@ class RecordCache:
             self._young_bytes = 0
 
     def discard(self, key: bytes) -> None:
-        """Remove a deleted record."""
+        """Remove the record of a deleted key from the cache."""
         self._young.pop(key, None)
         self._old.pop(key, None)
 
     def clear(self) -> None:
-        """Remove everything, because the store is replaced."""
+        """Empty the cache, as is necessary when the store's content is replaced."""
         self._young.clear()
         self._old.clear()
         self._young_bytes = 0

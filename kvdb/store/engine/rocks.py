@@ -13,14 +13,15 @@ Files::
 
 Memory is bounded: `WRITE_BUFFER_BYTES` times `WRITE_BUFFERS` for unflushed writes,
 `CACHE_BYTES` for blocks that were read, and 1 to 5% of the store's size, most for short
-records, for the indexes and filters of at most `OPEN_FILES` files.  In the cache, these
-would be replaced by blocks that are read only once.
+records, for the indexes and filters of at most `OPEN_FILES` files.  Indexes and filters
+are kept outside the cache, where blocks that are read only once would evict them.
 
-Requests wait for the same disk and CPUs as RocksDB's threads.  So these have a low
-priority, and their files are written in small pieces (see `Writeback`).
+Requests wait for the same disk and CPUs as RocksDB's threads.  So those threads have a
+low priority, and their files are written in small pieces (see `Writeback`).
 
 When these threads fall behind, RocksDB would make writes wait, and flushes too, even
-those that are not waited for.  So its limits are out of reach, and `backlog` has ours.
+those that are not waited for.  That would block the reactor.  So RocksDB's limits are
+set out of reach, and callers throttle themselves by `backlog`.
 """
 
 from __future__ import annotations
@@ -66,25 +67,42 @@ from kvdb.wal.filesystem import DiskFull, FileSystem, replace_file
 from kvdb.wal.instance import INSTANCE_FILE as INSTANCE
 
 WRITE_BUFFER_BYTES: Final = 64 << 20
-"""Size of a write buffer, which is then written out as one file.  Much of the history
-is discarded before that, and never written."""
+"""
+The size of a RocksDB write buffer (memtable), which is written out as one file when
+full.  Much of the history is discarded before then, and never reaches the disk.
+"""
 
 WRITE_BUFFERS: Final = 3
-"""Write buffers at `FULL_BACKLOG`: one being filled, the others being written out."""
+"""
+The number of full write buffers at which the backlog reaches `FULL_BACKLOG` and writes
+stop: one being filled, and the others being written out.
+"""
 
 LEVEL_0_FILES: Final = 24
+"""
+The number of files in RocksDB's level 0 at which the backlog reaches `FULL_BACKLOG` and
+writes stop.
+"""
+
 UNCOMPACTED_BYTES: Final = 64 << 30
-"""What waits for compactions at `FULL_BACKLOG`."""
+"""
+The bytes waiting for RocksDB's compactions at which the backlog reaches `FULL_BACKLOG`
+and writes stop.
+"""
 
 INFO_LOG_BYTES: Final = 256 << 10
+"""The size at which RocksDB starts a new diagnostic `LOG` file; it keeps two."""
+
 MANIFEST_BYTES: Final = 4 << 20
-"""Sizes at which RocksDB begins another `LOG`, of which it keeps two, and another
-list of its files."""
+"""The size at which RocksDB starts a new `MANIFEST`, the list of its files."""
 
 _OUT_OF_REACH: Final = 1 << 20
 
 WRITE_BUFFER_FILTER: Final = 0.02
-"""Part of a write buffer that is used to tell which keys are not in it."""
+"""
+The fraction of a write buffer that is spent on a Bloom filter, which speeds up reads of
+keys that are not in the buffer.
+"""
 
 CACHE_BYTES: Final = 64 << 20
 
@@ -93,9 +111,10 @@ OPEN_FILES: Final = 512
 TOMBSTONE_WINDOW: Final = 8192
 TOMBSTONES_IN_WINDOW: Final = 7000
 """
-A file with this many tombstones among so many consecutive records is compacted:
-otherwise a scan that begins there reads all of them.  What sweeping the history leaves
-is rarely as dense; with a lower number, each file would be compacted immediately.
+RocksDB compacts a file that has this many tombstones among `TOMBSTONE_WINDOW`
+consecutive records, because a scan that begins there would read all of them.  Removing
+old history rarely leaves tombstones so dense; with a lower number, every file would be
+compacted immediately.
 """
 
 _CURRENT = "CURRENT"
@@ -140,7 +159,7 @@ def _options() -> Options:
     return options
 
 
-def _up_to(db: Rdict, high: bytes) -> Any:
+def _bounded_iterator(db: Rdict, high: bytes) -> Any:
     """
     An iterator with the upper bound `high`: without it, RocksDB would read through all
     deleted keys after `high` to find the next one.
@@ -166,10 +185,10 @@ def _scan(
 @define(slots=True, eq=False)
 class RocksView:
     """
-    Implements `View`, for one scan at a time.
+    A `View` of a RocksDB database at one moment, for one scan at a time.
 
-    It is an iterator, which sees the content at its creation.  rocksdict's snapshots do
-    so for single keys, but not when they are iterated.
+    The view is a RocksDB iterator, which sees the content at its creation. rocksdict's
+    snapshots do so for single keys, but not when they are iterated.
     """
 
     _path: str
@@ -185,7 +204,7 @@ class RocksView:
 
 @define(slots=True, eq=False)
 class RocksEngine:
-    """Implements `Engine`."""
+    """The `Engine` that keeps its records in the RocksDB database at `path`."""
 
     path: str
     damage: Damage = field(init=False, factory=Damage)
@@ -238,7 +257,9 @@ class RocksEngine:
             raise _engine_error(self.path, error) from error
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        return _scan(self.path, self.damage, _up_to(self._db, high), low, high)
+        return _scan(
+            self.path, self.damage, _bounded_iterator(self._db, high), low, high
+        )
 
     def begin_flush(self) -> None:
         self._flush_sequence = self._db.latest_sequence_number()
@@ -247,19 +268,22 @@ class RocksEngine:
     def flushed(self) -> bool:
         # Each change has a sequence number, and is an entry of a write buffer until its
         # file is durable.  In this order, a buffer that is handed over counts twice.
-        buffered = self._number("num-entries-active-mem-table")
-        buffered += self._number("num-entries-imm-mem-tables")
+        buffered = self._property("num-entries-active-mem-table")
+        buffered += self._property("num-entries-imm-mem-tables")
         if self._db.latest_sequence_number() - buffered >= self._flush_sequence:
             return True
         self._check_background()
         return False
 
-    def _number(self, name: str) -> int:
+    def _property(self, name: str) -> int:
         return self._db.property_int_value(f"rocksdb.{name}") or 0
 
     def _check_background(self) -> None:
-        """Raise the error of a flush that has failed, rather than wait for it."""
-        if self._number("background-errors"):
+        """
+        Raise the error of a background flush that has failed, so that callers do not
+        wait for that flush forever.
+        """
+        if self._property("background-errors"):
             self.write({})
 
     def flush(self) -> None:
@@ -276,15 +300,15 @@ class RocksEngine:
 
     @property
     def size_bytes(self) -> int:
-        return self._number("total-sst-files-size") + self.unflushed_bytes
+        return self._property("total-sst-files-size") + self.unflushed_bytes
 
     @property
     def unflushed_bytes(self) -> int:
-        return self._number("cur-size-all-mem-tables")
+        return self._property("cur-size-all-mem-tables")
 
     @property
     def compaction_bytes(self) -> int:
-        size = self._number("live-sst-files-size") + self.unflushed_bytes
+        size = self._property("live-sst-files-size") + self.unflushed_bytes
         return max(0, min(size, MAX_RESERVE_BYTES) - self._compactions.unfinished_bytes)
 
     @property
@@ -292,9 +316,9 @@ class RocksEngine:
         part = (self.unflushed_bytes / WRITE_BUFFER_BYTES - 1) / (WRITE_BUFFERS - 1)
         if part >= 1:
             self._check_background()
-        if self._number("num-running-compactions"):  # or waiting would not help
+        if self._property("num-running-compactions"):  # or waiting would not help
             files = int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
-            size = self._number("estimate-pending-compaction-bytes")
+            size = self._property("estimate-pending-compaction-bytes")
             part = max(part, files / LEVEL_0_FILES, size / UNCOMPACTED_BYTES)
         return max(0, int(FULL_BACKLOG * part))
 
@@ -312,7 +336,7 @@ class RocksEngine:
 
     def remove(self) -> None:
         """Close the engine, and remove its files."""
-        # Closing it flushes it, in vain: no error of that must prevent its removal.
+        # Closing flushes the engine, which may fail.  The files must be removed anyway.
         with suppress(DiskFull, EngineError):
             self.close()
         shutil.rmtree(self.path, ignore_errors=True)
@@ -346,7 +370,10 @@ def _read_error(path: str, damage: Damage, error: Exception) -> Exception:
 
 
 def current_engine(filesystem: FileSystem, directory: str) -> str | None:
-    """The name of the current engine; None if there is none."""
+    """
+    The name of the current engine's subdirectory of `directory`, from the file
+    `CURRENT`; None if that file does not exist.
+    """
     path = f"{directory}/{_CURRENT}"
     if not filesystem.exists(path):
         return None
@@ -360,12 +387,12 @@ def current_engine(filesystem: FileSystem, directory: str) -> str | None:
 @define(slots=True, eq=False)
 class RocksReader:
     """
-    Implements `Engine` without writing, for an engine that is not in use.
+    A read-only `Engine` for a RocksDB database that no member has open.
 
     RocksDB writes to the directory of a database even if it is opened read-only, so the
     files are linked into another one.
 
-    @ivar scratch: that directory, which must be empty.
+    @ivar scratch: the directory for the links, which must be empty.
     """
 
     path: str
@@ -407,24 +434,24 @@ class RocksReader:
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         try:
-            bounded = _up_to(self._db, high)
+            bounded = _bounded_iterator(self._db, high)
             yield from _scan(self.path, self.damage, bounded, low, high)
         except EngineError as error:
             raise EngineError(str(error).replace(self.scratch, self.path)) from error
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        """Not supported."""
+        """Fail with an assertion, because this engine is read-only."""
         raise AssertionError(f"a write to {self.path}, which is read-only")
 
     def begin_flush(self) -> None:
-        """There is nothing to flush."""
+        """Do nothing, because a read-only engine has nothing to flush."""
 
     def flushed(self) -> bool:
-        """Always."""
+        """Return True, because a read-only engine has nothing to flush."""
         return True
 
     def flush(self) -> None:
-        """There is nothing to flush."""
+        """Do nothing, because a read-only engine has nothing to flush."""
 
     def open_view(self) -> RocksView:
         return RocksView(self.path, self._db.iter(), self.damage)
@@ -435,14 +462,14 @@ class RocksReader:
 
     @property
     def unflushed_bytes(self) -> int:
-        """Always 0: nothing is written."""
+        """Always 0, because a read-only engine writes nothing."""
         return 0
 
     compaction_bytes = 0
     backlog = 0
 
     def reclaim(self) -> None:
-        """Nothing is changed."""
+        """Do nothing, because a read-only engine must not compact its files."""
 
     def close(self) -> None:
         self._db.close()
@@ -451,9 +478,10 @@ class RocksReader:
 @define(slots=True, eq=False)
 class RocksEngines:
     """
-    Implements `Engines`.
+    The `Engines` of a member: RocksDB databases in subdirectories of `directory`.
 
-    @ivar in_background: closes and removes engines, which waits for the disk.
+    @ivar in_background: runs the closing and removal of an engine, which wait for the
+        disk, outside the reactor.
     """
 
     filesystem: FileSystem
@@ -489,7 +517,12 @@ class RocksEngines:
         return self._current
 
     def _check_unnamed(self) -> None:
-        """@raise EngineError: there is an engine, but `CURRENT` is missing."""
+        """
+        Check that a directory without the file `CURRENT` is new, so that opening it
+        does not remove an engine with data.
+
+        @raise EngineError: an engine other than the first exists.
+        """
         for other in self.filesystem.list(self.directory):
             if _ENGINE_NAME.fullmatch(other) and other != _FIRST:
                 raise _engine_error(

@@ -1,12 +1,12 @@
 """
 Writes RocksDB's new files to the disk while they grow.
 
-RocksDB leaves a new file in the page cache, and syncs it when it is complete: up to
-64 MiB, which take a common disk 200 ms.  Whatever else is synced waits meanwhile, such
-as the log.  The remedy of RocksDB, `bytes_per_sync`, is not compiled into rocksdict.
+RocksDB leaves a new file in the page cache, and syncs it when it is complete: up to 64
+MiB, which take a common disk 200 ms.  Whatever else is synced waits meanwhile, such as
+the log.  RocksDB's own remedy, `bytes_per_sync`, is not compiled into rocksdict.
 
-Rules: it does not wait until the data is on the disk, and needs no success: RocksDB
-syncs the files anyway, and gets the errors.
+Rules: the thread does not wait until the data is on the disk, and ignores errors:
+RocksDB syncs the files anyway, and gets the errors.
 """
 
 from __future__ import annotations
@@ -24,21 +24,25 @@ WRITEBACK_IDLE_SECONDS: Final = 0.2
 """Interval between two checks whether RocksDB is writing files."""
 
 WRITING_SECONDS: Final = 0.05
-"""The same while it is: a few MiB."""
+"""
+The interval between two requests to write RocksDB's growing files to disk.  RocksDB
+adds a few MiB in that time.
+"""
 
-_WRITE: Final = 2
-"""SYNC_FILE_RANGE_WRITE: start to write, do not wait (sync_file_range(2))."""
+_SYNC_FILE_RANGE_WRITE: Final = 2
+"""The flag that makes sync_file_range(2) start writing without waiting for the disk."""
 
 _sync_file_range: Final[Any] = getattr(ctypes.CDLL(None), "sync_file_range", None)
-"""A function of Linux; None elsewhere."""
+"""The C library's `sync_file_range` on Linux; None on other systems."""
 
 
 @define(slots=True, eq=False)
 class Writeback:
     """
-    A thread that looks after a directory.
+    A thread that has the kernel write RocksDB's new files in `path` to disk while they
+    grow, so that their final sync is short.
 
-    @ivar is_writing: whether there may be growing files; called in the thread.
+    @ivar is_writing: returns whether files may be growing; called in the thread.
     """
 
     path: str
@@ -52,7 +56,7 @@ class Writeback:
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread."""
+        """Stop the writeback thread, and wait until it has ended."""
         self._stopping.set()
         self._thread.join()
 
@@ -66,7 +70,10 @@ class Writeback:
             seconds = WRITING_SECONDS if is_writing else WRITEBACK_IDLE_SECONDS
 
     def write_new(self) -> None:
-        """Start to write what was added to files since the last call."""
+        """
+        Have the kernel start writing the bytes that were added to RocksDB's table files
+        since the last call.
+        """
         before, self._sizes = self._sizes, {}
         with suppress(OSError), os.scandir(self.path) as files:
             for file in files:
@@ -84,6 +91,6 @@ def _write(path: str, start: int, end: int) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         offset, length = ctypes.c_int64(start), ctypes.c_int64(end - start)
-        _sync_file_range(descriptor, offset, length, _WRITE)
+        _sync_file_range(descriptor, offset, length, _SYNC_FILE_RANGE_WRITE)
     finally:
         os.close(descriptor)
