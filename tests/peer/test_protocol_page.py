@@ -1,4 +1,4 @@
-"""What is laid out by the tables of protocol.md is what the code sends."""
+"""The tables of protocol.md describe the bytes that the code sends."""
 
 import re
 from pathlib import Path
@@ -65,9 +65,9 @@ def test_hello():
         "lowest": 3,
         "highest": 4,
         "cluster": 13,
-        "sender's node": 11,
+        "sender's member": 11,
         "sender's instance": 12,
-        "node id": 14,
+        "member id": 14,
         "purpose": 2,
         "length": 10,
         "sender's peer URL": b"http://h:1",

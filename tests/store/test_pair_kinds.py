@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kvdb.store.command_codec import CommandType
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.pair_kinds import KINDS, kind_of
 from kvdb.store.store import Store, StoreFormatError
@@ -37,6 +38,11 @@ def test_the_manual_has_the_same_kinds() -> None:
     assert described == {
         kind.prefix: "no" if kind.taken_over is None else "yes" for kind in KINDS
     }
+
+
+def test_the_manual_lists_every_command_in_order() -> None:
+    rows = re.findall(r"^\| (\d+) \| ([A-Z_]+) \|", PAGE.read_text(), re.M)
+    assert rows == [(str(kind.value), kind.name) for kind in sorted(CommandType)]
 
 
 @pytest.mark.parametrize("key", [b"", b"M", b"g1", b"m", b"mb", b"mz", b"z"])
