@@ -1,63 +1,142 @@
-"""The examples in docs/using/client.md and docs/using/kvdbctl.md work as shown."""
+"""
+The examples in docs/using/python-client.md and docs/using/kvdbctl.md work as shown, and
+the arguments, options and defaults on those pages are those of the code.
+"""
 
 from __future__ import annotations
 
-import ast
 import inspect
 import re
-from typing import Any
+from pkgutil import resolve_name
 
 import click
 import pytest
 from twisted.internet import reactor
 
+import kvdb.client
 from kvdb import __version__
-from kvdb.cli import console
+from kvdb.cli import console, options
+from kvdb.cli.command_client import COMMAND_SECONDS
 from kvdb.cli.commands import tree
 from kvdb.cli.main import STATUSES
-from kvdb.client import Client
+from kvdb.client import Client, ClientError, aio, sync
+from kvdb.client.arguments import LOCK_SECONDS
+from kvdb.client.client import TIMEOUT
+from kvdb.client.environment import DEFAULT_ENDPOINTS
+from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
+from kvdb.client.watch import SILENT_SECONDS
+from kvdb.etcd.version import VERSION as ETCD_VERSION
 from tests.cli.test_commands import Shell
 from tests.support import ROOT
-from tests.support.pages import python_blocks
+from tests.support.pages import PROGRAMS, python_blocks, section
 
 DOCS = ROOT / "docs/using"
+CLIENT_PAGE = "python-client.md"
 
 
-def procfile_cluster() -> FakeCluster:
-    """Run members at the addresses of the Procfile."""
-    cluster = FakeCluster()
+def at_procfile_addresses(cluster):
+    """Give the members of an in-memory cluster the addresses of the Procfile."""
     for node, member in cluster.members.items():
         member.url = f"http://127.0.0.1:{node}2380"
         member.peer_url = f"http://127.0.0.1:{node}2379"
     return cluster
 
 
-def test_examples_of_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = procfile_cluster()
-    blocks = python_blocks("client.md")
-    assert len(blocks) > 8
-    names: dict[str, Any] = {}
-
-    async def run(block: str) -> None:
-        flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-        result = eval(compile(block, "client.md", "exec", flags), names)
-        if inspect.iscoroutine(result):
-            await result
-
-    def in_memory(given: Any, endpoints: Any, **more: Any) -> Client:
-        assert given is reactor
-        return cluster.client(endpoints.split(","), **more)
-
-    monkeypatch.setattr("kvdb.client.Client", in_memory)
+def run(blocks):
+    """Run examples in one namespace, and return that namespace."""
+    assert blocks
+    names = {}
     for block in blocks:
-        cluster.run(run(block))
-    assert names["found"].value == b"1"
+        exec(compile(block, CLIENT_PAGE, "exec", dont_inherit=True), names)
+    return names
+
+
+def test_examples_of_the_blocking_client(monkeypatch):
+    cluster = at_procfile_addresses(BlockingCluster())
+    programs = python_blocks(CLIENT_PAGE, *PROGRAMS)
+    blocks = [block for block in python_blocks(CLIENT_PAGE) if block not in programs]
+    assert len(blocks) > 8
+    monkeypatch.setattr(
+        "kvdb.client.sync.Client", lambda urls: cluster.client(urls.split(","))
+    )
+    assert run(blocks)["found"].value == b"1"
     assert cluster.store.revision > 10, "the examples did something"
 
 
+def test_the_example_for_twisted(monkeypatch):
+    cluster = at_procfile_addresses(FakeCluster())
+
+    def in_memory(given, endpoints):
+        assert given is reactor
+        return cluster.client(endpoints.split(","))
+
+    monkeypatch.setattr("kvdb.client.Client", in_memory)
+    greet = run(python_blocks(CLIENT_PAGE, "Twisted"))["greet"]
+    assert cluster.run(greet()) == b"hello"
+
+
+@pytest.mark.parametrize(
+    "heading", ["Testing applications", "Testing with asyncio", "Testing with Twisted"]
+)
+def test_examples_of_tests(heading):
+    (block,) = python_blocks(CLIENT_PAGE, heading)
+    assert "assert " in block
+    run([block])
+
+
+def table(page, heading):
+    """A section's table rows: each name in the first cell, with the other cells."""
+    rows = re.findall(r"^\| (`.*?) \|(.*)\|$", section(page, heading), re.MULTILINE)
+    return {
+        name: [cell.strip() for cell in cells.split("|")]
+        for names, cells in rows
+        for name in re.findall("`(.+?)`", names)
+    }
+
+
+def test_the_arguments_and_defaults_of_the_clients_are_documented():
+    common = table(CLIENT_PAGE, "Creating a client")
+    twisted = table(CLIENT_PAGE, "Twisted")
+    for client in (sync.Client, aio.Client):
+        assert set(common) == set(inspect.signature(client).parameters)
+    parameters = inspect.signature(Client).parameters
+    assert {*common, *twisted} == set(parameters)
+    assert float(common["timeout"][0]) == TIMEOUT
+    assert float(common["attempt_timeout"][0]) == parameters["attempt_timeout"].default
+    assert common["spread"][0] == f"`{parameters['spread'].default}`"
+    assert (
+        resolve_name(twisted["entropy"][0].strip("`")) is parameters["entropy"].default
+    )
+
+
+def test_the_errors_of_the_client_are_documented():
+    exported = [getattr(kvdb.client, name) for name in kvdb.client.__all__]
+    errors = {
+        value.__name__  # not the old names that remain as aliases
+        for value in exported
+        if isinstance(value, type) and issubclass(value, ClientError)
+    }
+    assert set(table(CLIENT_PAGE, "Errors")) == errors - {"ClientError"}
+
+
+@pytest.mark.parametrize(
+    ("page", "words"),
+    [
+        (CLIENT_PAGE, f"`KVDB_ENDPOINTS` (by default `{DEFAULT_ENDPOINTS}`)"),
+        (CLIENT_PAGE, f"sends nothing for {SILENT_SECONDS:g} seconds"),
+        (CLIENT_PAGE, f"`ttl` seconds ({LOCK_SECONDS} by default)"),
+        ("etcd-compatibility.md", f"reports the version {ETCD_VERSION} in"),
+        ("kvdbctl.md", f"Default: `{options.DEFAULT_ENDPOINTS}`."),
+        ("kvdbctl.md", f"including all retries. Default: {COMMAND_SECONDS:g}."),
+    ],
+)
+def test_a_default_on_a_page_is_that_of_the_code(page, words):
+    assert words in " ".join((DOCS / page).read_text().split())
+
+
 def test_examples_of_kvdbctl() -> None:
-    shell = Shell(procfile_cluster())
+    shell = Shell(at_procfile_addresses(FakeCluster()))
     text = (DOCS / "kvdbctl.md").read_text()
     shown = re.findall(r"^    \$ kvdbctl (.*)\n((?:    [^$].*\n)*)", text, re.MULTILINE)
     assert len(shown) > 15
@@ -87,8 +166,6 @@ def commands(
 
 def test_all_commands_and_options_are_documented() -> None:
     text = (DOCS / "kvdbctl.md").read_text()
-    for page in ("operations.md", "procedures.md"):  # offline commands
-        text += (DOCS.parent / "operating" / page).read_text()
     found = commands(tree)
     assert len(found) > 12
     for words, command in found:
@@ -97,6 +174,42 @@ def test_all_commands_and_options_are_documented() -> None:
             if isinstance(parameter, click.Option):
                 long = [name for name in parameter.opts if name.startswith("--")]
                 assert long[0] in text or "-0" in parameter.opts, (words, long)
+
+
+def options_of(command):
+    """The long options of a command by name."""
+    return {
+        name: parameter
+        for parameter in command.params
+        for name in parameter.opts
+        if name.startswith("--")
+    }
+
+
+def test_every_option_on_the_page_of_kvdbctl_exists():
+    text = (DOCS / "kvdbctl.md").read_text()
+    of_other_programs = {"--all", "--join"}  # of a locked job, and of the server
+    known = {name for _, command in commands(tree) for name in options_of(command)}
+    shown = set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", text))
+    assert shown - of_other_programs <= {*known, "--help"}
+    common = set(options_of(tree)) - {"--version"}
+    assert set(table("kvdbctl.md", "Common options")) == common
+
+
+@pytest.mark.parametrize(
+    ("command", "option", "words"),
+    [
+        ("member promote", "--wait", "`--wait` seconds ({:g} by default)"),
+        ("lock", "--ttl", "`--ttl` seconds ({} by default)"),
+        ("bench", "--keys", "`--keys` keys ({} by default)"),
+        ("bench", "--prefix", "`--prefix` (`{}` by default)"),
+        ("recover", "--revision-step", "revision ({} by default)"),
+        ("snapshot restore", "--revision-step", "revision ({} by default)"),
+    ],
+)
+def test_the_default_of_an_option_is_that_of_the_code(command, option, words):
+    default = options_of(dict(commands(tree))[command])[option].default
+    assert words.format(default) in " ".join((DOCS / "kvdbctl.md").read_text().split())
 
 
 def test_all_exit_statuses_are_documented() -> None:

@@ -15,7 +15,7 @@ from kvdb.client import LeaseLost, NotFound
 from kvdb.client.sync import Client
 from kvdb.client.sync.testing import FakeCluster
 from tests.support import ROOT
-from tests.support.pages import python_blocks
+from tests.support.pages import PROGRAMS, python_blocks
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def client(cluster: FakeCluster) -> Iterator[Client]:
 def test_the_types_are_correct(tmp_path: Path) -> None:
     programs = [
         "\n".join(python_blocks("recipes.md")),
-        *python_blocks("python-client.md")[-5:],
+        *python_blocks("python-client.md", *PROGRAMS),
     ]
     paths = [tmp_path / f"program_{number}.py" for number in range(len(programs))]
     for path, program in zip(paths, programs, strict=True):

@@ -1,9 +1,9 @@
 """
 Screenshots for the documentation: `python -m tests.dashboard.screenshots docs/images`.
 
-They show real nodes under load in three states: healthy, one member stopped, and a new
-member waiting to start; and the page of keys: with 10,000 of them and a value of 1 MiB,
-with the history of one, with a conflict, and as a reader sees it.
+The screenshots show real members under load, first healthy and then with a new member
+waiting to start.  They also show the page of keys: with 10,000 keys and a value of
+1 MiB, with a key's history, with a conflict, on a phone, and for a read-only user.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ SAMPLE: Final = {
 MANY: Final = 10_000
 """Number of keys in the tree."""
 
-TOGETHER: Final = 100
-"""Keys that are written by one request."""
+KEYS_PER_REQUEST: Final = 100
+"""Number of keys that one transaction writes while the tree is filled."""
 
 ROLES: Final = f"""
 [roles.on-call]
@@ -95,8 +95,8 @@ def fill(node: Process, headers: dict[str, str] | None = None) -> None:
         body = json.dumps({"then": puts}).encode()
         assert ask("POST", f"{node.url}/_/txn", body, headers).status == 200
 
-    for first in range(0, MANY, TOGETHER):
-        numbers = range(first, first + TOGETHER)
+    for first in range(0, MANY, KEYS_PER_REQUEST):
+        numbers = range(first, first + KEYS_PER_REQUEST)
         put({f"/jobs/{n % 25:02}/{n:05}": f'{{"tries": {n % 3}}}' for n in numbers})
     for burst in (20, 30, 40):
         limits = {"requests_per_second": 10 * burst, "burst": burst}
@@ -124,30 +124,12 @@ def take(browser: Any, cluster: LocalCluster, where: Path) -> None:
         _headline(page, "All 3")
         page.wait_for_timeout(WARM_SECONDS * 1000)
         shoot(page, "healthy")
-        page.emulate_media(color_scheme="dark")
-        page.wait_for_timeout(500)
-        shoot(page, "dark")
-        page.emulate_media(color_scheme="light")
-
-        down = next(n for n in cluster.nodes.values() if n is not leader)
-        down.stop()
-        _headline(page, "cannot be reached")
-        page.wait_for_timeout(3000)
-        shoot(page, "one-down")
-        down.start()
-        down.wait_ready()
-        _headline(page, "All 3")
 
         joining = cluster.join(4)
         ask("POST", f"{leader.url}/4", joining.peer_url.encode())
         page.locator('#members tr[data-id="4"] .badge', has_text="learner").wait_for()
         page.wait_for_timeout(1500)
         shoot(page, "joining")
-    with open_page(browser, viewport=PHONE, color_scheme="dark") as page:
-        page.goto(dashboard)
-        _headline(page, "waiting to start")
-        page.wait_for_timeout(8000)
-        shoot(page, "phone")
     take_keys(browser, leader, where)
     take_conflict(browser, leader, where)
 

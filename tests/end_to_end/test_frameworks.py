@@ -19,7 +19,9 @@ from tests.support import ROOT
 from tests.support.pages import python_blocks
 from tests.support.processes import LocalCluster, Process, local_cluster
 
-ASYNCIO, FASTAPI, FLASK, *_ = python_blocks("python-client.md")[-5:]
+ASYNCIO, FASTAPI, FLASK = python_blocks(
+    "python-client.md", "asyncio", "FastAPI", "Flask and Django"
+)
 
 FORKS: Final = """
 import os

@@ -69,8 +69,8 @@ def test_all_endpoints_are_documented() -> None:
     page = (
         (ROOT / "docs/using/http-api.md").read_text().partition("## All endpoints")[2]
     )
-    shown = re.findall(r"^\| `(\w+) (/\S*)` \| (.*?) \| `(\w+)` \|", page, re.MULTILINE)
-    expected = [(row.method, row.path, row.right.value, row.label) for row in ENDPOINTS]
+    shown = re.findall(r"^\| `(\w+) (/\S*)` \| `(\w+)` \|", page, re.MULTILINE)
+    expected = [(row.method, row.path, row.label) for row in ENDPOINTS]
     assert shown == expected
 
 

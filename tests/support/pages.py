@@ -3,11 +3,33 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from tests.support import ROOT
 
+PROGRAMS: Final = (
+    "Flask and Django",
+    "Testing applications",
+    "asyncio",
+    "FastAPI",
+    "Testing with asyncio",
+    "Twisted",
+    "Testing with Twisted",
+)
+"""The sections of python-client.md whose example is a complete program."""
 
-def python_blocks(name: str) -> list[str]:
-    """The Python blocks of a page in docs/using/, in order."""
+
+def section(name: str, heading: str) -> str:
+    """The text below a heading of a page in docs/using/, up to the next heading."""
     text = (ROOT / "docs/using" / name).read_text()
+    _, *parts = re.split(r"^##+ (.+)\n", text, flags=re.MULTILINE)
+    return dict(zip(parts[::2], parts[1::2], strict=True))[heading]
+
+
+def python_blocks(name: str, *headings: str) -> list[str]:
+    """The Python blocks of a page in docs/using/, or only of the given sections."""
+    if headings:
+        text = "".join(section(name, heading) for heading in headings)
+    else:
+        text = (ROOT / "docs/using" / name).read_text()
     return re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
