@@ -2,8 +2,8 @@
 The interface that the node offers to the layers that serve clients.
 
 The REST layer and everything above it use the node only through `Database`.  Its errors
-tell what happened to a request: after `Unavailable` and `NoSpace` nothing was done;
-after `OutcomeUnknown` the request may still be carried out.
+show what happened to a request: after `Unavailable` and `NoSpace` nothing was done;
+after `OutcomeUnknown` the request may still be applied.
 """
 
 # ruff: noqa: PLC0414 - the errors of the store are part of this interface
@@ -28,15 +28,19 @@ Told_contra = TypeVar("Told_contra", contravariant=True)
 
 
 class NoLeader(Unavailable):
-    """Nothing was done: this member knows no leader."""
+    """
+    The request was refused without any effect, because this member knows no leader.
+    """
 
 
 class TimedOut(Unavailable):
-    """Nothing was done: the leader did not respond in time."""
+    """
+    The request failed without any effect, because the leader did not respond in time.
+    """
 
 
 class Stopping(Unavailable):
-    """Nothing was done: this member is stopping."""
+    """The request was refused without any effect, because this member is stopping."""
 
     def __init__(
         self, detail: str = "the node is stopping", hint: str = "Ask another member."
@@ -45,64 +49,74 @@ class Stopping(Unavailable):
 
 
 class UnknownCredentials(Unavailable):
-    """A watch has ended: its client has to show who it is again."""
+    """A watch was ended because its client must authenticate again."""
 
 
 class Revoked(DatabaseError):
-    """A watch has ended: its client has lost the right to it."""
+    """A watch was ended because its client may no longer read the watched keys."""
 
 
 class OutcomeUnknown(DatabaseError):
-    """The request was not carried out in time, and may still be."""
+    """A write was not confirmed in time.  It may have been applied, or may be later."""
 
 
 class NoSpace(DatabaseError):
-    """Nothing was done: a disk is full, here or on the leader."""
+    """The request was refused without any effect, because a member's disk is full."""
 
 
 class TooLong(DatabaseError):
-    """Nothing was done: the request has more than a command may store."""
+    """
+    A write was refused without any effect, because it exceeds a command's size limit.
+    """
 
 
 class NotCapable(DatabaseError):
-    """Nothing was done: a member runs an earlier release, which cannot do it."""
+    """
+    The request was refused without any effect, because a member runs an earlier release
+    that does not support it.
+    """
 
 
 class MembershipRefused(DatabaseError):
-    """Nothing was done: the membership does not allow the change."""
+    """A change of the membership or the leader is not allowed, and had no effect."""
 
 
 class QuorumAtRisk(MembershipRefused):
-    """Too few of the voters after the change could be reached."""
+    """
+    A membership change was refused because the reachable voters would be no majority
+    afterwards.
+    """
 
 
 class UnknownMember(MembershipRefused):
-    """No member has that id."""
+    """A request names a member id that is not in the cluster."""
 
 
 @frozen(slots=True)
 class MemberStatus:
     """
-    A member as this node sees it.
+    The state of one member of the cluster, as the member that creates the status sees
+    it.
 
-    @ivar role: `leader`, `follower`, `candidate`, `learner` or `unknown` (another
-        member, seen from a node that is not the leader).
-    @ivar match_index: index up to which it is known to hold the log; None if this node
-        is not the leader.
-    @ivar lag: number of entries by which it is behind the leader: at its last report if
-        that is fresh (`age_seconds`), otherwise now; None if this node is not the
-        leader.
-    @ivar connected: whether a connection to it is open; None for this node itself.
+    @ivar role: `leader`, `follower`, `candidate`, `learner`, or `unknown` if a follower
+        has no recent report of the member.
+    @ivar match_index: the index up to which the member is known to hold the log.  Only
+        the leader knows it; elsewhere it is None.
+    @ivar lag: the number of entries by which the member is behind the leader: at its
+        last report if that is recent, otherwise now.  Only the leader knows it;
+        elsewhere it is None.
+    @ivar connected: whether a connection to the member is open; None for the member
+        that creates the status.
+    @ivar started: whether the member is known to have run at any time.
 
     The fields below are from the member's last report, `age_seconds` ago.  They are
     None if no report arrived for some seconds, or if an earlier release does not send
     them.
 
-    @ivar client_url: where it serves clients.
-    @ivar last_index: of its log.
-    @ivar links: ids of the members that it is connected to.
-    @ivar started: whether it is known to have run at any time.
-    @ivar conditions: the names of its conditions (`kvdb.health`).
+    @ivar client_url: the URL at which the member serves clients.
+    @ivar last_index: the index of the last entry in the member's log.
+    @ivar links: the ids of the members that the member is connected to.
+    @ivar conditions: the names of the member's conditions (`kvdb.health`).
     """
 
     id: int
@@ -127,7 +141,7 @@ class MemberStatus:
 @frozen(slots=True)
 class NodeStatus:
     """
-    A node's view of itself and its cluster.
+    A member's view of itself and its cluster, as `Database.status` returns it.
 
     @ivar cluster_id: sixteen hexadecimal digits.
     @ivar leader: the leader's id; None if unknown.
@@ -136,7 +150,8 @@ class NodeStatus:
     @ivar sync_interval: seconds for which writes may be acknowledged before they are on
         this member's disk; 0: they are synced first.
     @ivar free_member_id: the lowest id that no member has or had.
-    @ivar conditions: the names of its conditions (`kvdb.health`); none if healthy.
+    @ivar conditions: the names of this member's conditions (`kvdb.health`); empty if it
+        is healthy.
     """
 
     id: int
@@ -161,26 +176,32 @@ class NodeStatus:
 
 class Completion(Protocol[Told_contra]):
     """
-    Receives the outcome of a request, exactly once; a Deferred is one.
+    Receives the result or the error of one request, exactly once.  A Deferred
+    implements this interface, and frequent requests use cheaper objects.
 
     Neither method may raise: no caller would handle the exception.
     """
 
     def callback(self, result: Told_contra, /) -> None:
-        """The request was carried out."""
+        """Receive the result of a request that has succeeded."""
 
     def errback(self, fail: BaseException, /) -> None:
-        """It was not, or its outcome is unknown: the `DatabaseError` says which."""
+        """
+        Receive the `DatabaseError` of a request that failed or has an unknown outcome.
+        """
 
 
 class BatchListener(Protocol):
-    """Notified when a batch of outcomes begins and ends."""
+    """
+    Notified before and after a member completes several requests in a row, so that
+    their responses can be sent together.
+    """
 
     def begin_batch(self) -> None:
-        """The outcomes from now on belong to one batch."""
+        """Called before several requests are completed in a row."""
 
     def end_batch(self) -> None:
-        """The batch is complete."""
+        """Called after the last request of a batch was completed."""
 
 
 @frozen(slots=True)
@@ -189,8 +210,8 @@ class Selection:
     The keys that a watch selects.
 
     @ivar replaced: whether changes include the record that they replaced.
-    @ivar refusal: called with the reason when clients may have lost rights; returns the
-        error that ends the watch, or None if it goes on.
+    @ivar refusal: called with the reason when clients may have lost permissions;
+        returns the error that ends the watch, or None if it goes on.
     @ivar ends_in_outage: whether the watch ends during an outage, so that its client
         can move to another member; see `Database.is_in_outage`.
     """
@@ -203,9 +224,9 @@ class Selection:
 
 class Position(NamedTuple):
     """
-    Where and when a response was made.
+    The cluster, member, revision and Raft term that a response reports in its header.
 
-    @ivar revision: of the newest change that this member has applied.
+    @ivar revision: the revision of the newest change that this member has applied.
     """
 
     cluster_id: int
@@ -217,14 +238,14 @@ class Position(NamedTuple):
 @frozen(slots=True, eq=False)
 class Change:
     """
-    One change of one key.
+    A put or deletion of one key, as a watch delivers it.
 
     @ivar record: the new record; None if the key was deleted.
     @ivar previous: the key's mod_revision before the change; 0 if it was absent.
     @ivar replaced: the record before the change, if the watch selects it; None if the
         key was absent.
-    @ivar time_ms: when it was proposed, by the proposer's clock, in milliseconds since
-        1970.
+    @ivar time_ms: when the change was proposed, by the proposer's clock, in
+        milliseconds since 1970.
     """
 
     revision: int
@@ -242,23 +263,24 @@ class WatchListener(Protocol):
     """
 
     def changed(self, changes: Sequence[Change]) -> None:
-        """The next revision: all of its changes that the watch selects."""
+        """Receive all changes of one revision that the watch selects."""
 
     def progress(self, revision: int) -> None:
-        """All changes up to `revision` were delivered."""
+        """Learn that the watch has delivered all of its changes up to `revision`."""
 
     def ended(self, error: DatabaseError) -> None:
         """
-        The watch has ended.  To continue, watch again from the last revision received.
+        Learn that the watch has ended because of `error`.  To continue, watch again
+        from the last revision received.
         """
 
 
 class Backup(Protocol):
     """
-    The whole store at one revision.
+    An open backup: a copy of the whole store at one revision, read as a stream.
 
     @ivar pieces: the backup's bytes (`kvdb.store.backup`), produced as they are read.
-        One without bytes is a pause.
+        An empty piece lets the reader yield to the reactor while the next is prepared.
     """
 
     revision: int
@@ -267,46 +289,57 @@ class Backup(Protocol):
 
     @property
     def size(self) -> int:
-        """Bytes in total, without a checksum at the end; 0 while that is not known."""
+        """
+        The total bytes of the backup without its final checksum, or 0 while unknown.
+        """
 
     def close(self) -> None:
-        """Release the backup; also required after all pieces were read."""
+        """
+        Release the backup's resources.  This is required even after all pieces were
+        read.
+        """
 
 
 class Watch(Protocol):
     """
-    A running watch.
+    The handle with which a client's connection controls a running watch.
 
-    @ivar position: the revision after which it began, or up to which changes were
-        delivered.
+    @ivar position: the revision after which the watch began, or up to which it has
+        delivered changes.
     """
 
     position: int
 
     @property
     def is_current(self) -> bool:
-        """Whether everything up to this member's newest revision was delivered."""
+        """
+        Whether the watch has delivered everything up to this member's newest revision.
+        """
 
     def pause(self) -> None:
-        """Suspend delivery."""
+        """Stop delivering changes to the watch's listener until `resume` is called."""
 
     def resume(self) -> None:
-        """Resume delivery, beginning with the changes since the pause."""
+        """Continue a paused watch, beginning with the changes since the pause."""
 
     def cancel(self) -> None:
-        """End the watch."""
+        """End the watch without notifying its listener."""
 
 
 class Database(Protocol):
-    """The node, as the layers above see it."""
+    """
+    The interface through which the HTTP and etcd APIs use a member of the cluster.
+    """
 
     @property
     def store(self) -> StoreReads:
-        """What is applied here: reads are linearizable after a `read_barrier`."""
+        """
+        This member's local data.  A read of it is linearizable after a `read_barrier`.
+        """
 
     @property
     def health(self) -> Health:
-        """This member's conditions, and what they rule out."""
+        """This member's health conditions, and the abilities that they rule out."""
 
     def begin_stale_read(self) -> None:
         """
@@ -319,7 +352,10 @@ class Database(Protocol):
         """The size to which the store can grow on its disk; 0 if unknown."""
 
     def add_batch_listener(self, listener: BatchListener) -> None:
-        """Notify `listener` when a batch of outcomes begins and ends."""
+        """
+        Notify `listener` before and after each batch of requests that complete
+        together.
+        """
 
     def write(self, command: Command) -> Deferred[Outcome]:
         """
@@ -329,30 +365,41 @@ class Database(Protocol):
         """
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
-        """As `write`, but notifies `caller`, possibly before this returns."""
+        """
+        Propose `command`, and pass the outcome or the error to `caller` once this
+        member has applied it.  This is `write` without the cost of a Deferred.
+        `caller` may be notified before this method returns.
+        """
 
     def read_for(self, caller: Completion[None]) -> None:
-        """As `read_barrier`, but notifies `caller`, possibly before this returns."""
+        """
+        Notify `caller` once a read of the local store is linearizable.  This is
+        `read_barrier` without the cost of a Deferred.  `caller` may be notified before
+        this method returns.
+        """
 
     def read_barrier(self) -> Deferred[None]:
         """
         Fires when a local read is linearizable with respect to the moment of this call
         (ReadIndex; thesis, section 6.4).
 
-        @raise Unavailable: no quorum responded in time.
+        @raise Unavailable: no majority responded in time.
         """
 
     def term(self) -> int:
-        """That of `position` alone."""
+        """The Raft term that this member is in."""
 
     def position(self) -> Position:
-        """Where and when a response is made now."""
+        """The cluster id, member id, revision and term for the header of a response."""
 
     def new_lease_id(self) -> int:
         """A random id for a lease."""
 
     def seconds_left(self, lease_id: int) -> float | None:
-        """Until a lease ends unless it is renewed; None if there is none."""
+        """
+        Seconds until a lease expires unless it is renewed, or None if it does not
+        exist.
+        """
 
     def watch(
         self, selection: Selection, since: int | None, listener: WatchListener
@@ -374,7 +421,8 @@ class Database(Protocol):
 
     def open_etcd_snapshot(self) -> Backup:
         """
-        Open a file for programs of etcd (`kvdb.store.etcd_snapshot`), likewise.
+        Open a copy of this member's store in the format of etcd's snapshot files
+        (`kvdb.store.etcd_snapshot`).
 
         @raise Unavailable: too many backups are open.
         """
@@ -400,20 +448,27 @@ class Database(Protocol):
 
     def update_member(self, node_id: int, url: str) -> Deferred[None]:
         """
-        Change a member's peer URL.  The member listens there from its next start, and
-        until then where it did.
+        Change a member's peer URL.  The member keeps listening at its old URL until it
+        is restarted.
 
         @raise UnknownMember, MembershipRefused: with the reason.
         """
 
     def was_promoted(self, node_id: int) -> bool:
-        """Whether a learner has become a voter since this node was started."""
+        """
+        Whether `node_id` has changed from learner to voter since this member started.
+        """
 
     def members(self) -> Mapping[int, Member]:
-        """The replicated membership by id, as applied here."""
+        """
+        The members of the cluster by id, as far as this member has applied the log.
+        """
 
     def next_member_id(self) -> int:
-        """The lowest id above those of all members that there ever were."""
+        """
+        An id for a new member: one more than the highest id of any present or removed
+        member.
+        """
 
     def is_full(self) -> bool:
         """Whether this member refuses writes, as its disk has no space for them."""
@@ -427,7 +482,9 @@ class Database(Protocol):
         """
 
     def status(self) -> NodeStatus:
-        """This node's view; does not contact other members."""
+        """
+        This member's view of itself and the cluster, without contacting other members.
+        """
 
     def is_in_outage(self) -> bool:
         """Whether this member has known no leader for longer than an election takes."""

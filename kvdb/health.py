@@ -35,13 +35,14 @@ class Condition(enum.Enum):
     """
 
     REPLAYING = "replaying"
-    """The store has not been filled again from the log, or by a first snapshot."""
+    """The member has just started, and has yet to fill its store by replaying its log
+    or by receiving a first snapshot."""
     CATCHING_UP = "catching-up"
     """The member has yet to apply what the cluster committed before its start."""
     NO_LEADER = "no-leader"
     """The member knows no leader."""
     LEAVING = "leaving"
-    """The member was removed, and runs only until the others know it."""
+    """The member was removed, and runs only until the others know of its removal."""
     NO_SPACE = "no-space"
     """The disk has only its reserve left, which is kept for deletions and renewals."""
     DISK_FULL = "disk-full"
@@ -62,34 +63,36 @@ class Ability(enum.Enum):
     """Something that a healthy member does, and that a condition can rule out."""
 
     READY = enum.auto()
-    """Tell probes that clients should be sent here."""
+    """The member reports to readiness probes that clients should be sent to it."""
     LEAD = enum.auto()
-    """Keep leadership although a healthier member could take it."""
+    """The member keeps its leadership instead of transferring it to a healthier one."""
     CAMPAIGN = enum.auto()
-    """Start an election."""
+    """The member may start an election."""
     REPLICATE = enum.auto()
-    """Vote, and acknowledge entries."""
+    """The member votes in elections, and acknowledges the leader's entries."""
     WRITE = enum.auto()
-    """Accept writes.  Free space is checked for each write, by `WriteGate`."""
+    """The member accepts writes.  `WriteGate` still checks the free space for each."""
     READ = enum.auto()
-    """Accept linearizable reads."""
+    """The member accepts linearizable reads."""
     STALE_READ = enum.auto()
-    """Answer from the local store without asking the leader."""
+    """The member serves reads from its local store without asking the leader."""
     CHECK_RIGHTS = enum.auto()
-    """Check permissions by the local accounts without asking the leader."""
+    """The member checks permissions against its local accounts without asking the
+    leader."""
     WATCH = enum.auto()
-    """Keep watches open."""
+    """The member accepts new watches, and keeps existing ones open."""
     BACKUP = enum.auto()
-    """Send a backup or an etcd snapshot."""
+    """The member sends backups and snapshots in etcd's format to clients."""
 
 
 @frozen(slots=True)
 class Effects:
     """
-    What follows from a condition.
+    The consequences of one health condition for a member.
 
     @ivar rules_out: what the member does not do while the condition holds.
-    @ivar is_alarm: whether an operator has to act, so that it is listed as an alarm.
+    @ivar is_alarm: whether an operator has to act, so that the condition is listed as
+        an alarm.
     """
 
     rules_out: AbstractSet[Ability]
@@ -147,10 +150,15 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
         is_alarm=True,
     ),
 }
+"""For each health condition, the abilities that it rules out, and whether it is an
+alarm."""
 
 
 class Unhealthy(Unavailable):
-    """Nothing was done: a condition of this member rules the request out."""
+    """
+    The request was refused without any effect, because a health condition of this
+    member rules it out.
+    """
 
 
 @define(slots=True, eq=False)
@@ -158,7 +166,7 @@ class Health:
     """
     The conditions of one member, and the abilities that follow from them.
 
-    @ivar conditions: those that hold, each with a sentence for the operator.
+    @ivar conditions: the conditions that hold, each with a sentence for the operator.
     @ivar ruled_out: the abilities that the member lacks, each with the sentence of a
         condition that causes it.  It is empty while the member is healthy, which lets
         frequent requests skip the call of `require`.
@@ -168,7 +176,9 @@ class Health:
     ruled_out: Mapping[Ability, str] = field(factory=dict, init=False)
 
     def update(self, conditions: Mapping[Condition, str]) -> None:
-        """Replace the conditions."""
+        """
+        Replace the member's conditions, and recompute the abilities that they rule out.
+        """
         self.conditions = conditions
         # Alarms come last, so that their sentences are the ones that clients get.
         ordered = sorted(conditions, key=lambda one: EFFECTS[one].is_alarm)
@@ -179,7 +189,9 @@ class Health:
         }
 
     def allows(self, ability: Ability) -> bool:
-        """Whether no condition rules `ability` out."""
+        """
+        Whether the member has `ability`, which is so unless a condition rules it out.
+        """
         return ability not in self.ruled_out
 
     def refusal(self, ability: Ability) -> Unhealthy | None:
@@ -197,20 +209,23 @@ class Health:
             raise error
 
     def names(self) -> list[str]:
-        """The names of the conditions that hold."""
+        """The names of the member's current health conditions, such as `no-leader`."""
         return [condition.value for condition in self.conditions]
 
     def alarms(self) -> list[str]:
-        """The sentences of the conditions on which an operator has to act."""
+        """The description of each current condition on which an operator has to act."""
         return [text for one, text in self.conditions.items() if EFFECTS[one].is_alarm]
 
 
 def to_bits(conditions: Iterable[Condition]) -> int:
-    """Encode conditions for a member's report."""
+    """Encode health conditions as a bit mask, for a member's report to its peers."""
     order = list(Condition)
     return sum(1 << order.index(condition) for condition in conditions)
 
 
 def from_bits(bits: int) -> list[Condition]:
-    """Decode the conditions in a report; those of later releases are left out."""
+    """
+    Decode the bit mask of health conditions in a peer's report, ignoring the bits that
+    only later releases define.
+    """
     return [one for place, one in enumerate(Condition) if bits >> place & 1]

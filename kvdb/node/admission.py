@@ -1,9 +1,10 @@
 """
-Admission of peers.
+Decides which peers may connect to this member.
 
 Rule: a member whose data directory is not the recorded one, or is an older copy of it,
 is refused: it may have forgotten a vote (docs/internals/architecture.md, instances).
-So is a founder whose release starts a cluster at another revision than this member did.
+A founding member is also refused if its release starts a cluster at a different
+revision than this member's did.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ from kvdb.wal.starts import NO_INSTANCE
 
 @define(slots=True, eq=False)
 class Admission(PumpObserver):
-    """@ivar identity: this node's own."""
+    """
+    Checks the handshake of each peer against the membership.
+
+    @ivar identity: the identity of this member.
+    """
 
     identity: MemberIdentity
     store: Store
@@ -29,8 +34,12 @@ class Admission(PumpObserver):
     _seen_instances: dict[int, int] = field(factory=dict)
 
     def judge(self, hello: Hello) -> Refusal | None:
-        """Why a peer is refused; None if it is admitted."""
+        """
+        Return the reason to refuse the peer that sent `hello`, or None to admit it.
+        """
         instances = {m.id: m.instance_id for m in self.store.members.values()}
+        # Until the log has recorded a member's data directory, hold the member to the
+        # first one that it has shown.
         for node, seen in self._seen_instances.items():
             if instances.get(node) == NO_INSTANCE:
                 instances[node] = seen

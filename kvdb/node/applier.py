@@ -32,19 +32,23 @@ from kvdb.store.store import Settled, Store
 from kvdb.telemetry.histogram import Histogram
 
 APPLY_SLICE_BYTES: Final = 16 << 10
-"""Bytes of entries applied in one turn, or one entry of any size."""
+"""The bytes of entries after which the applier ends its reactor turn, so that network
+events are not delayed.  A turn applies at least one entry, whatever its size."""
 
 
 @define(slots=True, eq=False)
 class Applier:
     """
+    Applies committed entries to the store, and completes the requests that waited for
+    them.
+
     @ivar apply_change: applies a membership entry.
     @ivar deliver: receives the responses of a message whose entries are all applied.
     @ivar applied: receives the number of entries applied, and of commands in them.
-    @ivar remember: makes the membership durable that was just applied.
+    @ivar remember: makes the commit index durable after a membership change.
     @ivar listeners: notified when a batch of outcomes begins and ends.
-    @ivar queue: messages with entries that are yet to be applied.
-    @ivar latency: how long a slice of entries took to apply.
+    @ivar queue: the Raft core's messages whose entries are yet to be applied.
+    @ivar latency: the time that each slice of entries took to apply.
     """
 
     store: Store
@@ -61,11 +65,11 @@ class Applier:
     _term: int = 0
 
     def submit(self, message: Message) -> None:
-        """Queue a message to the apply thread: committed entries."""
+        """Queue the committed entries in a message from the Raft core to be applied."""
         self.queue.append(message)
 
     def apply_slice(self) -> None:
-        """Apply the next slice of the queued entries."""
+        """Apply the next queued entries to the store, up to `APPLY_SLICE_BYTES`."""
         message = self.queue[0]
         entries = message.entries
         # Skip entries that an installed snapshot already covers.
@@ -82,7 +86,9 @@ class Applier:
         self.release_reads()
 
     def release_reads(self) -> None:
-        """Complete the reads that waited for the entries applied by now."""
+        """
+        Complete the linearizable reads whose commit index the store has now applied.
+        """
         if self.reads.confirmed:
             for listener in self.listeners:
                 listener.begin_batch()
@@ -108,11 +114,15 @@ class Applier:
             commands += self._apply_normal(entries[start:])
         if store.applied_term > self._term:
             self._term = store.applied_term
+            # Proposals accepted in earlier terms can no longer commit: queue them
+            # again.
             self.proposals.applied_term(self._term)
         self.applied(store.applied_index - before, commands)
 
     def _apply_normal(self, entries: Sequence[Entry]) -> int:
-        """Apply commands; return their number."""
+        """
+        Apply entries that hold commands, and return the number of commands applied.
+        """
         if not entries:
             return 0
         begun = self.clock.seconds()

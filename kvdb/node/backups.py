@@ -20,17 +20,19 @@ from kvdb.telemetry.limits import Limit
 from kvdb.wal.filesystem import DiskFull
 
 MAX_BACKUPS: Final = 2
-"""Backups open at the same time: each keeps files that the engine could otherwise
-delete."""
+"""The most backups that may be open on one member at once.  Each keeps files that the
+storage engine could otherwise delete."""
 
 BACKUP_PIECE_BYTES: Final = 32 << 10
-"""Bytes of the engine's pairs in a piece, unless a single pair is longer.  A piece is
-read in one turn of the reactor, which blocks everything else meanwhile."""
+"""The bytes of records in one piece of a backup, unless a single record is longer.  A
+piece is read in one reactor turn, which blocks everything else meanwhile."""
 
 
 @define(slots=True, eq=False)
 class OpenBackup:
-    """Implements `Backup`."""
+    """
+    A backup that is being read from the store.  Implements `kvdb.database.Backup`.
+    """
 
     revision: int
     cluster_id: int
@@ -55,11 +57,12 @@ class OpenBackup:
 @define(slots=True, eq=False)
 class Backups:
     """
-    See the head of this module.
+    Opens backups of a member's store, at most `MAX_BACKUPS` at a time.
 
-    @ivar time_of_day: seconds since the epoch, recorded in the backup.
-    @ivar room: see `EtcdSnapshot`.
-    @ivar open: number of open backups.
+    @ivar time_of_day: returns the seconds since the epoch, which a backup records.
+    @ivar room: returns the free space, in bytes, that the temporary files of a snapshot
+        in etcd's format may use.
+    @ivar open: the number of open backups.
     """
 
     store: Store
@@ -71,9 +74,9 @@ class Backups:
         """
         Open a backup of the store as it is now.
 
-        @raise Unavailable: too many are open.
+        @raise Unavailable: too many backups are open.
         """
-        self._count()
+        self._take_slot()
         store = self.store
         header = BackupHeader(
             store.cluster_id,
@@ -91,22 +94,22 @@ class Backups:
 
     def open_for_etcd(self) -> OpenBackup:
         """
-        Open a file for programs of etcd.
+        Open a copy of the store in the format of etcd's snapshot files.
 
-        @raise Unavailable: too many are open.
+        @raise Unavailable: too many backups are open.
         """
-        self._count()
+        self._take_slot()
         store = self.store
         snapshot = store.open_etcd_snapshot(self.room)
         return OpenBackup(
             store.revision,
             store.cluster_id,
-            _with_space(snapshot.pieces()),
+            _translate_disk_full(snapshot.pieces()),
             snapshot,
             self._closed,
         )
 
-    def _count(self) -> None:
+    def _take_slot(self) -> None:
         if self.open >= MAX_BACKUPS:
             raise Unavailable(
                 f"{MAX_BACKUPS} backups of this member are open, which is the maximum",
@@ -119,8 +122,12 @@ class Backups:
         self.open -= 1
 
 
-def _with_space(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """@raise NoSpace: there is not enough to prepare the file."""
+def _translate_disk_full(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """
+    Yield the pieces of a backup, and turn a full disk into an error for clients.
+
+    @raise NoSpace: there is not enough free space to prepare the file.
+    """
     try:
         yield from pieces
     except DiskFull as error:

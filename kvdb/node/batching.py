@@ -2,8 +2,8 @@
 Batching of proposals on the leader.
 
 A batch costs each member about the same, whether it holds one command or a hundred.  So
-while `MAX_BATCHES` batches are under way, new proposals are collected until one of them
-is committed.  With fewer under way, proposals do not wait.
+while `MAX_BATCHES` batches are in flight, new proposals are collected until one of them
+is committed.  With fewer in flight, proposals do not wait.
 
 Rules: only the leader batches; no proposal waits longer than `GATHER_SECONDS`, or once
 `GATHER_BYTES` are collected.
@@ -21,20 +21,25 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from kvdb.raft.log import RaftLog
 
 MAX_BATCHES: Final = 2
-"""Batches under way before new proposals are collected.  With only one at a time the
-members would wait for each other."""
+"""The number of uncommitted batches at which the leader starts to collect new proposals
+instead of proposing them at once.  With only one batch in flight, the members would
+wait for each other."""
 
 GATHER_SECONDS: Final = 0.005
-"""Longest time that proposals wait: where a commit takes longer than this, waiting for
-one gains nothing."""
+"""The longest time for which the leader holds proposals back to form a larger batch.
+Where a commit takes longer than this, waiting for the commit gains nothing."""
 
 GATHER_BYTES: Final = 8 << 10
-"""Bytes of collected proposals that are worth a batch of their own."""
+"""The bytes of collected proposals at which the leader stops waiting for more."""
 
 
 @define(slots=True, eq=False)
 class Batching:
-    """@ivar wake: called when the collected proposals have waited long enough."""
+    """
+    Decides when the leader holds proposals back to form a larger batch.
+
+    @ivar wake: called when the collected proposals have waited long enough.
+    """
 
     clock: IReactorTime
     wake: Callable[[], None]
@@ -45,28 +50,28 @@ class Batching:
         """
         Whether the queued proposals should wait for more.
 
-        @param waiting_bytes: their size.
+        @param waiting_bytes: the total size of the queued proposals.
         """
-        under_way = self._under_way
-        while under_way and not log.committed < under_way[0] <= log.last_index():
-            under_way.popleft()
-        if len(under_way) >= MAX_BATCHES and waiting_bytes < GATHER_BYTES:
+        in_flight = self._under_way
+        while in_flight and not log.committed < in_flight[0] <= log.last_index():
+            in_flight.popleft()
+        if len(in_flight) >= MAX_BATCHES and waiting_bytes < GATHER_BYTES:
             if self._waiting is None:
-                self._waiting = self.clock.callLater(GATHER_SECONDS, self._long_enough)
+                self._waiting = self.clock.callLater(GATHER_SECONDS, self._wait_expired)
             return True
         self._stop_waiting()
         return False
 
     def proposed(self, last_index: int) -> None:
-        """A batch that ends at `last_index` was proposed."""
+        """Record that the leader has proposed a batch that ends at `last_index`."""
         self._under_way.append(last_index)
 
     def stop(self) -> None:
-        """Stop collecting, and forget the batches under way."""
+        """Stop holding proposals back, and forget the batches in flight."""
         self._under_way.clear()
         self._stop_waiting()
 
-    def _long_enough(self) -> None:
+    def _wait_expired(self) -> None:
         self._waiting = None
         self._under_way.clear()
         self.wake()

@@ -1,5 +1,5 @@
 """
-What all members can apply, so that this release may use it.
+Tracks which features every member's release supports, so that they may be used.
 
 In a rolling upgrade some members run an earlier release.  They would stop at a command
 that they do not know, so it is refused until all members are upgraded.
@@ -33,48 +33,57 @@ from kvdb.store.store_state import STORE_FORMAT
 log = Logger(namespace="kvdb.node")
 
 NOT_UPGRADED: Final = "not available until all members are upgraded"
+"""The phrase in errors and warnings about a feature that some member lacks."""
 
 
 @define(slots=True, eq=False)
 class Capabilities(PumpObserver):
     """
-    @ivar versions: returns the protocol versions last negotiated with other members.
+    Refuses commands that the release of some member cannot apply.
+
+    @ivar versions: returns the peer protocol version last negotiated with each other
+        member.
     """
 
     node_id: int
     store: Store
     versions: Callable[[], Mapping[int, int]]
-    _recorded: int = field(init=False)
-    _is_new: bool = field(init=False)  # its cluster has not left `FOUNDING_FORMAT`
+    _recorded_version: int = field(init=False)
+    _is_new_cluster: bool = field(init=False)  # still in `FOUNDING_FORMAT`
 
     def __attrs_post_init__(self) -> None:
-        self._recorded = self._version()
+        self._recorded_version = self._version()
         store = self.store
-        self._is_new = store.format_version == FOUNDING_FORMAT and store.id_rotation > 0
+        self._is_new_cluster = (
+            store.format_version == FOUNDING_FORMAT and store.id_rotation > 0
+        )
 
     def _version(self) -> int:
         """
-        The version that is recorded; the newest one while this member has no data.
+        The peer protocol version that the store has recorded for all members, or the
+        newest version while this member has no data.
         """
         return self.store.known_version if self.store.members else MAX_VERSION
 
     def has(self, version: int) -> bool:
-        """Whether all members are known to speak a version of the peer protocol."""
+        """
+        Whether all members are known to speak peer protocol `version` or a later one.
+        """
         if not self.store.members:
             return False  # it is joining a cluster that it does not know yet
         if self.store.known_version < version:
-            return not self._lacking(version)
+            return not self._members_below(version)
         is_assumed = self.store.format_version == FOUNDING_FORMAT
         return not (is_assumed and self.has_met_earlier_than(version))
 
     def has_met_earlier_than(self, version: int) -> bool:
         """Whether a member was last seen to speak a version below `version`."""
-        return any(self._lacking(version).values())
+        return any(self._members_below(version).values())
 
-    def _lacking(self, version: int) -> dict[int, int]:
+    def _members_below(self, version: int) -> dict[int, int]:
         """
-        The members that are not known to speak `version`, with the one that they speak,
-        or 0.
+        The members that are not known to speak peer protocol `version`, each with the
+        version that it does speak, or 0 if it has not connected yet.
         """
         versions = self.versions()
         others = [node for node in self.store.members if node != self.node_id]
@@ -82,50 +91,65 @@ class Capabilities(PumpObserver):
 
     def check(self, command: Command) -> None:
         """
-        @raise NotCapable: a member runs a release that cannot apply `command`, or may
-            run one.
-        @raise Unavailable: this member is joining a cluster.
+        Check that every member's release can apply `command`.
+
+        @raise NotCapable: a member runs, or may run, a release that cannot apply
+            `command`.
+        @raise Unavailable: this member is still joining a cluster.
         """
         version = since(command)
         store = self.store
         if isinstance(command, Compact) and not (
             store.compacted_revision < command.revision <= store.revision
         ):
+            # Earlier releases treat a compaction outside the history differently, so
+            # the members would disagree on its outcome.
             version = max(version, STRICT_COMPACTION)
         if version <= 1 or self.has(version):
             return
         if not store.members:
             raise Unavailable(NOT_ADDED, RETRY)
         raise NotCapable(
-            f"{NOT_UPGRADED}: {_explain(self._lacking(version), version)}",
+            f"{NOT_UPGRADED}: {_explain(self._members_below(version), version)}",
             "Start these members with this member's release, then retry.",
         )
 
     def warnings(self) -> Iterator[str]:
-        """Whether something is refused."""
-        if self._is_new and not self.has_met_earlier_than(MAX_VERSION):
+        """Yield a warning if features are off because some member is not upgraded."""
+        if self._is_new_cluster and not self.has_met_earlier_than(MAX_VERSION):
             return  # the others are yet to start
         if self.store.members and not self.has(MAX_VERSION):
-            why = _explain(self._lacking(MAX_VERSION), MAX_VERSION)
+            why = _explain(self._members_below(MAX_VERSION), MAX_VERSION)
             yield f"what this release adds is {NOT_UPGRADED}: {why}"
 
     def applied(self, entries: int, commands: int) -> None:
-        if self._recorded == MAX_VERSION and self.store.format_version == STORE_FORMAT:
+        if (
+            self._recorded_version == MAX_VERSION
+            and self.store.format_version == STORE_FORMAT
+        ):
             return
         recorded = self._version()
-        if recorded == MAX_VERSION > self._recorded and not self._is_new:
+        if (
+            recorded == MAX_VERSION > self._recorded_version
+            and not self._is_new_cluster
+        ):
             log.info(
                 "all members are upgraded: what this release adds is available, and"
                 " earlier releases cannot read the data any more"
             )
-        if recorded > self._recorded:
-            # An earlier release says so when it opens the store.
+        if recorded > self._recorded_version:
+            # Put the new format on disk, so that an earlier release refuses the store
+            # when it opens it.
             self.store.engine.begin_flush()
-        self._recorded = recorded
+        self._recorded_version = recorded
 
 
 def _explain(lacking: Mapping[int, int], version: int) -> str:
-    """Which members lack `version`, by the version that they speak."""
+    """
+    Describe for an operator which members do not speak peer protocol `version`.
+
+    @param lacking: the version that each such member speaks, or 0 if it is unknown.
+    """
     parts = []
     for spoken in sorted(set(lacking.values()), reverse=True):
         nodes = [str(node) for node in sorted(lacking) if lacking[node] == spoken]

@@ -15,7 +15,7 @@ same revisions; the space is freed in slices.  Clients can propose it too; if
 
 On a full disk both give way to writes: the log keeps no tail, and the engine is asked
 for the space of what was removed.  The leader cuts all history once the disk has stayed
-full, or keys are deleted to make room: their values are in it.
+full, or keys are deleted to free space, because their values stay in the history.
 """
 
 from __future__ import annotations
@@ -39,53 +39,59 @@ from kvdb.store.history import MARK_BYTES
 log = Logger(namespace="kvdb.node")
 
 SLICE_EVENTS: Final = 500
-"""Events of history deleted at each tick, if there are any to delete."""
+"""The number of compacted history events that are deleted from the store at each
+tick."""
 
 SWEEP_AHEAD: Final = 4
-"""Under load history is deleted as fast as it grows, and faster by one part in this
-many."""
+"""Under load, compacted history is deleted faster than new history is written, by the
+fraction 1 / `SWEEP_AHEAD`, so that the deletion catches up."""
 
 HISTORY_SLACK: Final = 10
-"""History is cut when it exceeds its bound by one part in this many."""
+"""History is compacted once it exceeds its limit by the fraction 1 / `HISTORY_SLACK`,
+so that not every write causes a compaction."""
 
 AGE_CHECK_SECONDS: Final = 60.0
-"""The longest time between two cuts of history that is kept by time."""
+"""The longest time between two compactions when history is limited by its age."""
 
 FULL_SECONDS: Final = 10.0
-"""For how long a full disk leaves history alone: space may come back, or another
-member take over."""
+"""How long a disk must stay full before the leader discards all history to free space.
+Until then space may come back, or another member may take over."""
 
 GARBAGE: Final = 4
-"""While space is low, it is reclaimed once one part in this many of the store was
-discarded."""
+"""While free space is low, the storage engine is asked to reclaim space once the
+fraction 1 / `GARBAGE` of the store has been discarded."""
 
 RECLAIM_SECONDS: Final = 60.0
-"""For how long after the disk was full the engine is still asked for space: deletions
-go on after the first of them have made room."""
+"""How long after a disk was last full the storage engine is still asked to reclaim
+space.  Deletions usually continue after the first ones have freed some."""
 
 
 @define(slots=True, eq=False)
 class Compaction(PumpObserver):
-    """@ivar connected: returns the ids of the members that this one is connected to."""
+    """
+    Cuts the log and compacts the history, to keep both within their limits.
+
+    @ivar connected: returns the ids of the members that this one is connected to.
+    """
 
     pump: Pump
     connected: Callable[[], Collection[int]]
-    _entries: int = 0
+    _entries_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
     _next_age_check: float = 0.0
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
-    _had_room_at: float = field(init=False)
+    _had_space_at: float = field(init=False)
     _deleted_bytes: int = 0  # before the disk was full
     _reclaimed_bytes: int = 0
-    _seen: tuple[bool, int] = (False, 0)
+    _last_reclaim_state: tuple[bool, int] = (False, 0)
 
     def __attrs_post_init__(self) -> None:
-        self._had_room_at = self.pump.clock.seconds()
+        self._had_space_at = self.pump.clock.seconds()
 
     def applied(self, entries: int, commands: int) -> None:
-        self._entries += entries
+        self._entries_since_flush += entries
         if not self._flushing and self._is_flush_due() and self.pump.disk.has_reserve():
             self._begin_flush()
         if commands:
@@ -94,22 +100,29 @@ class Compaction(PumpObserver):
             self._sweep(changes + changes // SWEEP_AHEAD)
 
     def _sweep(self, events: int) -> None:
-        """Delete about so many events of the history that was cut."""
+        """Delete about `events` events of compacted history from the store."""
         store = self.pump.store
         # Reading a corrupt block here would stop a member that can still vote.
         if not store.engine.damage.reason:
             store.compact_slice(events)
 
     def _is_flush_due(self) -> bool:
-        """Whether enough was applied since the last flush began."""
+        """
+        Whether enough entries or bytes were applied to start another flush of the
+        store.
+        """
         store, settings = self.pump.store, self.pump.settings
-        if self._entries >= settings.snapshot_count:
+        if self._entries_since_flush >= settings.snapshot_count:
             return True
         grown = self.pump.log.bytes_between(store.durable_index, store.applied_index)
         return grown >= settings.snapshot_bytes
 
     def _keep_log_bounded(self) -> None:
-        """Cut a log that is at its bound, or flush: nothing more may be applied."""
+        """
+        Cut the log, or start a flush of the store, if the log is at its size limit.
+        This runs at each tick, because at the limit no applied entry may come to
+        trigger it.
+        """
         store, wal = self.pump.store, self.pump.log
         if wal.file_bytes >= self.pump.settings.max_log_bytes:
             # The log may hold what no member needs any more: after a restart, or once a
@@ -131,12 +144,12 @@ class Compaction(PumpObserver):
             self._begin_flush()
 
     def _begin_flush(self) -> None:
-        self._entries = 0
+        self._entries_since_flush = 0
         self._flushing = True
         self.pump.store.begin_flush()
 
     def _free_space(self) -> None:
-        """The disk is full: cut the log as far as possible."""
+        """Free space on a full disk by cutting the log as far as possible."""
         store, wal = self.pump.store, self.pump.log
         settings, disk = self.pump.settings, self.pump.disk
         if self._flushing:
@@ -144,38 +157,41 @@ class Compaction(PumpObserver):
         durable = store.poll_flush()
         self._cut_behind(durable)
         if not disk.has_reserve():
+            # Not even the store's unflushed data fits: give up the log's reserved
+            # space.
             wal.release_reserve()
             return
         is_long = (
             wal.size_bytes > settings.segment_bytes and wal.first_index() > durable
         )
-        # Of history that is swept by then, nothing is written.
+        # Wait until the history is deleted, so that the flush need not write it.
         is_cut = not store.history_bytes()
         is_due = disk.needs_flush() and is_cut and store.is_swept
         if (
             store.applied_index > durable
             and (is_long or is_due)
-            and disk.keeps_reserve()
+            and disk.is_safe_to_flush()
         ):
             self._begin_flush()
 
-    def _reclaim(self) -> None:
+    def _schedule_reclaim(self) -> None:
+        """Schedule the engine to reclaim discarded data if free space is short."""
         store, now = self.pump.store, self.pump.clock.seconds()
         disk = self.pump.disk
         is_full = disk.full or self.pump.gate.others_full
         if is_full:
             self._reclaim_until = now + RECLAIM_SECONDS
         if not (is_full and self.pump.leading):
-            self._had_room_at = now
+            self._had_space_at = now
         if disk.full is not None:
             self._free_space()
         is_urgent = now < self._reclaim_until
         if not is_urgent:
             self._deleted_bytes = store.deleted_bytes
         state = is_urgent, store.compacted_revision
-        if state == self._seen or not store.is_swept:
+        if state == self._last_reclaim_state or not store.is_swept:
             return
-        self._seen = state
+        self._last_reclaim_state = state
         discarded = store.discarded_bytes()
         least = max(store.size_bytes // GARBAGE, self.pump.settings.segment_bytes)
         if is_urgent or (
@@ -185,24 +201,32 @@ class Compaction(PumpObserver):
             if self._reclaim_in is None:
                 self._reclaim_in = TREND_TICKS
 
-    def _ask_engine(self) -> None:
-        """It flushes first, so wait until it shows how fast the disk fills."""
+    def _run_scheduled_reclaim(self) -> None:
+        """
+        Ask the storage engine to reclaim space once the scheduled delay has passed.
+
+        The engine flushes first, and a flush that runs out of space ends the process.
+        The delay is the time needed to measure how fast the disk is filling.
+        """
         if self._reclaim_in:
             self._reclaim_in -= 1
-        elif self._reclaim_in == 0 and self.pump.disk.keeps_reserve():
+        elif self._reclaim_in == 0 and self.pump.disk.is_safe_to_flush():
             self._reclaim_in = None
             self.pump.store.engine.reclaim()
 
     def ticked(self) -> None:
-        """Poll the flush; delete a slice of history."""
+        """
+        Check the running flush, delete a slice of compacted history, and on the leader
+        propose a compaction if the history exceeds its limits.
+        """
         if self._flushing:
             self._cut_log()
         self._keep_log_bounded()
         store = self.pump.store
         self._sweep(SLICE_EVENTS)
         store.continue_count()
-        self._reclaim()
-        self._ask_engine()
+        self._schedule_reclaim()
+        self._run_scheduled_reclaim()
         if self.pump.leading and not self._compacting and self.pump.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:
@@ -211,15 +235,15 @@ class Compaction(PumpObserver):
 
     def _history_target(self) -> int:
         """
-        The revision to which history is to be cut; 0 if it is within its bounds, or is
-        compacted only on request.
+        The revision up to which history should be compacted now.  The result is 0 if
+        the history is within its limits, or is compacted only on request.
         """
         store, settings = self.pump.store, self.pump.settings
         bound, max_bytes = settings.history_revisions, settings.history_bytes
         target = 0
         if not (bound or settings.history_seconds):
             return target
-        if bound == NO_HISTORY or self._history_gives_way():
+        if bound == NO_HISTORY or self._must_drop_history():
             return store.revision
         kept = store.revision - store.compacted_revision
         if settings.history_seconds:
@@ -231,7 +255,10 @@ class Compaction(PumpObserver):
         return target
 
     def _expired_revision(self) -> int:
-        """The oldest revision that history by time needs; 0 if no check is due."""
+        """
+        The oldest revision to keep when history is limited by its age, or 0 if it is
+        not yet time to check again.
+        """
         now, kept = self.pump.clock.seconds(), self.pump.settings.history_seconds
         if now < self._next_age_check or self.pump.store.engine.damage.reason:
             return 0
@@ -243,9 +270,10 @@ class Compaction(PumpObserver):
         except EngineDamaged:
             return 0  # this member is about to hand over to one that can read it
 
-    def _history_gives_way(self) -> bool:
+    def _must_drop_history(self) -> bool:
+        """Whether the leader should discard all history because a disk is full."""
         store, now = self.pump.store, self.pump.clock.seconds()
-        has_lasted = now - self._had_room_at >= FULL_SECONDS
+        has_lasted = now - self._had_space_at >= FULL_SECONDS
         is_emptied = store.deleted_bytes - self._deleted_bytes >= MARK_BYTES
         is_due = has_lasted or is_emptied
         return is_due and store.history_bytes() > 0 and self.pump.disk.has_reserve()
@@ -260,8 +288,11 @@ class Compaction(PumpObserver):
 
     def _cut_behind(self, durable: int, *, keeps_tail: bool = True) -> None:
         """
-        Cut the entries that are durable in the store, less a tail of entries and of
-        bytes.
+        Remove entries up to the index `durable`, which the store has flushed, from the
+        log.
+
+        @param keeps_tail: whether to keep the last of those entries for followers that
+            are slightly behind.
         """
         wal = self.pump.log
         if not wal.first_index() <= durable <= wal.last_index():
@@ -271,7 +302,7 @@ class Compaction(PumpObserver):
         target = self.pump.log_bound.cut_index(durable)
         if self.pump.disk.full is not None or not keeps_tail:
             target = durable
-        target = min(target, self._spare(durable))
+        target = min(target, self._index_unneeded_by_followers(durable))
         if target < wal.first_index():
             return
         wal.compact(target)
@@ -281,11 +312,14 @@ class Compaction(PumpObserver):
             size=wal.size_bytes,
         )
 
-    def _spare(self, durable: int) -> int:
+    def _index_unneeded_by_followers(self, durable: int) -> int:
         """
-        The index up to which no member that is catching up needs the log, or needs more
-        of it than another copy of the store would take.  A small copy may be out of
-        date once it has arrived, so `snapshot_bytes` are always kept for such a member.
+        The index, at most `durable`, up to which the log can be cut without harming a
+        follower that is catching up.
+
+        Entries are kept for such a follower unless they are larger than a snapshot
+        would be.  A small snapshot may be out of date when it arrives, so
+        `snapshot_bytes` of entries may always be kept.
         """
         if not self.pump.leading:
             return durable
@@ -294,8 +328,8 @@ class Compaction(PumpObserver):
         for node in self.connected():
             progress = self.pump.status().progress.get(node)
             if progress is not None:
-                # Otherwise a snapshot or a probe is being sent: it needs the entries
-                # after that.
+                # A follower that is being sent a snapshot or a probe needs the entries
+                # from `next` on.
                 has = progress.match if progress.replicates else progress.next - 1
                 needed = min(needed, has)
         bound = max(store.size_bytes, self.pump.settings.snapshot_bytes)

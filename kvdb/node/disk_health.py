@@ -36,26 +36,32 @@ from kvdb.wal.filesystem import DiskFull, Space
 log = Logger(namespace="kvdb.node")
 
 SPARE_SEGMENTS: Final = 2
-"""Space kept free in addition to what the store has yet to write, in segments: the log
-may take as much in one step, a segment and the one prepared after it."""
+"""The free space kept for the log, in segment files, besides the space for the store's
+unflushed data.  The log may allocate two at once: a segment and the one prepared after
+it."""
 
 UNDER_WAY: Final = 8
-"""One part in this many of that is kept again, for writes that are under way."""
+"""Proposals stop earlier than the log does, by the fraction 1 / `UNDER_WAY` of the
+log's spare space, so that writes already in flight still fit."""
 
 TREND_TICKS: Final = 10
-"""Ticks over which the loss of free space is measured."""
+"""The number of ticks over which the rate of losing free space is measured."""
 
 SPACE_POLL_SECONDS: Final = 10.0
-"""Seconds between checks for low space."""
+"""Seconds between the checks that log a warning when free disk space is low."""
 
 
 @define(slots=True, eq=False)
 class DiskHealth:
     """
-    @ivar stalled_for: seconds for which the disk has not responded, once that is longer
-        than an election timeout; otherwise 0.
-    @ivar full: why no data is to be added, as of the last `room` or `check`.
-    @ivar usable_bytes: free under the store and not reserved, likewise, if known.
+    Measures the free space under the log and the store, and notices a hung disk.
+
+    @ivar stalled_for: the seconds for which the disk has not responded, once that is
+        longer than an election timeout; otherwise 0.
+    @ivar full: the reason why no data may be added, or None.  `room` and `check` update
+        it.
+    @ivar usable_bytes: the free space under the store that is not reserved, or None if
+        it is unknown.  `room` and `check` update it.
     """
 
     _replica: Replica
@@ -63,17 +69,17 @@ class DiskHealth:
     stalled_for: float = 0.0
     full: DiskFull | None = None
     usable_bytes: int | None = None
-    _next_look: float = 0.0
+    _next_low_space_check: float = 0.0
     _is_low: bool = False
     _free: int = sys.maxsize  # under the store
-    _was_free: deque[int] = field(factory=lambda: deque(maxlen=TREND_TICKS))
+    _recent_free: deque[int] = field(factory=lambda: deque(maxlen=TREND_TICKS))
 
     def room(self) -> int:
         """
-        The bytes of entries for which there is space, in addition to what the store has
-        yet to write.
+        Measure the free space, and return how many bytes of new entries fit besides the
+        store's unflushed data and the log's spare segments.
 
-        @raise DiskFull: there is none.
+        @raise DiskFull: no entries fit.
         """
         room = sys.maxsize
         spare = SPARE_SEGMENTS * self._settings.segment_bytes
@@ -108,33 +114,48 @@ class DiskHealth:
                 yield directory, space
 
     def fullest(self) -> tuple[str, Space] | None:
-        """The directory with the least free space; None if that is unknown."""
+        """
+        The directory, of the log or the store, whose disk has the least free space,
+        together with that disk's figures.  None if the file system reports none.
+        """
         return min(self._spaces(), key=lambda found: found[1].free, default=None)
 
     def has_reserve(self, times: int = 1) -> bool:
-        """Whether there is space for the store's unflushed data, so many times."""
+        """
+        Whether the free space is at least `times` the size of the store's unflushed
+        data.
+        """
         store = self._replica.store
         space = self._replica.log.space(store.engines.directory)
         return space is None or space.free >= times * store.unflushed_bytes
 
-    def keeps_reserve(self) -> bool:
+    def is_safe_to_flush(self) -> bool:
         """
-        Whether that space is still there if twice as much goes as has just gone.  While
-        another program fills the disk, a flush would fail, which ends the process.
+        Whether a flush of the store is likely to find enough free space.
+
+        A flush that runs out of space ends the process, and another program may be
+        filling the disk.  So this assumes that the flush will see twice the loss of the
+        last `TREND_TICKS` ticks, and requires that the unflushed data still fits.
         """
-        lost = max([self._free, *self._was_free]) - self._free
+        lost = max([self._free, *self._recent_free]) - self._free
         return self._free - 2 * lost >= self._replica.store.unflushed_bytes
 
     def needs_flush(self) -> bool:
-        """Whether deletions, whose values go to the history, have used up half of the
-        reserve."""
+        """
+        Whether the store's unflushed data is large and would take over half of the free
+        space.  Deletions on a full disk cause this, because the deleted values are
+        copied to the history.
+        """
         is_much = (
             self._replica.store.unflushed_bytes > self._settings.segment_bytes // 4
         )
         return is_much and not self.has_reserve(2)
 
     def takes_from_reserve(self, entries: Sequence[Entry]) -> bool:
-        """Whether entries may be written although there is no `room`."""
+        """
+        Whether `entries` may be written to the log of a full disk.  They may if they
+        add no data (deletions, for example) and the store's unflushed data still fits.
+        """
         return self.has_reserve() and not any(
             adds_data(decode_command(data)[1])
             for entry in entries
@@ -143,10 +164,10 @@ class DiskHealth:
         )
 
     def check(self) -> None:
-        """Check the free space, and whether the disk responds."""
+        """Update `full` and `stalled_for`, and log when the disk hangs or recovers."""
         with suppress(DiskFull):
             self.room()
-        self._was_free.append(self._free)
+        self._recent_free.append(self._free)
         waited = self._replica.log.pending_sync_seconds()
         stalled = waited >= self._settings.election_timeout
         has_begun = stalled and not self.stalled_for
@@ -163,12 +184,13 @@ class DiskHealth:
         self.stalled_for = waited if stalled else 0.0
 
     def low_space(self) -> str | None:
-        """An alarm if free space is below the limit, otherwise None."""
+        """The text of an alarm if free space is below `--low-space`, otherwise None."""
         bound, fullest = self._settings.low_space_bytes, self.fullest()
         if fullest is None or not bound:
             return None
         directory, space = fullest
-        # A large store refuses writes with more than that free.
+        # A large store reserves space for compactions, and may refuse writes while more
+        # than `bound` is free.  The alarm must come before that.
         store = self._replica.store
         of_store = self._replica.log.space(store.engines.directory)
         kept = ""
@@ -187,10 +209,10 @@ class DiskHealth:
         )
 
     def log_low_space(self, now: float) -> None:
-        """Log when space becomes low, and when there is enough again."""
-        if now < self._next_look:
+        """Log when free disk space becomes low, and when there is enough again."""
+        if now < self._next_low_space_check:
             return
-        self._next_look = now + SPACE_POLL_SECONDS
+        self._next_low_space_check = now + SPACE_POLL_SECONDS
         alarm = self.low_space()
         if alarm is not None and not self._is_low:
             log.warn("{alarm}", alarm=alarm)

@@ -42,8 +42,11 @@ NOT_ADDED: Final = (
     "this member waits to join: it was not added to the cluster yet, or no member"
     " reaches its peer URL"
 )
+"""The reason given for failed requests while this member has not joined a cluster."""
 NO_LEADER: Final = "no leader is known: no majority of the members can be reached"
+"""The reason given for a request that timed out while no leader was known."""
 RETRY: Final = "Try again."
+"""The hint for errors after which a client can safely repeat its request."""
 
 
 def timeout_error(

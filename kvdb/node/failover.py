@@ -26,30 +26,32 @@ from kvdb.raft.messages import NO_NODE
 log = Logger(namespace="kvdb.node")
 
 MAX_CAMPAIGNS: Final = 5
-"""Campaigns after the loss of one leader; then the follower waits for the election
-timeout."""
+"""The most early elections that a follower starts after its leader's process has
+exited.  After these it waits for the normal election timeout."""
 
 FIRST_SECONDS: Final = 0.06
-"""Longest delay before the first campaign; random, so that two followers do not split
-the votes."""
+"""The longest delay between the exit of the leader's process and a follower's first
+campaign.  The delay is random, so that two followers do not split the votes."""
 
 NEXT_SECONDS: Final = (0.05, 0.15)
-"""Shortest and longest delay before each further campaign."""
+"""The range of the random delay, in seconds, between a follower's early campaigns."""
 
 
 @define(slots=True, eq=False)
 class Failover(PumpObserver):
-    """See the head of this module."""
+    """Starts an election early when the leader's process is known to have exited."""
 
     pump: Pump
     clock: IReactorTime
     random: Random
-    _left: int = 0
+    _campaigns_left: int = 0
     _term: int = 0
-    _next: IDelayedCall | None = None
+    _next_campaign: IDelayedCall | None = None
 
     def process_gone(self, node_id: int) -> None:
-        """That member's process has exited."""
+        """
+        Schedule an election if `node_id`, whose process has exited, was the leader.
+        """
         pump = self.pump
         if not pump.running or pump.leading or pump.leader != node_id:
             return
@@ -59,33 +61,33 @@ class Failover(PumpObserver):
             leader=node_id,
         )
         pump.forget_leader()
-        self._left = MAX_CAMPAIGNS
+        self._campaigns_left = MAX_CAMPAIGNS
         self._term = pump.term
-        self._later(self.random.uniform(0, FIRST_SECONDS))
+        self._schedule_campaign(self.random.uniform(0, FIRST_SECONDS))
 
-    def _later(self, seconds: float) -> None:
+    def _schedule_campaign(self, seconds: float) -> None:
         self.stop()
-        self._next = self.clock.callLater(seconds, self._campaign)
+        self._next_campaign = self.clock.callLater(seconds, self._campaign)
 
     def _campaign(self) -> None:
-        self._next = None
+        self._next_campaign = None
         pump = self.pump
         if not pump.running or pump.leader != NO_NODE or not pump.may_campaign:
             return
         term = pump.term
         if term == self._term:
             pump.campaign()
-        # Otherwise another member's election is under way: let it finish.
+        # Otherwise another member's election is in flight: let it finish.
         self._term = pump.term
-        self._left -= 1
-        if self._left:
-            self._later(self.random.uniform(*NEXT_SECONDS))
+        self._campaigns_left -= 1
+        if self._campaigns_left:
+            self._schedule_campaign(self.random.uniform(*NEXT_SECONDS))
 
     def stop(self) -> None:
-        """Stop campaigning."""
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
+        """Cancel the next early campaign, if one is scheduled."""
+        if self._next_campaign is not None:
+            self._next_campaign.cancel()
+            self._next_campaign = None
 
     def leader_changed(self) -> None:
         if self.pump.leader != NO_NODE:

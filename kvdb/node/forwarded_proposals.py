@@ -2,12 +2,12 @@
 Proposals that other members have forwarded to this one, their leader.
 
 They wait for the end of the turn, as this member's own do, and longer while another
-membership change is under way.
+membership change is in flight.
 
 Rules:
 
 * they are for the leader of one term, and dropped with that term: otherwise one could
-  be carried out after its proposer has given up;
+  be applied after its proposer has given up;
 * none is held longer than its proposer waits;
 * beyond a bound in bytes per proposer they are lost, as messages may be; a member that
   keeps to its window (`kvdb.node.proposals.MAX_PASSED_BYTES`) never reaches it;
@@ -39,14 +39,16 @@ from kvdb.store.limits import excess_of
 log = Logger(namespace="kvdb.node")
 
 MAX_FORWARDED_BYTES: Final = 4 * MAX_PASSED_BYTES
-"""Bytes held for one member, or one entry of any size.  A member that reconnects, or
-whose callers have given up, forwards another window."""
+"""The most bytes of forwarded proposals that the leader holds for one follower, except
+that one entry of any size is accepted.  It is several times a follower's window,
+because a follower that reconnects, or whose clients time out, forwards another
+window."""
 
 
 def is_acceptable(entry: Entry) -> bool:
     """
-    Whether a proposal can be decoded, and may be stored; otherwise the reason is
-    logged.
+    Whether a forwarded proposal can be decoded and is within the size limits.  If not,
+    the reason is logged.
     """
     try:
         if entry.type is EntryType.NORMAL:
@@ -69,8 +71,10 @@ def is_acceptable(entry: Entry) -> bool:
 @frozen(slots=True)
 class _Held:
     """
-    @ivar deadline: when its proposer gives up.
-    @ivar sender: the proposer's node id.
+    A proposal that a follower has forwarded, waiting on the leader to be proposed.
+
+    @ivar deadline: the time at which the follower stops waiting for the outcome.
+    @ivar sender: the follower's member id.
     """
 
     deadline: float
@@ -81,9 +85,11 @@ class _Held:
 @define(slots=True, eq=False)
 class ForwardedProposals:
     """
-    @ivar timeout: seconds that a proposer waits.
-    @ivar term: the term for whose leader they are.
-    @ivar size_bytes: total size of the proposals held.
+    The leader's queue of the proposals that followers have forwarded to it.
+
+    @ivar timeout: the seconds for which a follower waits for a proposal's outcome.
+    @ivar term: the term in which the queued proposals may be proposed.
+    @ivar size_bytes: the total size of the queued proposals.
     """
 
     timeout: float
@@ -96,19 +102,22 @@ class ForwardedProposals:
         return len(self._held)
 
     def keep(self, term: int) -> None:
-        """Hold only proposals for the leader of `term`; drop all others."""
+        """Drop the queued proposals unless they were sent to the leader of `term`."""
         if term != self.term:
             self.clear()
             self.term = term
 
     def clear(self) -> None:
-        """Drop all proposals."""
+        """Drop all forwarded proposals, without notifying their senders."""
         self._held.clear()
         self._sizes.clear()
         self.size_bytes = 0
 
     def hold(self, now: float, sender: int, entries: Sequence[Entry]) -> None:
-        """Hold those of `entries` that are acceptable, up to the bound."""
+        """
+        Queue the proposals that the member `sender` has forwarded.  Invalid ones, and
+        those beyond `MAX_FORWARDED_BYTES`, are dropped.
+        """
         for entry in entries:
             if not is_acceptable(entry):
                 continue
@@ -133,9 +142,11 @@ class ForwardedProposals:
 
     def offer(self, propose: Callable[[Sequence[Entry]], None]) -> None:
         """
-        Propose them: consecutive commands together, each membership change by itself.
+        Pass the queued proposals to `propose`: consecutive commands together, and each
+        membership change by itself.
 
-        @param propose: raises `ProposalDropped` if no more are accepted now.
+        @param propose: raises `ProposalDropped` if it accepts no more now; the
+            remaining proposals then stay queued.
         """
         waiting, self._held = self._held, deque()
         self.clear()

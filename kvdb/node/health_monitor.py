@@ -27,18 +27,21 @@ from kvdb.raft.messages import NO_NODE
 log = Logger(namespace="kvdb.node")
 
 STALL_PATIENCE: Final = 3
-"""Election timeouts without writes to the engine after which it counts as stalled."""
+"""The number of election timeouts for which the storage engine must refuse writes
+before the member reports the condition `ENGINE_STALLED`."""
 
 REPLAY_PATIENCE: Final = 3
-"""Election timeouts for which a member that has just started waits for a leader to tell
-it whether the last entries of its log are committed."""
+"""The number of election timeouts for which a member that has just started waits to
+learn from a leader whether the last entries of its log are committed."""
 
 BEHIND_PATIENCE: Final = 5
-"""Election timeouts within which a member must apply what is committed."""
+"""The number of election timeouts within which a member must apply a committed entry.
+A slower member reports the condition `BEHIND`."""
 
 CANNOT_APPLY: Final = frozenset(
     {Condition.DISK_FULL, Condition.DISK_HUNG, Condition.ENGINE_STALLED}
 )
+"""The conditions under which a member cannot append or apply new entries."""
 
 _LEVELS: Final = {
     Condition.ENGINE_STALLED: LogLevel.warn,
@@ -46,8 +49,8 @@ _LEVELS: Final = {
     Condition.STORE_DAMAGED: LogLevel.critical,
     Condition.DATA_GONE: LogLevel.critical,
 }
-"""The conditions that are logged here.  The others are part of every start, or are
-logged in more detail by the part that observes them."""
+"""The log level of each condition that the health monitor logs.  Other conditions are
+part of every start, or are logged in more detail by the part that observes them."""
 
 
 @define(slots=True, eq=False)
@@ -71,8 +74,8 @@ class HealthMonitor(PumpObserver):
     _missing_file: str | None = None
     # Commit indexes that were ahead of the store, each with the time of the tick that
     # found it: at most one for each tick of `BEHIND_PATIENCE`, and one before those.
-    _awaited: deque[tuple[int, float]] = field(factory=deque)
-    _unable_since: float | None = None
+    _unapplied_commits: deque[tuple[int, float]] = field(factory=deque)
+    _cannot_apply_since: float | None = None
 
     def __attrs_post_init__(self) -> None:
         core = self.pump.status()
@@ -94,7 +97,10 @@ class HealthMonitor(PumpObserver):
         self.refresh()
 
     def ask_whether_caught_up(self) -> None:
-        """Begin a read barrier; once it has passed, this member has caught up."""
+        """
+        Start a read barrier whose completion shows that this member has applied
+        everything that the cluster committed before the member's start.
+        """
         self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
 
     def _note_caught_up(self, _: None) -> None:
@@ -104,7 +110,10 @@ class HealthMonitor(PumpObserver):
             self.caught_up()
 
     def _limit_replay(self) -> None:
-        """Stop waiting for entries that cannot be committed for the time being."""
+        """
+        End the replay at the last known commit index if no leader confirms the later
+        entries of the log within `REPLAY_PATIENCE`.
+        """
         settings = self.pump.settings
         if self.pump.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
             self._blocked_seconds += settings.tick
@@ -113,10 +122,10 @@ class HealthMonitor(PumpObserver):
             self._replay_until = self._committed_at_start
 
     def _follow_commits(self) -> None:
-        """Note since when this member has been missing entries that are committed."""
+        """Record since when this member has not applied entries that are committed."""
         pump, now = self.pump, self.pump.clock.seconds()
         follows = pump.leader != NO_NODE and not pump.leading
-        awaited = self._awaited
+        awaited = self._unapplied_commits
         if pump.leader == NO_NODE:
             awaited.clear()
         # Heartbeats give a follower no commit index beyond its own log; reports do.
@@ -129,23 +138,28 @@ class HealthMonitor(PumpObserver):
         while len(awaited) > 1 and self._is_overdue(awaited[1][1]):
             awaited.popleft()
         if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
-            self._unable_since = None
-        elif self._unable_since is None:
-            self._unable_since = now
+            self._cannot_apply_since = None
+        elif self._cannot_apply_since is None:
+            self._cannot_apply_since = now
 
     def _is_behind(self) -> bool:
-        if self._awaited:
-            index, since = self._awaited[0]
+        if self._unapplied_commits:
+            index, since = self._unapplied_commits[0]
             if self.pump.store.applied_index < index and self._is_overdue(since):
                 return True
-        return self._unable_since is not None and self._is_overdue(self._unable_since)
+        return self._cannot_apply_since is not None and self._is_overdue(
+            self._cannot_apply_since
+        )
 
     def _is_overdue(self, since: float) -> bool:
         patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
         return since <= self.pump.clock.seconds() - patience
 
     def refresh(self) -> None:
-        """Find the conditions again, and act on those that have begun."""
+        """
+        Recompute this member's conditions, log the changes, and give up leadership if a
+        new condition requires that.
+        """
         before, found = self.health.conditions, dict(self._conditions())
         if not (before or found):
             return
@@ -157,7 +171,8 @@ class HealthMonitor(PumpObserver):
                 log.info("the condition {name} has ended", name=condition.value)
         begun = found.keys() - before.keys()
         if begun & {Condition.DISK_HUNG, Condition.DATA_GONE}:
-            # A transfer of leadership would need this member's log.
+            # Step down instead of transferring leadership: a transfer would need this
+            # member's log.
             self.pump.step_down()
         if begun and not self.health.allows(Ability.REPLICATE):
             self.pump.forget_leader()

@@ -15,8 +15,8 @@ from kvdb.store.store import FIRST_REVISION, Store
 
 def revision_at(store: Store, time_ms: int) -> int:
     """
-    The newest revision that was made at or before `time_ms`; the compacted revision if
-    there is no such revision after it.
+    The newest revision that was created at or before `time_ms` (milliseconds since
+    1970).  If the history has none that old, the result is the compacted revision.
     """
     # A new cluster begins at `FIRST_REVISION`, which has no change and thus no time.
     first = max(store.compacted_revision, FIRST_REVISION) + 1

@@ -31,10 +31,10 @@ from kvdb.store.member_rules import voters_of
 log = Logger(namespace="kvdb.node")
 
 AGAIN_SECONDS: Final = 5.0
-"""Seconds until an unhealthy leader retries the transfer."""
+"""Seconds between an unhealthy leader's attempts to transfer its leadership."""
 
 
-def _not_handed_over(failure: Failure) -> None:
+def _log_failed_transfer(failure: Failure) -> None:
     log.info(
         "leadership was not transferred: {reason}", reason=failure.getErrorMessage()
     )
@@ -42,16 +42,23 @@ def _not_handed_over(failure: Failure) -> None:
 
 @define(slots=True, eq=False)
 class Leadership(PumpObserver):
-    """@ivar connected: returns the ids of the members that this one is connected to."""
+    """
+    Transfers leadership on request, before a stop, and away from an unhealthy leader.
+
+    @ivar connected: returns the ids of the members that this one is connected to.
+    """
 
     pump: Pump
     reports: Reports
     connected: Callable[[], Collection[int]]
-    _awaited: list[tuple[float, int, Deferred[int]]] = field(factory=list)
-    _again_at: float = 0.0
+    _transfers: list[tuple[float, int, Deferred[int]]] = field(factory=list)
+    _retry_at: float = 0.0
 
     def transfer(self, to: int | None) -> Deferred[int]:
-        """Transfer to `to`, or to the best voter: `Database.transfer_leadership`."""
+        """
+        Transfer leadership to the member `to`, or to the best voter if `to` is None.
+        The result fires with the new leader's id, or fails after an election timeout.
+        """
         try:
             to = self._target(to)
         except (MembershipRefused, Unavailable) as error:
@@ -60,7 +67,7 @@ class Leadership(PumpObserver):
             return succeed(to)
         deadline = self.pump.clock.seconds() + self.pump.settings.election_timeout
         changed: Deferred[int] = Deferred()
-        self._awaited.append((deadline, to, changed))
+        self._transfers.append((deadline, to, changed))
         self.pump.transfer_leadership(to)
         return changed
 
@@ -83,10 +90,11 @@ class Leadership(PumpObserver):
 
     def successor(self, among: AbstractSet[int] | None = None) -> int:
         """
-        The voter that could take over soonest, other than the leader.
+        The id of the voter, other than the leader, that could take over leadership
+        soonest.
 
-        @param among: consider only these.
-        @raise Unavailable: there is none.
+        @param among: if given, only these members are considered.
+        @raise Unavailable: there is no such voter.
         """
         others = sorted(self._voters() - {self.pump.leader})
         if among is not None:
@@ -107,41 +115,41 @@ class Leadership(PumpObserver):
 
     def before_stop(self) -> Deferred[None]:
         """
-        Transfer leadership if this member leads and another one can.  Fires when that
-        is done, or after an election timeout.
+        Transfer leadership if this member leads and another member can.  The result
+        fires when the transfer is done or has failed, within an election timeout.
         """
         if not self.pump.leading or not self.pump.running:
             return succeed(None)
-        return self.transfer(None).addCallbacks(lambda _: None, _not_handed_over)
+        return self.transfer(None).addCallbacks(lambda _: None, _log_failed_transfer)
 
     def leader_changed(self) -> None:
         leader = self.pump.leader
         if leader == NO_NODE:
             return
-        awaited, self._awaited = self._awaited, []
+        awaited, self._transfers = self._transfers, []
         for deadline, to, changed in awaited:
             if leader == to:
                 changed.callback(leader)
             else:
-                self._awaited.append((deadline, to, changed))
+                self._transfers.append((deadline, to, changed))
 
     def ticked(self) -> None:
         now = self.pump.clock.seconds()
-        awaited, self._awaited = self._awaited, []
+        awaited, self._transfers = self._transfers, []
         for deadline, to, changed in awaited:
             if deadline > now:
-                self._awaited.append((deadline, to, changed))
+                self._transfers.append((deadline, to, changed))
             else:
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
         if not self.pump.leading or self.pump.health.allows(Ability.LEAD):
-            self._again_at = 0.0
-        elif now >= self._again_at:
-            self._again_at = now + AGAIN_SECONDS
-            self._relieve()
+            self._retry_at = 0.0
+        elif now >= self._retry_at:
+            self._retry_at = now + AGAIN_SECONDS
+            self._transfer_to_healthy_member()
 
-    def _relieve(self) -> None:
+    def _transfer_to_healthy_member(self) -> None:
         """Transfer leadership to a member that is fit to lead, if one can win."""
         voters = self._voters()
         reached = {self.pump.node_id, *self.reports.connected()}
@@ -161,13 +169,13 @@ class Leadership(PumpObserver):
             state=", ".join(self.pump.health.names()),
             to=to,
         )
-        self.transfer(to).addErrback(_not_handed_over)
+        self.transfer(to).addErrback(_log_failed_transfer)
 
     def _could_vote(self, node: int) -> bool:
         found = self.reports.latest(node)
         return found is not None and found[1].takes_writes and not found[1].is_full
 
     def _reached(self, node: int) -> set[int]:
-        """The members that `node` is connected to, and itself."""
+        """The ids of `node` and of the members that it reports being connected to."""
         found = self.reports.latest(node)
         return {node} if found is None else {node, *found[1].links}

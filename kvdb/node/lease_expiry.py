@@ -59,42 +59,49 @@ from kvdb.store.leases import Lease
 from kvdb.store.store import Store
 
 GRACE_SECONDS: Final = 0.5
-"""Added to the time of each lease."""
+"""Seconds added to the TTL of every lease.  A client counts the TTL from the response,
+which it gets later than the member applies the renewal."""
 
 MAX_ENDED_PER_TICK: Final = 100
-"""Leases whose end is proposed at one tick."""
+"""The most expired leases whose end the leader proposes in one tick."""
 
 MAX_EXAMINED_PER_TICK: Final = 5000
-"""Leases that are looked at in one tick.  Most were renewed, and so are not over."""
+"""The most leases that a member checks for expiry in one tick.  Most of those checked
+turn out to have been renewed."""
 
 END_RETRY_SECONDS: Final = 0.5
-"""When a member that does not lead looks again at a lease that is over."""
+"""Seconds after which a follower checks an expired lease again, in case it has become
+the leader and must end the lease."""
 
 MAX_UNDER_WAY: Final = 1000
-"""Such proposals that wait for their outcome."""
+"""The most proposals to end a lease that the leader has in flight at once."""
 
 MAX_NOTED_AT_ONCE: Final = 5000
-"""Changed leases noted in one turn: a snapshot may bring many."""
+"""The most new or changed leases whose expiry is scheduled in one reactor turn.  A
+snapshot may bring very many at once."""
 
 FIRST_STEP_SECONDS: Final = 0.25
-"""When a leader first records that time has passed, after its election or an outage.
-The intervals then double up to `CLOCK_SECONDS`, so that time counts even if the cluster
-works only for moments."""
+"""Seconds after an election or an outage until the leader first records in the log how
+much time has passed for leases.  The interval then doubles up to `CLOCK_SECONDS`, so
+that leases age even if the cluster works only for moments."""
 
 LEASE_POLL_SECONDS: Final = 60.0
-"""How often a member looks at each lease, at least.  It also bounds for how long one
-that has ended takes up memory."""
+"""The longest time between two checks of one lease for expiry.  It also bounds how long
+a lease that has ended takes up memory."""
 
 PROMPT_SECONDS: Final = 0.1
-"""In what time such a record is usually applied; less than `GRACE_SECONDS`."""
+"""The time within which an `AdvanceLeaseClock` command is normally applied.  If one
+takes longer, the wait is not counted against leases.  Must be less than
+`GRACE_SECONDS`."""
 
 
 @frozen(slots=True)
 class _Due:
     """
-    What this member knows of the last renewal of a lease.
+    When a lease expires, as computed from its last renewal.
 
-    @ivar at: when the lease is over in working time, if no outage extends it.
+    @ivar renewed_index: the log index of that renewal.
+    @ivar at: the working time at which the lease expires if no outage extends it.
     """
 
     renewed_index: int
@@ -119,18 +126,21 @@ class LeaseExpiry:
     )
     _due: dict[int, _Due] = field(factory=dict)
     _heap: list[tuple[float, int]] = field(factory=list)
-    _looked_at: dict[int, float] = field(factory=dict)  # the valid item of `_heap`
-    _under_way: int = 0
+    _next_check: dict[int, float] = field(factory=dict)  # the valid `_heap` item
+    _ends_in_flight: int = 0
     _awaits_proof: bool = False  # a lease is over, unless there is an outage
     _term: int | None = None
     _interruptions: int = 0
-    _recorded: float = 0.0  # in working time
+    _step_began: float = 0.0  # in working time
     _stepped_at: float = 0.0  # in real time
     _step_seconds: float = FIRST_STEP_SECONDS
     _is_recording: bool = False
 
     def seconds_left(self, lease_id: int) -> float | None:
-        """Until a lease is over, without the grace period; None if there is none."""
+        """
+        Seconds until a lease expires, not counting `GRACE_SECONDS`, or None if there is
+        no lease with this id.
+        """
         lease = self.store.leases.by_id.get(lease_id)
         if lease is None:
             return None
@@ -141,16 +151,16 @@ class LeaseExpiry:
         return min(max(0.0, left), lease.ttl)
 
     def applied(self) -> None:
-        """Entries were applied: note the leases that they changed."""
+        """Schedule the expiry of the leases that newly applied entries have changed."""
         leases = self.store.leases
         if leases.by_id or leases.changed:
             self.time.progressed(was_expected=bool(self._due))
             if leases.changed:
-                self._note(leases.changed)
+                self._schedule_changed(leases.changed)
             if self._awaits_proof:
                 self._examine_due()
 
-    def _note(self, changed: dict[int, None]) -> None:
+    def _schedule_changed(self, changed: dict[int, None]) -> None:
         leases = self.store.leases.by_id
         now = self.time.seconds()
         for _ in range(min(MAX_NOTED_AT_ONCE, len(changed))):
@@ -158,12 +168,15 @@ class LeaseExpiry:
             lease = leases.get(lease_id)
             if lease is None:
                 self._due.pop(lease_id, None)
-                self._looked_at.pop(lease_id, None)
+                self._next_check.pop(lease_id, None)
                 continue
-            self._look_at(lease_id, self._end_of(lease, now), now)
+            self._schedule_check(lease_id, self._end_of(lease, now), now)
 
     def _end_of(self, lease: Lease, now: float) -> float:
-        """When a lease is over if no outage extends it, as far as is known by now."""
+        """
+        Compute and remember the working time at which `lease` expires if no outage
+        extends it.
+        """
         left = lease.ttl - self.store.leases.ms_since_renewal(lease) / 1000
         at = self.time.proven() if lease.is_ending else now + left + GRACE_SECONDS
         known = self._due.get(lease.id)
@@ -173,7 +186,10 @@ class LeaseExpiry:
         return at
 
     def _extended(self, lease: Lease, at: float) -> float:
-        """When a lease that is due `at` is over, given the recent outages."""
+        """
+        The working time at which `lease`, nominally due at `at`, expires once its
+        client has had time to reconnect after recent outages.
+        """
         reconnected = self.time.reconnect_until(lease.ttl)
         if reconnected is None or lease.is_ending:
             return at
@@ -181,23 +197,26 @@ class LeaseExpiry:
         latest = at + lease.ttl + CLOCK_SECONDS
         return max(at, min(reconnected + GRACE_SECONDS, latest))
 
-    def _look_at(self, lease_id: int, at: float, now: float) -> None:
-        """Look at a lease again at that time, or earlier."""
+    def _schedule_check(self, lease_id: int, at: float, now: float) -> None:
+        """
+        Make sure that a lease is checked for expiry no later than the working time
+        `at`.
+        """
         at = min(at, now + LEASE_POLL_SECONDS)
-        planned = self._looked_at.get(lease_id)
+        planned = self._next_check.get(lease_id)
         if planned is None or planned > at:
-            self._looked_at[lease_id] = at
+            self._next_check[lease_id] = at
             heappush(self._heap, (at, lease_id))
 
     def ticked(self, term: int | None) -> None:
         """
-        Time has passed.
+        Check the leases that are due.  On the leader, also end the expired ones and
+        record in the log how much time has passed.
 
-        @param term: the term in which this member leads, and so ends leases; None if it
-            does not lead.
+        @param term: the term in which this member leads, or None if it does not lead.
         """
         if self.store.leases.changed:  # by a snapshot, or more than one turn notes
-            self._note(self.store.leases.changed)
+            self._schedule_changed(self.store.leases.changed)
         if term != self._term or self.time.interruptions != self._interruptions:
             self._term, self._interruptions = term, self.time.interruptions
             self._step_seconds = FIRST_STEP_SECONDS
@@ -207,11 +226,14 @@ class LeaseExpiry:
             self._record_time(term)
 
     def _begin_step(self) -> None:
-        """Let the next step of the clock of leases count from now."""
-        self._recorded, self._stepped_at = self.time.seconds(), self.clock.seconds()
+        """Start measuring the time that the next `AdvanceLeaseClock` will record."""
+        self._step_began, self._stepped_at = self.time.seconds(), self.clock.seconds()
 
     def _record_time(self, term: int) -> None:
-        """Advance the clock of leases, if that is due or a proof is needed."""
+        """
+        Propose an `AdvanceLeaseClock` command if one is due, or if an expired lease
+        waits for an applied entry to prove that the cluster still works.
+        """
         store = self.store
         if not store.leases.by_id or store.applied_term < term:
             self._begin_step()
@@ -220,7 +242,7 @@ class LeaseExpiry:
         is_due = self.clock.seconds() - self._stepped_at >= self._step_seconds
         if self._is_recording or not (is_due or self._awaits_proof):
             return
-        passed = int(1000 * max(0.0, self.time.seconds() - self._recorded))
+        passed = int(1000 * max(0.0, self.time.seconds() - self._step_began))
         self._begin_step()
         self._step_seconds = min(2 * self._step_seconds, CLOCK_SECONDS)
         self._is_recording = True
@@ -233,29 +255,36 @@ class LeaseExpiry:
             self._begin_step()
 
     def _examine_due(self) -> None:
-        """Look at the leases that may be over, and end those that are."""
+        """
+        Check the leases that may have expired, and propose the end of those that have.
+        """
         self._awaits_proof = False
         now = self.time.seconds()
         over: list[tuple[Lease, float]] = []
-        most = min(MAX_ENDED_PER_TICK, MAX_UNDER_WAY - self._under_way)
+        most = min(MAX_ENDED_PER_TICK, MAX_UNDER_WAY - self._ends_in_flight)
         for _ in range(MAX_EXAMINED_PER_TICK):
             if not self._heap or self._heap[0][0] > now or len(over) >= most:
                 break
             at, lease_id = heappop(self._heap)
-            if self._looked_at.get(lease_id) == at:
-                del self._looked_at[lease_id]
+            if self._next_check.get(lease_id) == at:
+                del self._next_check[lease_id]
                 if found := self._examine(lease_id, now):
                     over.append(found)
         proven = self.time.proven()
         for lease, at in over:
+            # Only an entry applied after the expiry shows that the client could have
+            # renewed.  Without one, a leader that is cut off would end the lease early.
             if at <= proven:
                 self._propose(EndLease(lease.id, lease.renewed_index))
             else:
-                self._look_at(lease.id, at, now)
+                self._schedule_check(lease.id, at, now)
         self._awaits_proof = any(at > proven for _, at in over)
 
     def _examine(self, lease_id: int, now: float) -> tuple[Lease, float] | None:
-        """Return a lease and when it was over, if it is this member's job to end it."""
+        """
+        Return a lease and the time of its expiry, if it has expired and this member is
+        the leader.  Otherwise schedule the next check of the lease, and return None.
+        """
         lease = self.store.leases.by_id.get(lease_id)
         if lease is None:
             # It has ended, or a snapshot without it was installed.
@@ -265,15 +294,15 @@ class LeaseExpiry:
         if at <= now and self._term is not None:
             return lease, at
         # If it is over, the leader is about to end it, or this member will lead.
-        self._look_at(lease_id, at if at > now else now + END_RETRY_SECONDS, now)
+        self._schedule_check(lease_id, at if at > now else now + END_RETRY_SECONDS, now)
         return None
 
     def _propose(self, command: EndLease) -> None:
-        self._under_way += 1
-        self.write(command).addBoth(self._proposed, command)
+        self._ends_in_flight += 1
+        self.write(command).addBoth(self._end_completed, command)
 
-    def _proposed(self, result: Outcome | Failure, command: EndLease) -> None:
-        self._under_way -= 1
+    def _end_completed(self, result: Outcome | Failure, command: EndLease) -> None:
+        self._ends_in_flight -= 1
         if isinstance(result, Failure) or result.status is OutcomeStatus.UNFINISHED:
             now = self.time.proven()
-            self._look_at(command.lease_id, now, now)
+            self._schedule_check(command.lease_id, now, now)

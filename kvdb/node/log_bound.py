@@ -44,7 +44,10 @@ class LogBound:
         return max(by_entries, by_bytes)
 
     def is_reached(self, unwritten_bytes: int = 0) -> bool:
-        """Whether the log is at its bound once `unwritten_bytes` are added to it."""
+        """
+        Whether the log is at its size limit once `unwritten_bytes` are added to it.
+        Entries that are kept only for a follower that is catching up do not count.
+        """
         wal = self._replica.log
         excess = wal.file_bytes + unwritten_bytes - self._settings.max_log_bytes
         if excess < 0:
@@ -56,18 +59,25 @@ class LogBound:
 
     def holds_appends(self, core: RaftLog) -> bool:
         """
-        Whether a follower must drop new entries.  It takes them if its log is full of
-        uncommitted entries, since only a new leader's entries can commit or replace
-        those.
+        Whether a follower must drop new entries because its log is at the size limit.
+
+        A follower whose log is full of uncommitted entries still accepts new ones,
+        since only a new leader's entries can commit or replace those.
         """
         return self._is_reached_by(core) and self._will_shrink(core.committed)
 
     def holds_proposals(self, core: RaftLog) -> bool:
-        """Whether the leader must leave proposals in their queues."""
+        """
+        Whether the leader must leave proposals queued because its log is at the size
+        limit.
+        """
         return self._is_reached_by(core) and self._will_shrink(core.last_index())
 
     def _is_reached_by(self, core: RaftLog) -> bool:
-        """Whether the bound is reached, counting entries on their way to the disk."""
+        """
+        Whether the log is at its size limit, counting the entries that the Raft core
+        has accepted and that are not written yet.
+        """
         unwritten = core.last_index() - self._replica.log.last_index()
         if unwritten <= 0:
             return self.is_reached()
@@ -75,7 +85,10 @@ class LogBound:
         return self.is_reached(sum([entry.size for entry in entries]))
 
     def _will_shrink(self, last: int) -> bool:
-        """Whether entries up to `last` have yet to be flushed, and can be."""
+        """
+        Whether waiting will let the log be cut: a flush of the store is running, or
+        entries up to the index `last` are unflushed and there is space to flush them.
+        """
         store = self._replica.store
         if store.flushing:
             return True

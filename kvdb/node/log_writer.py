@@ -11,10 +11,11 @@ Rules:
   durable;
 * a commit index alone is no job: it goes with the next one (a member that forgot it
   gets it again from its leader), unless `remember` or `write_commit_index` is called;
-* with a `sync_interval`, jobs with entries alone are answered once they are written, as
-  long as the oldest entry so acknowledged and not yet synced is younger than the
-  interval: if the disk hangs, later jobs wait for it.  Votes, terms, snapshots and
-  memberships are still synced first (`kvdb.wal.unsynced` describes the consequences);
+* with a `sync_interval`, jobs with entries alone are acknowledged once they are
+  written, as long as the oldest entry so acknowledged and not yet synced is younger
+  than the interval: if the disk hangs, later jobs wait for it.  Votes, terms, snapshots
+  and memberships are still synced first (`kvdb.wal.unsynced` describes the
+  consequences);
 * a full disk holds up the queue and changes nothing; a failed sync is fatal;
 * however long the disk takes, only new entries, terms and votes make the queue longer:
   a leader repeats what has no response yet, and repeated responses are sent once;
@@ -43,48 +44,65 @@ log = Logger(namespace="kvdb.node")
 
 
 LOOK_BYTES: Final = 1 << 20
-"""Bytes of entries written between checks of the free space."""
+"""The most bytes of entries written to the log between two checks of the free space."""
 
 ENTRY_BYTES: Final = 256
 """Approximate bytes that the store takes for an entry in addition to its data."""
 
 
 REPEATED: Final = 8
-"""The last responses that a new one is compared with: what is repeated has a few
-responses, each time the same."""
+"""How many of the last waiting responses a new response is compared with to detect a
+duplicate.  A message that the leader repeats causes only a few responses, the same each
+time."""
 
 
 def add_responses(waiting: list[Message], more: Sequence[Message]) -> None:
-    """Add responses to those that wait for the disk, except repeated ones."""
+    """Append `more` to the responses that wait for a sync, leaving out duplicates."""
     last = waiting[-REPEATED:]
     waiting += [one for one in more if one not in last]
 
 
 class WritableLog(Protocol):
-    """The part of `kvdb.wal.log.WriteAheadLog` used here."""
+    """The part of `kvdb.wal.log.WriteAheadLog` that `LogWriter` uses."""
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state read when the log was opened, or written since."""
+        """The term, vote and commit index that the log holds."""
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        """Write; change nothing if the disk is full."""
+        """
+        Write entries and the hard state to the log, without syncing them.
+
+        @raise DiskFull: there is no space, and the log is unchanged.
+        """
 
     def note_commit(self, index: int) -> None:
-        """Write a higher commit index, without syncing it."""
+        """Write a higher commit index to the log, without syncing it."""
 
     def sync(self) -> Deferred[None]:
-        """Fires once everything written before is durable."""
+        """Sync the log.  The result fires once everything written before is durable."""
 
     def begin_install(self) -> None:
-        """Record, durably, that the store may be ahead of the log until `reset`."""
+        """
+        Record durably that a snapshot is being installed, so that the store may be
+        ahead of the log until `reset` is called.
+        """
 
     def reset(self, index: int, term: int, hard_state: HardState) -> None:
-        """Restart the log after a snapshot."""
+        """Discard all entries, and continue the log after a snapshot at `index`."""
 
 
 @define(slots=True, eq=False)
 class _Job:
+    """
+    One write to the log, with the responses that may be sent once it is durable.
+
+    @ivar is_urgent: whether the write must be synced first even with a `sync_interval`.
+    @ivar installed: whether the snapshot is already in the store, so that a retry after
+        a full disk does not install it again.
+    @ivar began: the time at which the sync started.
+    """
+
     hard_state: HardState | None
     entries: Sequence[Entry]
     snapshot: Snapshot | None
@@ -98,21 +116,25 @@ class _Job:
 @define(slots=True, eq=False)
 class LogWriter:
     """
+    Writes what the Raft core requires to the log, and releases the core's responses
+    once the writes are durable.
+
     @ivar deliver: receives responses that may now be sent.
     @ivar install: installs a received snapshot, durably, before the log drops the
         entries that led to it.
     @ivar failed: receives fatal errors.
-    @ivar room: returns the bytes of entries for which the disk has space, in addition
-        to what the store has yet to write.
-        @raise DiskFull: there is none.
-    @ivar takes_from_reserve: whether entries are written without such room.
+    @ivar room: returns the bytes of entries that fit on the disk besides the store's
+        unflushed data, or raises `DiskFull`.
+    @ivar takes_from_reserve: returns whether the given entries may be written although
+        `room` has raised `DiskFull`.
     @ivar slow_seconds: a sync that takes this long is logged: heartbeats do not wait
         for it, but votes and writes do.
-    @ivar sync_interval: seconds for which entries may be acknowledged before they are
-        synced; 0: never.  A sync begins after half of it, to end in time.
-    @ivar full: the error with which the disk refused the first job in the queue, if it
-        did.
-    @ivar durations: durations of syncs.
+    @ivar sync_interval: the seconds for which entries may be acknowledged before they
+        are synced, or 0 for never.  A sync starts after half of the interval, to end in
+        time.
+    @ivar full: the error with which the disk refused the first job in the queue, or
+        None.
+    @ivar durations: the durations of syncs.
     """
 
     log: WritableLog
@@ -130,11 +152,11 @@ class LogWriter:
     _jobs: deque[_Job] = field(factory=deque)
     _syncing: deque[_Job] = field(factory=deque)
     _sync_call: IDelayedCall | None = None
-    _early_since: float | None = None
-    _syncing_early_since: float | None = None
+    _unsynced_since: float | None = None
+    _syncing_since: float | None = None
     _stopped: bool = False
     _writing: bool = False
-    _room_left: int = field(init=False, default=0)
+    _space_left: int = field(init=False, default=0)
 
     def __attrs_post_init__(self) -> None:
         # Jobs without a hard state write the previous one, which may be from before
@@ -142,7 +164,7 @@ class LogWriter:
         self._hard_state = self.log.hard_state
 
     def submit(self, message: Message, must_sync: bool) -> None:
-        """Queue a message to the append thread."""
+        """Queue the write to the log that a message from the Raft core asks for."""
         hard_state = None
         if (message.term, message.vote, message.commit) != (0, 0, 0):
             hard_state = HardState(message.term, message.vote, message.commit)
@@ -169,9 +191,11 @@ class LogWriter:
         )
 
     def _queue(self, job: _Job) -> None:
-        # The first job may be under way.
+        # The first job may be in the middle of being written, and must not change.
         waits = len(self._jobs) > self._writing
         if waits and not job.entries and job.snapshot is None:
+            # Merge a job without entries into the previous one.  Otherwise the queue
+            # would grow without bound while the disk is full.
             last = self._jobs[-1]
             last.hard_state = job.hard_state or last.hard_state
             last.must_sync |= job.must_sync
@@ -183,31 +207,36 @@ class LogWriter:
 
     def remember(self) -> None:
         """
-        Make the commit index durable too.  A membership is in force once it is applied:
-        a member that forgot this would use the previous one, and might wait for the
-        votes of members that are gone.
+        Make the commit index durable, after a membership change was applied.
+
+        A membership is in force once it is applied.  A member that forgot the commit
+        index in a crash would use the previous membership, and might wait for the votes
+        of members that are gone.
         """
         self._queue(_Job(None, (), None, [], must_sync=True, is_urgent=True))
 
     def write_commit_index(self) -> None:
-        """Write a commit index that no job has written yet, without syncing it."""
+        """
+        Write the commit index to the log, unsynced, if it has advanced since the last
+        write.
+        """
         if not self._jobs and self._hard_state.commit > self.log.hard_state.commit:
             with suppress(DiskFull):
                 self.log.note_commit(self._hard_state.commit)
 
     @property
     def responses(self) -> int:
-        """The number of responses that wait for the disk."""
+        """The number of Raft responses that wait for a write or a sync of the log."""
         return sum(len(job.responses) for job in (*self._jobs, *self._syncing))
 
     @property
     def idle(self) -> bool:
-        """Whether everything submitted is durable."""
-        is_synced = self._early_since is None and self._syncing_early_since is None
+        """Whether every write submitted to the log writer is durable."""
+        is_synced = self._unsynced_since is None and self._syncing_since is None
         return not self._jobs and not self._syncing and is_synced
 
     def stop(self) -> None:
-        """Start no more delayed syncs."""
+        """Cancel the sync that `sync_interval` has scheduled, and schedule no more."""
         self._stopped = True
         if self._sync_call is not None:
             self._sync_call.cancel()
@@ -215,7 +244,8 @@ class LogWriter:
 
     def write(self) -> None:
         """
-        Write the queued jobs; also to be called when space may be available again.
+        Write the queued jobs to the log, in order.  If the disk is full, this sets
+        `full` and leaves the rest queued for a later call.
         """
         if self._writing:
             return  # re-entrant call: the loop below continues
@@ -235,6 +265,7 @@ class LogWriter:
         if job.hard_state is not None:
             before, self._hard_state = self._hard_state, job.hard_state
             if (before.term, before.vote) != (job.hard_state.term, job.hard_state.vote):
+                # A member that forgot its term or vote could vote twice in one term.
                 job.is_urgent = True
         if job.snapshot is not None:
             # Install the state first.  A store that is ahead of its log, if the log
@@ -252,7 +283,7 @@ class LogWriter:
         if job.entries or job.must_sync:
             self.log.append(job.entries, self._hard_state)
         may_skip = self.sync_interval and job.must_sync and not job.is_urgent
-        if may_skip and self._may_be_early():
+        if may_skip and self._may_acknowledge_unsynced():
             self._sync_within_interval()
             job.must_sync = False
         if job.must_sync:
@@ -266,61 +297,70 @@ class LogWriter:
             self.deliver(job.responses)
 
     def _take_room(self, entries: Sequence[Entry], room: Callable[[], int]) -> None:
-        """@raise DiskFull: the store would have no space for them."""
+        """
+        Count `entries` against the free space, measuring it again when necessary.
+
+        @raise DiskFull: the store would have no space to apply the entries.
+        """
         # A new leader's first entry is empty: the store takes no space for it, and
         # reads wait for it.
         size = sum([len(entry.data) + ENTRY_BYTES for entry in entries if entry.data])
-        if size > self._room_left:
-            self._room_left = 0  # still so if `room` raises
+        if size > self._space_left:
+            self._space_left = 0  # still so if `room` raises
             try:
-                self._room_left = max(size, min(room(), LOOK_BYTES))
+                self._space_left = max(size, min(room(), LOOK_BYTES))
             except DiskFull:
                 if self.takes_from_reserve(entries):
                     return
                 raise
-        self._room_left -= size
+        self._space_left -= size
 
-    def _may_be_early(self) -> bool:
-        """Whether an entry may be acknowledged before it is synced."""
-        oldest = self._syncing_early_since
+    def _may_acknowledge_unsynced(self) -> bool:
+        """
+        Whether an entry may be acknowledged before it is synced: the oldest such entry
+        must be younger than `sync_interval`.
+        """
+        oldest = self._syncing_since
         if oldest is None:
-            oldest = self._early_since
+            oldest = self._unsynced_since
         waited = 0.0 if oldest is None else self.clock.seconds() - oldest
         return waited < self.sync_interval
 
     def _sync_within_interval(self) -> None:
-        if self._early_since is None:
-            self._early_since = self.clock.seconds()
+        if self._unsynced_since is None:
+            self._unsynced_since = self.clock.seconds()
         if (
             self._sync_call is None
-            and self._syncing_early_since is None
+            and self._syncing_since is None
             and not self._stopped
         ):
-            due = self._early_since + self.sync_interval / 2
+            due = self._unsynced_since + self.sync_interval / 2
             wait = max(0.0, due - self.clock.seconds())
             self._sync_call = self.clock.callLater(wait, self._sync)
 
     def _sync(self) -> None:
         self._sync_call = None
         began = self.clock.seconds()
-        self._syncing_early_since, self._early_since = self._early_since, None
+        self._syncing_since, self._unsynced_since = self._unsynced_since, None
         done = self.log.sync()
-        done.addCallback(self._early_synced, began).addErrback(self.failed)
+        done.addCallback(self._interval_synced, began).addErrback(self.failed)
 
-    def _early_synced(self, _: None, began: float) -> None:
-        self._note(began)
-        self._syncing_early_since = None
-        if self._early_since is not None:
+    def _interval_synced(self, _: None, began: float) -> None:
+        self._record_sync_duration(began)
+        self._syncing_since = None
+        if self._unsynced_since is not None:
             self._sync_within_interval()
 
     def _synced(self, _: None, job: _Job) -> None:
-        self._note(job.began)
+        self._record_sync_duration(job.began)
         # Earlier jobs are durable too, even if their own syncs report later.
         while job in self._syncing:
             self.deliver(self._syncing.popleft().responses)
 
-    def _note(self, began: float) -> None:
-        """Record the duration of a sync."""
+    def _record_sync_duration(self, began: float) -> None:
+        """
+        Record the duration of a sync that started at `began`, and warn if it was slow.
+        """
         seconds = self.clock.seconds() - began
         self.durations.observe(seconds)
         if seconds >= self.slow_seconds:

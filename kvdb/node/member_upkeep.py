@@ -48,14 +48,19 @@ log = Logger(namespace="kvdb.node")
 
 @define(slots=True, eq=False)
 class MemberUpkeep(PumpObserver):
-    """@ivar forget_moves: called once the moves are recorded, and durable."""
+    """
+    Proposes, at each tick, the changes that keep the replicated membership up to date.
+
+    @ivar forget_moves: called once the store has durably recorded the peer URLs that
+        were changed while the cluster was stopped.
+    """
 
     pump: Pump
     membership: Membership
     admission: Admission
     reports: Reports
     forget_moves: Callable[[], None]
-    _under_way: set[tuple[str, int]] = field(factory=set)
+    _in_flight: set[tuple[str, int]] = field(factory=set)
     _has_announced_plain_ids: bool = False
 
     def ticked(self) -> None:
@@ -66,14 +71,16 @@ class MemberUpkeep(PumpObserver):
             self._register_instances()
             self._record_upgrade()
         if self.pump.leader != NO_NODE:
-            self._record_itself()
+            self._record_name_and_client_url()
             self._record_moves()
             self._settle_ids()
 
     def promote_learners(self) -> None:
-        """Promote the learners that have caught up."""
+        """
+        Propose to make a voter of each learner that has caught up with the leader.
+        """
         for node in sorted(self.pump.status().learners):
-            if self._caught_up(node):
+            if self._match_if_caught_up(node):
                 change = partial(
                     self.membership.propose,
                     ConfChangeType.ADD_NODE,
@@ -82,21 +89,23 @@ class MemberUpkeep(PumpObserver):
                     b"",
                     partial(self.check_promotion, node),
                 )
-                self._once("promote", node, change)
+                self._start_task("promote", node, change)
 
     def check_promotion(self, node: int) -> int:
         """
-        The index up to which a learner holds the log.
+        Check that the learner `node` can become a voter, and return the index up to
+        which it holds the log.
 
-        @raise Unavailable: it cannot be promoted now.
+        @raise Unavailable: the learner is behind, or a majority of the new voters could
+            not be reached.
         """
-        match = self._caught_up(node)
+        match = self._match_if_caught_up(node)
         voters = self.membership.voters() | {node}
         if not match or not can_commit(voters, self.membership.reached()):
             raise Unavailable("it has fallen behind, or cannot be reached")
         return match
 
-    def _caught_up(self, node: int) -> int:
+    def _match_if_caught_up(self, node: int) -> int:
         """
         The index up to which a learner holds the log if it has caught up, otherwise 0.
         """
@@ -116,33 +125,44 @@ class MemberUpkeep(PumpObserver):
             instance = self.admission.instance_of(member.id)
             if member.instance_id == NO_INSTANCE and instance != NO_INSTANCE:
                 command = RegisterInstance(member.id, instance)
-                self._once("register", member.id, partial(self.pump.write, command))
+                self._start_task(
+                    "register", member.id, partial(self.pump.write, command)
+                )
 
     def _record_upgrade(self) -> None:
         membership = self.membership
         is_recorded = membership.store.known_version >= MAX_VERSION
         if self.pump.full or self.pump.gate.others_full:
-            return  # an earlier release may need less space: keep the way back
+            # An earlier release may need less space, so keep a downgrade possible.
+            return
         if not is_recorded and membership.capabilities.has(MAX_VERSION):
             if not membership.store.id_rotation:
                 # This precedes the new format, at which a founder that has only just
                 # started would propose to rotate the ids that clients already know.
                 self._announce_plain_ids()
-            self._once("upgrade", self.pump.node_id, partial(self.pump.write, NEWEST))
+            self._start_task(
+                "upgrade", self.pump.node_id, partial(self.pump.write, NEWEST)
+            )
 
     def _check_founders(self) -> None:
-        """Show plain ids if a member runs a release that cannot rotate them."""
+        """
+        Show member ids to etcd clients in their plain form if a founding member runs a
+        release that cannot show the rotated form (`kvdb.store.member_ids`).
+        """
         version = STORE_FORMATS[ROTATION_FORMAT]
         if self.membership.capabilities.has_met_earlier_than(version):
             self.pump.store.id_form.expect_no_rotation()
 
     def _settle_ids(self) -> None:
-        """Tell the other members which ids this one shows, if they may show others."""
+        """
+        Propose the form, plain or rotated, in which all members show member ids to etcd
+        clients, if the members might otherwise disagree (`kvdb.store.member_ids`).
+        """
         store = self.pump.store
         if store.format_version >= ROTATION_FORMAT:
             if store.id_form.is_pending:
                 rotate = partial(self.pump.write, ROTATE_IDS)
-                self._once("rotate the ids on", self.pump.node_id, rotate)
+                self._start_task("rotate the ids on", self.pump.node_id, rotate)
         elif (
             store.format_version == FOUNDING_FORMAT
             and not (store.id_rotation or self._has_announced_plain_ids)
@@ -156,14 +176,16 @@ class MemberUpkeep(PumpObserver):
         def announced(_: object) -> None:
             self._has_announced_plain_ids = True
 
-        self._once(
+        self._start_task(
             "keep the ids on",
             self.pump.node_id,
             lambda: self.pump.write(KEEP_IDS).addCallback(announced),
         )
 
-    def _record_itself(self) -> None:
-        """Record this member's name, and where it serves clients."""
+    def _record_name_and_client_url(self) -> None:
+        """
+        Propose this member's name and client URL if the membership has other values.
+        """
         node = self.pump.node_id
         known = self.membership.store.members.get(node)
         url = self.reports.client_url
@@ -173,10 +195,10 @@ class MemberUpkeep(PumpObserver):
         is_recorded = (known.name, known.client_urls) == (name, (url,))
         if not is_recorded and self._can_set_members():
             command = SetMember(node, name=name, client_urls=(url,))
-            self._once("record", node, partial(self.pump.write, command))
+            self._start_task("record", node, partial(self.pump.write, command))
 
     def _record_moves(self) -> None:
-        """Record the new URLs of members that were moved."""
+        """Propose the peer URLs that were changed while the cluster was stopped."""
         membership = self.membership
         if not membership.moves:
             return
@@ -193,18 +215,24 @@ class MemberUpkeep(PumpObserver):
                 if self.pump.leading or one.id == self.pump.node_id:
                     url = membership.url_of(one)
                     change = partial(membership.update, one.id, url)
-                    self._once("move", one.id, change)
+                    self._start_task("move", one.id, change)
 
     def _can_set_members(self) -> bool:
         return self.membership.capabilities.has(COMMAND_VERSIONS[SetMember])
 
-    def _once(self, what: str, node: int, begin: Callable[[], Deferred[Any]]) -> None:
-        if (what, node) in self._under_way:
+    def _start_task(
+        self, what: str, node: int, begin: Callable[[], Deferred[Any]]
+    ) -> None:
+        """
+        Call `begin`, unless the task `what` is already in flight for the member `node`.
+        A failure is only logged, since the next tick tries again.
+        """
+        if (what, node) in self._in_flight:
             return
-        self._under_way.add((what, node))
+        self._in_flight.add((what, node))
 
         def ended(result: object) -> None:
-            self._under_way.discard((what, node))
+            self._in_flight.discard((what, node))
             if isinstance(result, Failure):
                 log.info(
                     "could not {what} member {node}, will retry: {reason}",

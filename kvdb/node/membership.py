@@ -54,19 +54,24 @@ log = Logger(namespace="kvdb.node")
 
 
 REMOVED_SECONDS: Final = 60.0
-"""How long a removed member waits at most until most of the others know of its removal.
-All members that it knows may be gone."""
+"""The longest time for which a removed member keeps running until a majority of the
+others knows of its removal.  The wait is bounded because all members that it knows may
+be gone."""
 
 REMOVED: Final = "this member was removed from the cluster"
+"""The reason given for requests that fail because this member was removed."""
 
 START_OTHERS: Final = "Start the others first, and retry."
+"""The hint for a membership change that is refused because too few voters are up."""
 
 
 class MemberNetwork(Protocol):
-    """The part of the peer connections used here."""
+    """The part of the peer connections that `Membership` uses."""
 
     def set_members(self, urls: dict[int, str]) -> None:
-        """Keep connections to these members, by id, and to no others."""
+        """
+        Keep connections to exactly the members in `urls`, a map of id to peer URL.
+        """
 
     def connected(self) -> Collection[int]:
         """The ids of the members that this one is connected to."""
@@ -75,10 +80,13 @@ class MemberNetwork(Protocol):
 @define(slots=True, eq=False)
 class Membership(PumpObserver):
     """
-    @ivar identity: this node's own.
-    @ivar removed: called once when this node is no longer a member.
-    @ivar moves: of members that were moved while stopped, until they are recorded.
-    @ivar promoted: the learners that have become voters since this node was started.
+    Proposes and applies membership changes, and stops this member after its removal.
+
+    @ivar identity: the identity with which this member started.
+    @ivar removed: called when this member has been removed and should stop.
+    @ivar moves: the peer URLs that were changed while the cluster was stopped, by
+        member id, until the store has recorded them.
+    @ivar promoted: the learners that have become voters since this member started.
     """
 
     identity: MemberIdentity
@@ -91,18 +99,20 @@ class Membership(PumpObserver):
     leadership: Leadership
     promoted: set[int] = field(factory=set)
     _members: Mapping[int, Member] | None = None
-    _warned_of: str = ""
-    _told_removed_by: set[int] = field(factory=set)
+    _last_warning: str = ""
+    _removal_reported_by: set[int] = field(factory=set)
     _removed_since: float | None = None
 
     def start(self) -> None:
-        """Connect to the recorded members."""
+        """Connect to the members that the store lists."""
         self.installed()
 
     # Proposing changes.
 
     def add(self, node_id: int, url: str, idempotency_key: bytes) -> Deferred[None]:
-        """Add a learner: `Database.add_member`."""
+        """
+        Propose a new member, which joins as a learner (see `Database.add_member`).
+        """
         problem = url_problem(url)
         if problem is not None:
             return fail(MembershipRefused(f"a member needs a peer URL: {problem}"))
@@ -123,24 +133,31 @@ class Membership(PumpObserver):
     def remove(
         self, node_id: int, idempotency_key: bytes
     ) -> Generator[Deferred[Any], Any, None]:
-        """Remove a member: `Database.remove_member`."""
+        """
+        Propose the removal of a member, unless the remaining voters could not form a
+        majority (see `Database.remove_member`).
+        """
         yield self.pump.read_barrier()
 
         def check() -> int:
             if node_id in self.store.members or not idempotency_key:
-                # Otherwise an earlier attempt with that key may have removed it.
+                # An unknown member is no error if the request has an idempotency key:
+                # an earlier attempt with that key may have removed it.
                 self._check_removal(node_id)
             return 0
 
         check()
         if node_id == self.pump.leader and len(self.voters()) > 1:
-            # Otherwise there would be no leader for an election timeout.
+            # Removing the leader itself would leave the cluster without a leader for an
+            # election timeout.
             yield self.leadership.transfer(None)
         change = ConfChangeType.REMOVE_NODE
         try:
             yield self.propose(change, node_id, "", idempotency_key, check)
         except OutcomeUnknown:
-            if not (node_id == self.identity.node_id and self._told_removed_by):
+            # A member that removes itself may never apply the change, but another
+            # member's report proves that the removal succeeded.
+            if not (node_id == self.identity.node_id and self._removal_reported_by):
                 raise
 
     def _check_removal(self, node_id: int) -> None:
@@ -163,11 +180,11 @@ class Membership(PumpObserver):
         return UnknownMember(f"member {node_id} is not in the cluster{was}")
 
     def reached(self) -> set[int]:
-        """The members that this one is connected to, and itself."""
+        """The ids of this member and of the members that it is connected to."""
         return {self.identity.node_id, *self.network.connected()}
 
     def voters(self) -> set[int]:
-        """The members whose votes count, including both sets during a change."""
+        """The ids of the voters, of both configurations during a joint change."""
         return voters_of(self.store.conf_state)
 
     @inlineCallbacks
@@ -180,18 +197,20 @@ class Membership(PumpObserver):
         check: Callable[[], int],
     ) -> Generator[Deferred[Outcome], Outcome, None]:
         """
-        Propose a change; fires once it is applied.
+        Propose a membership change.  The result fires once the change is applied.
 
-        @param check: judges the change by what this member knows now: raises
-            `DatabaseError`, or returns the index up to which a learner is known to hold
-            the log.
-        @raise MembershipRefused: with the reason.
+        @param check: validates the change against what this member knows now.  It
+            raises `DatabaseError`, or returns the index up to which a learner is known
+            to hold the log.
+        @raise MembershipRefused: the change is not allowed.
         """
         if not 0 < node_id <= MAX_MEMBER_ID:
             raise MembershipRefused("a member's id is a number from 1 to 2^63 - 1")
 
         def encode(session: int, sequence: int, time_ms: int) -> bytes:
             match = check()
+            # Earlier releases cannot decode the proposer's checks in an entry, so the
+            # checks are included only once all members are upgraded.
             is_known = self.capabilities.has(JUDGED_VERSION)
             judged = self._judged(match) if is_known else None
             context = encode_member_change(
@@ -236,13 +255,16 @@ class Membership(PumpObserver):
             index=entry.index,
             voters=list(state.voters),
             learners=list(state.learners),
-            note=_note(applied),
+            note=_log_suffix(applied),
         )
         self.installed()
         return applied.settled
 
     def installed(self) -> None:
-        """The membership may have changed."""
+        """
+        Bring the peer connections and this member's own state in line with the
+        membership in the store, which may have changed.
+        """
         own = self.identity.node_id
         members, before = self.store.members, self._members or {}
         self._members = members
@@ -259,14 +281,15 @@ class Membership(PumpObserver):
         if own in self.store.removed:
             self._note_removal()
         for warning in self.warnings():
-            if warning != self._warned_of:
-                self._warned_of = warning
+            if warning != self._last_warning:
+                self._last_warning = warning
                 log.warn("{warning}", warning=warning)
 
     def _end_moves(self) -> None:
         """
-        A member that has left its new URL may have got an old one again, also while
-        this member was down.
+        Stop overriding the peer URL of each moved member that has since left its new
+        URL. Such a member may have returned to an old URL, even while this member was
+        down.
         """
         former = self.store.former_urls
         for node, move in self.moves.items():
@@ -276,9 +299,12 @@ class Membership(PumpObserver):
 
     def replaced(self) -> None:
         """
-        A snapshot has replaced the store.  It does not tell which URLs the members have
-        left meanwhile, so the moves of others end: those record their own.  That of
-        this member ends as well once the moves have been recorded.
+        Update the membership after a snapshot has replaced the store.
+
+        A snapshot does not show which URLs the members have left meanwhile.  So this
+        member stops overriding the URLs of other moved members, which record their own.
+        It stops overriding its own URL once the snapshot shows that the moves were
+        recorded.
         """
         members = self.store.members
         are_recorded = any(
@@ -291,7 +317,10 @@ class Membership(PumpObserver):
         self.installed()
 
     def url_of(self, member: Member) -> str:
-        """The URL at which a member is reached."""
+        """
+        The peer URL at which `member` is reached: the recorded one, unless the member
+        was moved while the cluster was stopped.
+        """
         return moved_url(self.moves, member.id, member.url)
 
     def applied(self, entries: int, commands: int) -> None:
@@ -299,7 +328,9 @@ class Membership(PumpObserver):
             self.installed()
 
     def warnings(self) -> Iterator[str]:
-        """Whether this member has to be started again to listen at its URL."""
+        """
+        Yield a warning if this member must be restarted to listen at its new peer URL.
+        """
         listens = self.identity.url
         own = self.store.members.get(self.identity.node_id)
         if own is not None and read_url(self.url_of(own)) != read_url(listens):
@@ -311,9 +342,9 @@ class Membership(PumpObserver):
     # Removal of this member.
 
     def told_removed(self, by: int) -> None:
-        """Another member reports that this node was removed."""
-        is_first = not self._told_removed_by
-        self._told_removed_by.add(by)
+        """Handle the report of the member `by` that this member was removed."""
+        is_first = not self._removal_reported_by
+        self._removal_reported_by.add(by)
         if is_first:
             # Members that know of the removal send nothing more.  Fail waiting requests
             # while there is time to respond, including the request for this removal.
@@ -323,7 +354,7 @@ class Membership(PumpObserver):
 
     @property
     def is_leaving(self) -> bool:
-        """Whether this node was removed, and runs only to vote."""
+        """Whether this member was removed, and keeps running only to vote."""
         return self._removed_since is not None
 
     def _note_removal(self) -> None:
@@ -331,15 +362,15 @@ class Membership(PumpObserver):
             self._removed_since = self.pump.clock.seconds()
 
     def _end_if_removed(self) -> None:
-        """Stop if this node is not a member and the others do not need its vote."""
+        """Stop this member if it was removed and the others no longer need its vote."""
         if self._removed_since is None:
             return
         own, voters = self.identity.node_id, self.voters()
         voted = own in voters or own in self.store.removed
-        told = self._told_removed_by
+        reporters = self._removal_reported_by
         waited = self.pump.clock.seconds() - self._removed_since
         others = voters - {own}
-        if 2 * len(told & others) > len(others) or (told and not voted):
+        if 2 * len(reporters & others) > len(others) or (reporters and not voted):
             self.removed()
             self.pump.halt(REMOVED)
         elif waited >= REMOVED_SECONDS:
@@ -349,7 +380,7 @@ class Membership(PumpObserver):
         self._end_if_removed()
 
 
-def _note(applied: AppliedChange) -> str:
+def _log_suffix(applied: AppliedChange) -> str:
     if applied.changed:
         return ""
     if applied.outcome.status is not OutcomeStatus.REFUSED:

@@ -65,42 +65,51 @@ from kvdb.wal.moves import Move
 log = Logger(namespace="kvdb.node")
 
 WATCH_PATIENCE: Final = 3
-"""Election timeouts without a leader after which a member is in an outage."""
+"""The number of election timeouts without a leader after which a member counts as being
+in an outage, and ends watches so that their clients can move elsewhere."""
 
 
 class NodeNetwork(Protocol):
-    """The peer connections, see `kvdb.peer`."""
+    """The connections to the other members, as a node uses them (see `kvdb.peer`)."""
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
-        """Send `messages`, in order; they may be lost."""
+        """Send Raft messages to the member `to`, in order.  They may be lost."""
 
     def send_now(self, message: Message) -> bool:
-        """Hand `message` to its connection, or do nothing; return which of the two."""
+        """
+        Write `message` to the connection with its receiver, if that is possible at
+        once.  Return False if the message was not sent and never will be.
+        """
 
     def set_members(self, urls: dict[int, str]) -> None:
-        """Keep connections to these members, by id, and to no others."""
+        """
+        Keep connections to exactly the members in `urls`, a map of id to peer URL.
+        """
 
     def connected(self) -> Collection[int]:
         """The ids of the members that this one is connected to."""
 
     def versions(self) -> Mapping[int, int]:
-        """The protocol versions last negotiated with peers, as far as known."""
+        """The peer protocol version last negotiated with each member, by member id."""
 
     def send_snapshot(
         self, to: int, message: Message, chunks: Iterator[bytes]
     ) -> Deferred[None]:
-        """Stream a snapshot; fires once the receiver has all of it."""
+        """Stream a snapshot to member `to`.  The result fires once all has arrived."""
 
 
 @define(slots=True, eq=False, repr=False)
 class Node(PumpObserver):
     """
+    One member of a cluster.  Call `attach` and then `start` before any other method.
+
     @ivar stop: called with the reason and the exit status when the node stops by
         itself.
-    @ivar time_of_day: seconds since the epoch.
+    @ivar time_of_day: returns the seconds since the epoch.
     @ivar more_warnings: returns warnings to add to the node's status.
-    @ivar moves: of members that were moved while stopped.
-    @ivar forget_moves: called once they are recorded, and durable.
+    @ivar moves: the peer URLs that were changed while the cluster was stopped, by
+        member id.
+    @ivar forget_moves: called once the store has durably recorded all of `moves`.
     """
 
     clock: IReactorTime
@@ -135,7 +144,12 @@ class Node(PumpObserver):
     _has_flushed_accounts: bool = False
 
     def attach(self, network: NodeNetwork) -> None:
-        """Set the node's connections, which in turn call the node."""
+        """
+        Create the node's parts, which reach the other members through `network`.
+
+        This is a separate step because the network is constructed with the node, whose
+        callbacks it calls.
+        """
         self.network = network
         self.store = store = self.replica.store
         self.capabilities = Capabilities(self.identity.node_id, store, network.versions)
@@ -190,7 +204,7 @@ class Node(PumpObserver):
             self.pump,
             self.reports,
             lambda: self.membership.is_leaving,
-            self._caught_up,
+            self._start_working_time,
         )
         self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
         self.lease_expiry = LeaseExpiry(
@@ -238,9 +252,10 @@ class Node(PumpObserver):
         """Announce to the other members that this member serves clients at `url`."""
         self.reports.set_client_url(url)
 
-    def _caught_up(self) -> None:
-        # If it has voted since its start, the cluster was waiting for a leader.  A new
-        # cluster was too, but it had no leases to renew.
+    def _start_working_time(self) -> None:
+        # If this member has voted since its start, the cluster was without a leader,
+        # and clients need time to renew their leases.  A new cluster also starts
+        # without a leader, but has no leases.
         has_voted = self.pump.term > self._term_at_start and self.pump.vote != NO_NODE
         is_new = self._term_at_start <= 1
         had_leases = bool(self.store.leases.by_id) and not is_new
@@ -252,10 +267,11 @@ class Node(PumpObserver):
         return settled
 
     def hand_over(self) -> Deferred[None]:
+        """Transfer leadership before a stop, if this member is the leader."""
         return self.leadership.before_stop()
 
     def end_watches(self) -> None:
-        """End all watches: clients continue on another member."""
+        """End all watches, with an error that sends their clients to another member."""
         self.watches.end_all(Stopping(hint="Watch another member."))
 
     def halt(self) -> None:
@@ -267,23 +283,24 @@ class Node(PumpObserver):
         self.pump.halt("the node is stopping")
 
     def fail(self, failure: Failure) -> None:
-        """Stop after a fatal error."""
+        """Log a fatal error, and stop the node with exit status 1."""
         self.pump.fail(failure)
 
     def _removed(self) -> None:
         assert self.replica.log.identity is not None, "a log without identity"
         if self.replica.log.identity.removed:
             return  # already reported
-        self._record(removed=True)
+        self._update_log_identity(removed=True)
         self.stop(f"member {self.identity.node_id} was removed from the cluster", 0)
 
     def _diverged(self, why: str) -> None:
         if self.pump.running:
-            self._record(diverged=True)
+            self._update_log_identity(diverged=True)
             self.pump.halt("this member's data has diverged from the others'")
             self.stop(why, 1)
 
-    def _record(self, **changes: Any) -> None:
+    def _update_log_identity(self, **changes: Any) -> None:
+        """Change fields of the identity record that this member keeps in its log."""
         identity = self.replica.log.identity
         assert identity is not None, "a node on a log without identity"
         try:
@@ -315,11 +332,15 @@ class Node(PumpObserver):
             self.pump.read_for(caller)
 
     def _before_degraded_read(self) -> Unhealthy | None:
-        """Return the refusal of a linearizable read, if a condition rules it out."""
+        """
+        Return the error for a linearizable read if a condition of this member rules
+        such reads out, and otherwise None.
+        """
         error = self.health.refusal(Ability.READ)
         if error is None and not self.monitor.has_caught_up:
-            # Barriers pass in order.  So the conditions of a start have ended when the
-            # caller goes on, perhaps to open a backup or to check permissions.
+            # Read barriers complete in order.  Putting the monitor's barrier first
+            # ensures that the conditions of a start have ended when the caller
+            # continues, perhaps to open a backup or to check permissions.
             self.monitor.ask_whether_caught_up()
         return error
 
@@ -426,66 +447,83 @@ class Node(PumpObserver):
     # Callbacks of the peer connections.
 
     def judge(self, hello: Hello) -> Refusal | None:
+        """
+        Return the reason to refuse the peer that sent `hello`, or None to admit it.
+        """
         return self.admission.judge(hello)
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
-        """Messages from another member."""
+        """Process Raft messages from the member `sender`."""
         self.pump.receive(messages)
 
     def report(self) -> MemberReport:
-        """This member's report to the others."""
+        """
+        Create the report of this member's state that it sends to the other members.
+        """
         return self.reports.own()
 
     def report_received(self, sender: int, report: MemberReport) -> None:
-        """A report from another member."""
+        """Record the report in which the member `sender` describes its state."""
         if self.pump.running:
             self.reports.received(sender, report)
 
     def connected(self, node_id: int) -> None:
-        """A connection to a member is open."""
+        """Note that a new connection to the member `node_id` is open."""
         self.pump.connected(node_id)
 
     def has_room(self, node_id: int) -> None:
-        """The connection to a member accepts data again."""
+        """
+        Note that the connection to member `node_id` accepts data again after a pause.
+        """
         self.pump.has_room(node_id)
 
     def begin_snapshot(self, message: Message) -> Incoming:
-        """A member offers a snapshot."""
+        """
+        Start receiving the snapshot that another member offers in `message`.
+
+        @raise SnapshotRefused: this member cannot accept a snapshot now.
+        """
         if refusal := self.health.refusal(Ability.REPLICATE):
             raise SnapshotRefused(str(refusal))
         return self.snapshots.begin(message)
 
     def process_gone(self, node_id: int) -> None:
-        """A member's process has exited."""
+        """
+        Start an early election if `node_id`, whose process has exited, was the leader.
+        """
         self.failover.process_gone(node_id)
 
     def unreachable(self, node_id: int) -> None:
-        """Messages to a member were lost."""
+        """Note that messages to the member `node_id` may have been lost."""
         self.pump.report_unreachable(node_id)
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
-        """A member refused this node."""
+        """
+        Handle the refusal of this member's connection by the member `node_id`.  This
+        member stops if it was removed, or if its data directory is the wrong one or an
+        older copy.
+        """
         if refusal.code is RefusalCode.REMOVED_MEMBER:
             self.membership.told_removed(node_id)
             self.monitor.refresh()
         elif refusal.code in (RefusalCode.WRONG_INSTANCE, RefusalCode.ROLLED_BACK):
             self.pump.halt("this member's data directory is not the one it had")
             if refusal.code is RefusalCode.ROLLED_BACK:
-                # Recorded, since after many restarts the peers could no longer detect
-                # it.
-                self._record(diverged=True)
+                # Remember the rollback, because the peers could no longer detect it
+                # after many restarts.
+                self._update_log_identity(diverged=True)
             self.stop(refusal.text, 1)
 
     def cluster_learned(self, cluster_id: int) -> None:
-        """A joining node has learned its cluster's id."""
+        """Record the id of the cluster that this member is joining."""
         self.identity = evolve(self.identity, cluster_id=cluster_id)
         self.admission.cluster_learned(cluster_id)
-        self._record(cluster_id=cluster_id)
+        self._update_log_identity(cluster_id=cluster_id)
 
     # Events of the pump.
 
     def ticked(self) -> None:
-        """Advance watches, leases and reports."""
+        """Do the periodic work of watches, leases and reports, once per tick."""
         if refusal := self.health.refusal(Ability.WATCH):
             self.watches.end_all(refusal)
         patience = WATCH_PATIENCE * self.settings.election_timeout
@@ -505,8 +543,11 @@ class Node(PumpObserver):
 
     def _flush_accounts(self) -> None:
         """
-        Make it durable in the store that accounts were enabled.  A member shows its
-        status during a replay if its store has no accounts enabled.
+        Flush the store once after accounts were enabled.
+
+        While a member replays its log after a start, it shows its status without
+        credentials if its store has no accounts enabled.  So the store must not forget
+        that they are.
         """
         is_enabled = self.store.accounts.state.is_enabled
         if is_enabled and not self._has_flushed_accounts:
@@ -516,14 +557,21 @@ class Node(PumpObserver):
         self._has_flushed_accounts = is_enabled
 
     def _raise_log_format(self) -> None:
+        """
+        Switch the log from format 1 to format 2 once every member runs a release that
+        reads format 2.  Until then this member can still be downgraded.
+        """
         identity = self.replica.log.identity
         if identity is None or not identity.is_format_1 or self.is_full():
             return
         if self.pump.running and self.store.known_version >= LOG_FORMATS[2]:
-            self._record(is_format_1=False)
+            self._update_log_identity(is_format_1=False)
 
     def applied(self, entries: int, commands: int) -> None:
-        """Notify the watches, note changed leases, and follow a replay."""
+        """
+        Pass newly applied changes to the watches and the leases, and end the condition
+        `REPLAYING` as soon as the replay of the log is complete.
+        """
         if self.health.ruled_out and Condition.REPLAYING in self.health.conditions:
             self.monitor.refresh()
         self.watches.applied()

@@ -23,50 +23,60 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from kvdb.raft.messages import Message, MessageType
 
 LATE_SECONDS: Final = 0.001
+"""The longest time for which a message that only carries the commit index is delayed,
+in the hope that the next append makes it unnecessary."""
 
 EAGER_SECONDS: Final = 1.0
-"""Seconds after forwarding a proposal for which a member gets commit indexes
-immediately."""
+"""For this many seconds after a follower has forwarded a proposal, the leader sends it
+commit indexes without delay, because the follower's clients wait for them."""
 
 
 class MessageTransport(Protocol):
     """Carries messages to the other members."""
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
-        """Send `messages`, in order; they may be lost."""
+        """Send Raft messages to the member `to`, in order.  They may be lost."""
 
     def send_now(self, message: Message) -> bool:
         """
-        Hand `message` to the connection with its receiver, or do nothing.
+        Write `message` to the connection with its receiver, if that is possible at
+        once.
 
-        @return: whether it was handed over.  If not, it was not sent, and will not be.
+        @return: True if the message was written.  Otherwise it was not sent, and never
+            will be.
         """
 
 
 @define(slots=True, eq=False)
 class Outbox:
-    """See the head of this module."""
+    """
+    Sends Raft messages to the other members, and saves network frames by delaying or
+    omitting those that carry nothing new.
+    """
 
     clock: IReactorTime
     transport: MessageTransport
-    _late: dict[int, Message] = field(factory=dict)
+    _delayed: dict[int, Message] = field(factory=dict)
     _eager_until: dict[int, float] = field(factory=dict)
     _acknowledged: tuple[int, int] | None = None  # term and index
     _flushing: IDelayedCall | None = None
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
-        """Send `messages`, in order; they may be lost."""
+        """
+        Send Raft messages to the member `to`, in order.  An append without entries may
+        be delayed, and a repeated acknowledgement may be omitted.
+        """
         first, is_alone = messages[0], len(messages) == 1
         if is_alone and first.type is MessageType.APP_RESP and not first.reject:
             before, self._acknowledged = self._acknowledged, (first.term, first.index)
             if before == self._acknowledged:
                 self._acknowledged = None
                 return
-        late = self._late.pop(to, None) if self._late else None
-        if late is not None and not any(_tells_as_much(m, late) for m in messages):
+        late = self._delayed.pop(to, None) if self._delayed else None
+        if late is not None and not any(_supersedes(m, late) for m in messages):
             self.transport.send(to, [late, *messages])
-        elif is_alone and not first.entries and self._can_wait(first):
-            self._late[to] = first
+        elif is_alone and not first.entries and self._can_delay(first):
+            self._delayed[to] = first
             if self._flushing is None:
                 self._flushing = self.clock.callLater(LATE_SECONDS, self._flush)
         else:
@@ -76,14 +86,19 @@ class Outbox:
         return self.transport.send_now(message)
 
     def reconnected(self) -> None:
-        """What was sent may be lost."""
+        """
+        Forget the last acknowledgement sent, since it may be lost with its connection.
+        """
         self._acknowledged = None
 
-    def has_callers(self, node: int) -> None:
-        """A member has forwarded proposals, whose callers wait for the commit index."""
+    def note_waiting_clients(self, node: int) -> None:
+        """
+        Send commit indexes to the member `node` without delay for `EAGER_SECONDS`: it
+        has forwarded proposals whose clients wait for their commit.
+        """
         self._eager_until[node] = self.clock.seconds() + EAGER_SECONDS
 
-    def _can_wait(self, message: Message) -> bool:
+    def _can_delay(self, message: Message) -> bool:
         if message.type is not MessageType.APP:
             return False
         until = self._eager_until.get(message.to)
@@ -96,19 +111,20 @@ class Outbox:
 
     def _flush(self) -> None:
         self._flushing = None
-        late, self._late = self._late, {}
+        late, self._delayed = self._delayed, {}
         for to, message in late.items():
             self.transport.send(to, [message])
 
     def close(self) -> None:
-        """Stop sending."""
-        self._late.clear()
+        """Discard the delayed messages, and cancel the timer that would send them."""
+        self._delayed.clear()
         if self._flushing is not None:
             self._flushing.cancel()
             self._flushing = None
 
 
-def _tells_as_much(message: Message, late: Message) -> bool:
+def _supersedes(message: Message, late: Message) -> bool:
+    """Whether `message` makes the delayed append `late` unnecessary."""
     return (
         message.type is MessageType.APP
         and message.term == late.term

@@ -25,19 +25,24 @@ from kvdb.wal.starts import MAX_PEERS, PeerStart
 
 
 class StartsLog(Protocol):
-    """The part of `kvdb.wal.log.WriteAheadLog` used here."""
+    """The part of `kvdb.wal.log.WriteAheadLog` that `PeerStarts` uses."""
 
     peer_starts: Mapping[int, PeerStart]
 
     def note_peer_starts(self, peer_starts: Mapping[int, PeerStart]) -> Deferred[None]:
-        """Write them; fires once they are durable."""
+        """
+        Write each peer's newest start to the log.  The result fires once it is durable.
+        """
 
 
 @define(slots=True, eq=False)
 class PeerStarts:
     """
-    @ivar failed: called with the error if they can no longer be made durable.
-    @ivar known: by member id.
+    Remembers the newest start of each other member, so that a member that comes back
+    with an older copy of its data directory is detected.
+
+    @ivar failed: called with the error if the starts can no longer be made durable.
+    @ivar known: the newest start of each peer, by member id.
     """
 
     log: StartsLog
@@ -62,7 +67,9 @@ class PeerStarts:
         self._write()
 
     def ticked(self) -> None:
-        """Write what a full disk refused before."""
+        """
+        Retry writing the peers' starts to the log if a full disk refused them before.
+        """
         if self._unwritten:
             self._write()
 

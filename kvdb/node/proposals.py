@@ -1,15 +1,15 @@
 """
 Writes on their way through the log.
 
-A proposal is queued until a leader accepts it.  Then it is under way until the entry
+A proposal is queued until a leader accepts it.  Then it is in flight until the entry
 that holds it is applied here.  This decides which error its caller gets on a timeout:
 that nothing was done, or that the outcome is unknown.
 
 A proposal that was lost with its leader is detected and queued again.  It was accepted
 in one term, by the leader of that term only.  Once an entry of a later term is applied,
 no further entry of the earlier term will be (paper, section 5.4: leader completeness
-and log matching).  So a proposal of the earlier term that is still under way then was
-not carried out, and never will be.
+and log matching).  So a proposal of the earlier term that is still in flight then was
+not applied, and never will be.
 
 Rules:
 
@@ -47,7 +47,10 @@ from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit
 
 _QUEUED: Final = 0
+"""The value of a proposal's `term` while no leader has accepted the proposal."""
 _UNKNOWN: Final = 2**64
+"""The value of a proposal's `term` once a snapshot has hidden whether it was applied.
+It exceeds every real term, so the proposal is never queued again."""
 
 FAILURE_REASONS: Final = (
     "busy",
@@ -56,41 +59,50 @@ FAILURE_REASONS: Final = (
     "outcome-unknown",
     "stopping",
 )
-"""Why writes fail: too many are waiting; the disk is full; no leader accepted it in
-time; one did, but it was not seen to be carried out in time; the node is stopping."""
+"""The labels under which failed writes are counted.  `busy`: too many writes were
+waiting.  `no-space`: a disk was full.  `not-taken`: no leader accepted the write in
+time.  `outcome-unknown`: a leader accepted it, but this member did not apply it in
+time.  `stopping`: the node was stopping."""
 
 MAX_WAITING: Final = 65_536
-"""Proposals queued and under way."""
+"""The most proposals that one member has queued or in flight.  Further writes are
+refused."""
 
 MAX_QUEUED_BYTES: Final = 64 << 20
-"""Bytes of data in queued proposals."""
+"""The bytes of proposals that no leader has accepted yet at which a member refuses
+further writes."""
 
 MAX_PASSED_BYTES: Final = 4 << 20
-"""Bytes of data that a follower has forwarded to its leader and that are under way, or
-one proposal of any size.  A leader holds several times that for each member, see
-`kvdb.node.forwarded_proposals`."""
+"""A follower's window: the most bytes of proposals that it has forwarded to its leader
+without knowing their outcome.  A single proposal may be larger.  The leader holds
+several windows for each follower (`kvdb.node.forwarded_proposals`)."""
 
 MAX_BATCH_BYTES: Final = 1 << 20
-"""Bytes of entries proposed together, or one entry of any size."""
+"""The most bytes of entries proposed in one batch.  A single entry may be larger."""
 
 GATHERED_ENTRY_BYTES: Final = 8 << 10
-"""Bytes of commands that share an entry, or one command of any size: enough to make the
-cost of the entry small, and few enough to keep its turn short."""
+"""The most bytes of commands that share one log entry; a single command may be larger.
+This is enough to make the overhead of an entry small, and little enough to apply the
+entry in a short turn."""
 
 HINT: Final = (
     "It may yet be carried out.  Retry with the same Idempotency-Key, or read back."
 )
+"""The advice to a client whose write has an unknown outcome."""
 
 
 @define(slots=True, eq=False)
-class _Waiting:
+class _Proposal:
     """
-    @ivar data: the command, or the membership change.
-    @ivar renew: makes `data` again when it is proposed.
-    @ivar is_long: whether it has an entry to itself.
-    @ivar term: the term in which it is under way; `_QUEUED`, or `_UNKNOWN` if its
-        outcome can no longer be determined.
-    @ivar window: the window that it counts towards; 0 for none.
+    A write or membership change whose caller waits for its outcome.
+
+    @ivar data: the encoded command or membership change.
+    @ivar renew: if not None, encodes `data` again each time the proposal leaves the
+        queue.
+    @ivar is_long: whether the command may be slow to apply, and so gets its own entry.
+    @ivar term: the term whose leader accepted the proposal; or `_QUEUED`; or `_UNKNOWN`
+        if the outcome can no longer be determined.
+    @ivar window: the number of the forwarding window that counts the proposal, or 0.
     """
 
     caller: Completion[Outcome]
@@ -106,15 +118,19 @@ class _Waiting:
 @define(slots=True)
 class Proposals:
     """
-    @ivar session: this run of this node, a random unsigned 64-bit integer.
-    @ivar timeout: seconds that a caller waits at most.
-    @ivar queued_bytes: size of the proposals that no leader has accepted yet.
-    @ivar passed_bytes: size of the proposals forwarded to the leader and under way, as
-        counted by the window.
-    @ivar failed: number of proposals not carried out, as far as is known here, by
-        reason.
-    @ivar durations: times until a proposal was carried out; measured for one at a time.
-    @ivar requeued: number of proposals queued again because their leader had
+    The writes that this member's clients wait for, from the queue until they are
+    applied.
+
+    @ivar session: a random 64-bit number that identifies this run of this member's
+        process.
+    @ivar timeout: the most seconds that a caller waits.
+    @ivar queued_bytes: the size of the proposals that no leader has accepted yet.
+    @ivar passed_bytes: the size of the proposals that were forwarded to the leader and
+        count towards the current window.
+    @ivar failed: the number of failed proposals, by the reasons in `FAILURE_REASONS`.
+    @ivar durations: the time from queueing to applying, sampled for one proposal at a
+        time.
+    @ivar requeued: the number of proposals queued again because their leader had
         failed.
     """
 
@@ -126,10 +142,10 @@ class Proposals:
     passed_bytes: int = 0
     failed: dict[str, int] = field(factory=lambda: dict.fromkeys(FAILURE_REASONS, 0))
     durations: Histogram = field(factory=Histogram)
-    _measured: int = 0
-    _measured_from: float = 0.0
+    _timed_sequence: int = 0
+    _timed_since: float = 0.0
     _sequence: int = 0
-    _queue: dict[int, _Waiting] = field(factory=dict)
+    _queue: dict[int, _Proposal] = field(factory=dict)
     _next: int = 1  # no lower number is queued
     _window: int = 1
     _window_term: int = 0
@@ -139,9 +155,9 @@ class Proposals:
 
     def next_sequence(self) -> int:
         """
-        The sequence number of the next proposal.
+        Allocate the sequence number for a new proposal.
 
-        @raise Unavailable: too many are waiting.
+        @raise Unavailable: too many proposals are waiting.
         """
         if len(self._queue) >= MAX_WAITING or self.queued_bytes >= MAX_QUEUED_BYTES:
             self.failed["busy"] += 1
@@ -171,13 +187,14 @@ class Proposals:
             and `sequence`.
         @param caller: gets the outcome once it is applied.
         @param renew: for `data` that depends on what may change while it is queued:
-            makes it again whenever it is proposed, or raises the `DatabaseError` that
-            the caller gets instead.
-        @param is_long: whether it may take as long as thousands of others.
+            encodes the data again whenever it is proposed, or raises the
+            `DatabaseError` that the caller gets instead.
+        @param is_long: whether the command may take as long to apply as thousands of
+            ordinary ones.
         """
-        if not self._measured:
-            self._measured, self._measured_from = sequence, now
-        self._queue[sequence] = _Waiting(
+        if not self._timed_sequence:
+            self._timed_sequence, self._timed_since = sequence, now
+        self._queue[sequence] = _Proposal(
             caller, now + self.timeout, data, kind, renew, is_long
         )
         self.queued_bytes += len(data)
@@ -194,8 +211,9 @@ class Proposals:
 
         @param propose: accepts a batch, or raises `ProposalDropped`; then this batch
             and all after it stay queued.
-        @param term: the term whose leader accepts them.
-        @param elsewhere: another member leads: forward no more than the window.
+        @param term: the term of the leader that accepts the proposals.
+        @param elsewhere: whether another member leads, so that no more than
+            `MAX_PASSED_BYTES` may be in flight.
         """
         if elsewhere and term != self._window_term:
             self.open_window()
@@ -219,22 +237,24 @@ class Proposals:
 
     def _next_batch(
         self, room: int | None
-    ) -> tuple[list[Entry], list[_Waiting], int, int]:
+    ) -> tuple[list[Entry], list[_Proposal], int, int]:
         """
-        The next entries to be proposed together, the proposals in them, the size of
-        these in bytes, and the sequence number after them.
+        Collect the next queued proposals into one batch of entries.
 
-        @param room: bytes left in the window; None if there is no window.
+        @param room: the bytes left in a follower's forwarding window, or None on the
+            leader.
+        @return: the entries, the proposals in them, the size of those proposals in
+            bytes, and the sequence number after the last of them.
         """
         entries: list[Entry] = []
-        taken: list[_Waiting] = []
+        taken: list[_Proposal] = []
         following = self._next
         commands: list[bytes] = []
         total = size = 0
         most = MAX_BATCH_BYTES if room is None else min(MAX_BATCH_BYTES, room)
         for sequence in range(self._next, self._sequence + 1):
-            # Look it up each time: a caller that is notified may have all proposals
-            # refused.
+            # Look the proposal up each time: a caller that gets an error in this loop
+            # may cause `refuse_all` to replace the table.
             one = self._queue.get(sequence)
             if one is None or one.term != _QUEUED:
                 continue
@@ -246,7 +266,7 @@ class Proposals:
             else:
                 self._next = sequence
                 if one.renew is not None:
-                    if not self._is_renewed(sequence, one, one.renew):
+                    if not self._reencode(sequence, one, one.renew):
                         continue
                     length = len(one.data)
                 if room is not None and self.passed_bytes and length > room:
@@ -269,25 +289,28 @@ class Proposals:
         return entries, taken, total, following
 
     def open_window(self) -> None:
-        """Release the window: what was forwarded so far no longer counts."""
+        """
+        Start a new forwarding window: the proposals forwarded to the leader so far no
+        longer count towards `MAX_PASSED_BYTES`.
+        """
         self._window += 1
         self.passed_bytes = 0
 
-    def _is_renewed(
-        self, sequence: int, one: _Waiting, renew: Callable[[], bytes]
+    def _reencode(
+        self, sequence: int, one: _Proposal, renew: Callable[[], bytes]
     ) -> bool:
         """
-        Make a proposal's data again.  If it is no longer valid, its caller gets the
-        error.
+        Encode a proposal's data again by calling `renew`.  If `renew` refuses the
+        proposal, remove it, pass the error to its caller, and return False.
         """
         before = len(one.data)
         try:
             one.data = renew()
         except DatabaseError as error:
             del self._queue[sequence]
-            self._uncount(one)
-            if sequence == self._measured:
-                self._measured = 0
+            self._subtract_bytes(one)
+            if sequence == self._timed_sequence:
+                self._timed_sequence = 0
             one.caller.errback(error)
             return False
         self.queued_bytes += len(one.data) - before
@@ -295,19 +318,20 @@ class Proposals:
 
     def settle(self, session: int, sequence: int, outcome: Outcome) -> None:
         """
-        A command was carried out here: notify its caller, if it is one of this node's.
+        Pass the outcome of an applied command to its caller, if this run of this member
+        proposed the command.
         """
         if session == self.session:
-            if sequence == self._measured:
-                self._measured = 0
-                self.durations.observe(self.clock.seconds() - self._measured_from)
+            if sequence == self._timed_sequence:
+                self._timed_sequence = 0
+                self.durations.observe(self.clock.seconds() - self._timed_since)
             waiting = self._queue.pop(sequence, None)
             if waiting is not None:
-                self._uncount(waiting)
+                self._subtract_bytes(waiting)
                 waiting.caller.callback(outcome)
 
-    def _uncount(self, waiting: _Waiting) -> None:
-        """Subtract a proposal from the bytes queued or under way."""
+    def _subtract_bytes(self, waiting: _Proposal) -> None:
+        """Subtract a proposal's size from `queued_bytes` or `passed_bytes`."""
         if waiting.term == _QUEUED:
             self.queued_bytes -= len(waiting.data)
         elif waiting.window == self._window:
@@ -315,12 +339,12 @@ class Proposals:
 
     def applied_term(self, term: int) -> None:
         """
-        An entry of `term` was applied: queue again what earlier leaders accepted and
-        will never be carried out.
+        Queue again the proposals that leaders before `term` accepted.  Call this when
+        an entry of `term` was applied, which proves that they will never be applied.
         """
         for sequence, waiting in self._queue.items():
             if _QUEUED < waiting.term < term:
-                self._uncount(waiting)
+                self._subtract_bytes(waiting)
                 waiting.term = _QUEUED
                 self.requeued += 1
                 self._next = min(self._next, sequence)
@@ -328,8 +352,9 @@ class Proposals:
 
     def forget_outcomes(self) -> None:
         """
-        A snapshot replaced the store: the outcome of the proposals under way can no
-        longer be determined.
+        Mark the outcome of every proposal in flight as unknown, after a snapshot has
+        replaced the store.  The snapshot may include their effects, so proposing them
+        again could apply them twice.
         """
         self.open_window()
         for waiting in self._queue.values():
@@ -340,7 +365,8 @@ class Proposals:
         """
         Fail the proposals whose time has run out.
 
-        @param why: why they may not have been accepted.
+        @param why: the error for proposals that no leader has accepted.  The others
+            fail with `OutcomeUnknown`.
         """
         late = []
         for sequence, waiting in self._queue.items():
@@ -350,27 +376,29 @@ class Proposals:
             late.append((sequence, waiting))
         for sequence, waiting in late:
             if self._queue.pop(sequence, None) is None:
-                continue  # a notified caller had all refused
-            self._uncount(waiting)
+                continue  # an earlier caller's errback has caused `refuse_all`
+            self._subtract_bytes(waiting)
             self._next = max(self._next, sequence + 1)
             queued = waiting.term == _QUEUED
-            self._note_failed(sequence, "not-taken" if queued else "outcome-unknown")
+            self._count_failure(sequence, "not-taken" if queued else "outcome-unknown")
             waiting.caller.errback(self._error(waiting, why))
 
     def refuse_all(self, why: Unavailable) -> None:
-        """Fail all proposals."""
+        """
+        Fail the queued proposals with `why`, and those in flight with `OutcomeUnknown`.
+        """
         waiting, self._queue = self._queue, {}
         self.queued_bytes = self.passed_bytes = 0
         for sequence, one in waiting.items():
-            self._note_failed(sequence, "stopping")
+            self._count_failure(sequence, "stopping")
             one.caller.errback(self._error(one, why))
 
-    def _note_failed(self, sequence: int, why: str) -> None:
+    def _count_failure(self, sequence: int, why: str) -> None:
         self.failed[why] += 1
-        if sequence == self._measured:
-            self._measured = 0
+        if sequence == self._timed_sequence:
+            self._timed_sequence = 0
 
-    def _error(self, waiting: _Waiting, why: Unavailable) -> DatabaseError:
+    def _error(self, waiting: _Proposal, why: Unavailable) -> DatabaseError:
         if waiting.term != _QUEUED:
             return OutcomeUnknown(
                 f"the write was not confirmed within {self.timeout:g} s", HINT

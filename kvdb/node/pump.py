@@ -92,60 +92,80 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.wal.log import WriteAheadLog
 
 MAX_APPEND_BYTES: Final = 1 << 20
-"""Entries in one append message, in bytes."""
+"""The most bytes of entries that the leader puts into one append message."""
 
 MAX_INFLIGHT_MESSAGES: Final = 256
-"""Append messages sent ahead of their responses, per follower."""
+"""The most append messages sent to one follower and not yet acknowledged."""
 
 MAX_INFLIGHT_BYTES: Final = 8 << 20
-"""Data in them, in bytes."""
+"""The most bytes of entries sent to one follower and not yet acknowledged."""
 
 MAX_APPLY_BYTES: Final = 512 << 10
-"""Entries handed out to be applied and not yet applied, in bytes."""
+"""The most bytes of committed entries that the Raft core hands to the applier before
+the applier has finished with them."""
 
 MAX_UNCOMMITTED_BYTES: Final = 128 << 20
-"""Data that a leader accepts beyond what it has applied, in bytes."""
+"""The most bytes of entries that a leader has accepted and not yet applied.  Further
+proposals stay queued."""
 
 log = Logger(namespace="kvdb.node")
 
 MAX_READYS_PER_TURN: Final = 16
-"""Passes through the core before control returns to the reactor."""
+"""The most batches of the Raft core's output (`Ready`) that the pump processes before
+it lets the reactor handle other events."""
 
 MISSED_HEARTBEATS: Final = 3
-"""Missed heartbeats after which a follower doubts that its leader works."""
+"""The number of heartbeats that a follower may miss and still count as being in contact
+with its leader."""
 
 
 class PumpObserver:
-    """Notified of the pump's events; ignores those whose method is not overridden."""
+    """
+    Base class of the parts of a node that react to the pump's events.  Each method does
+    nothing unless a subclass overrides it.
+    """
 
     __slots__ = ()
 
     def ticked(self) -> None:
-        """A tick has passed."""
+        """Called at every tick of the node's timer (`NodeSettings.tick`)."""
 
     def leader_changed(self) -> None:
-        """The leader or this member's role has changed."""
+        """Called when the known leader or this member's Raft role has changed."""
 
     def applied(self, entries: int, commands: int) -> None:
-        """`entries` more entries were applied, with `commands` commands in them."""
+        """
+        Called after a slice of the log was applied to the store.
+
+        @param entries: the number of entries in the slice.
+        @param commands: the number of commands in those entries.
+        """
 
 
 @define(slots=True, eq=False, kw_only=True)
 class Pump:
     """
-    @ivar session: this run of this node, a random number.
+    The event loop of one member: feeds requests, messages and ticks to the Raft core,
+    and passes the core's output to the log, the store and the other members.
+
+    @ivar session: a random number that identifies this run of this member's process.
     @ivar stop: called with the reason and the exit status when the node must stop.
-    @ivar time_of_day: seconds since the epoch, recorded with each write.
-    @ivar apply_change: applies a membership entry; returns the session, sequence number
-        and outcome of its proposal.
-    @ivar install: installs a received snapshot.
-    @ivar send_snapshot: streams the store to the receiver of a message.
-    @ivar check: raises the `DatabaseError` with which a command is refused that not all
-        members may know.
-    @ivar leader_changes: number of times that another leader was seen.
-    @ivar applier: the apply thread, as `writer` is the append thread.
-    @ivar disk: the free space on the disk, and whether it responds.
+    @ivar time_of_day: returns the seconds since the epoch, which each write records.
+    @ivar apply_change: applies a membership entry, and returns the session, sequence
+        number and outcome of its proposal.
+    @ivar install: replaces the store with a snapshot that was received.
+    @ivar send_snapshot: streams the store to the receiver of a snapshot message.
+    @ivar check: raises `DatabaseError` for a command that some member's release may be
+        unable to apply.
+    @ivar full_voters: returns the other voters whose disks are full, if no majority can
+        commit without them.
     @ivar health: the conditions of this member, which limit its part in the cluster.
+    @ivar writer: writes entries to the log; the Raft core calls it the append thread.
+    @ivar applier: applies entries to the store; the Raft core calls it the apply
+        thread.
+    @ivar disk: measures free space, and notices a disk that does not respond.
+    @ivar leader_changes: how often this member has seen a different member become
+        leader.
     """
 
     clock: IReactorTime
@@ -205,13 +225,13 @@ class Pump:
             self.reads,
             self.clock,
             self.apply_change,
-            self._remember,
-            self._deliver,
-            self._applied,
+            self._sync_commit_index,
+            self._deliver_responses,
+            self._notify_applied,
         )
         self.writer = LogWriter(
             self.log,
-            self._deliver,
+            self._deliver_responses,
             self.install,
             self.fail,
             self.clock,
@@ -276,7 +296,9 @@ class Pump:
         self.wake()
 
     def halt(self, why: str) -> None:
-        """Stop processing; waiting requests fail with `why`."""
+        """
+        Stop the pump for good, and fail all waiting requests with the reason `why`.
+        """
         self.running = False
         if self._ticking is not None and self._ticking.running:
             self._ticking.stop()
@@ -289,12 +311,12 @@ class Pump:
         self.refuse_waiting(why)
 
     def refuse_waiting(self, why: str) -> None:
-        """Fail the waiting requests with `why`, and continue."""
+        """Fail all waiting reads and writes with the reason `why`, but keep running."""
         self.proposals.refuse_all(Stopping(why))
         self.reads.refuse_all(Stopping(why))
 
     def fail(self, failure: Failure) -> None:
-        """Stop the node after a fatal error."""
+        """Log a fatal error, halt the pump, and have the process exit with status 1."""
         if not self.running:
             return
         why = log_fatal_error(failure, self.log.directory)
@@ -302,7 +324,9 @@ class Pump:
         self.stop(why, 1)
 
     def wake(self) -> None:
-        """Schedule a pass at the end of this turn."""
+        """
+        Schedule the processing of queued requests for the end of this reactor turn.
+        """
         if self._turn_call is None and self.running:
             self._turn_call = self.clock.callLater(0, self._turn)
 
@@ -316,7 +340,11 @@ class Pump:
             self.fail(Failure())
 
     def _read_index(self, context: bytes) -> None:
-        """Ask the leader; if none is known, this is repeated when one is."""
+        """
+        Ask the leader for its commit index on behalf of the reads that `context`
+        identifies.  Without a leader nothing is sent: the reads ask again when a leader
+        becomes known.
+        """
         if self.leader != NO_NODE:
             self.raw_node.read_index(context)
 
@@ -329,6 +357,7 @@ class Pump:
     def _one_tick(self) -> None:
         now = self.clock.seconds()
         if self.writer.full is not None:
+            # Retry the write that the full disk refused: there may be free space now.
             self.writer.write()
         self.disk.check()
         self.write_commit_index()
@@ -349,12 +378,14 @@ class Pump:
     # State.
 
     def status(self) -> Status:
-        """The state of the core, which nothing but the pump reads directly."""
+        """
+        A copy of the Raft core's state: role, term, indexes and followers' progress.
+        """
         return self.raw_node.status()
 
     @property
     def term(self) -> int:
-        """The current term."""
+        """The Raft term that this member is in."""
         return self.raw_node.raft.term
 
     @property
@@ -364,7 +395,9 @@ class Pump:
 
     @property
     def leader(self) -> int:
-        """The leader's id, as far as known here."""
+        """
+        The id of the leader that this member knows, or `NO_NODE` if it knows none.
+        """
         return self.raw_node.raft.leader
 
     @property
@@ -394,7 +427,10 @@ class Pump:
 
     @property
     def full(self) -> Exception | None:
-        """Why this member's disk takes no more data, if so."""
+        """
+        The error that says which disk of this member is too full for new data, or None
+        if there is enough free space.
+        """
         return self.writer.full or self.disk.full
 
     def _timeout_error(self) -> Unavailable:
@@ -403,6 +439,10 @@ class Pump:
     # Inputs.
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
+        """
+        Queue `command` as a proposal.  `caller` gets the outcome once the command is
+        applied on this member, or a `DatabaseError`.
+        """
         try:
             sequence = self._admission.admit(command, is_running=self.running)
         except DatabaseError as error:
@@ -410,7 +450,7 @@ class Pump:
             return
         time_ms = time_ms_of(self.time_of_day())
         data = encode_command(self.session, sequence, time_ms, command)
-        if len(data) > NEVER_TOO_LONG:  # most are not: save a call
+        if len(data) > NEVER_TOO_LONG:  # for speed, short commands skip the check
             excess = excess_of(command, data)
             if excess is not None:
                 caller.errback(TooLong(excess, limit=Limit.COMMAND_SIZE))
@@ -421,6 +461,7 @@ class Pump:
         self.wake()
 
     def write(self, command: Command) -> Deferred[Outcome]:
+        """Propose `command`.  The result fires once this member has applied it."""
         done: Deferred[Outcome] = Deferred()
         self.write_for(command, done)
         return done
@@ -433,7 +474,7 @@ class Pump:
 
         @param encode: returns the entry's data for a session, a sequence number and a
             time in milliseconds; called again when the change leaves the queue.  Raises
-            `DatabaseError` if the change is not to be made.
+            `DatabaseError` to refuse the change.
         """
         done: Deferred[Outcome] = Deferred()
         try:
@@ -453,6 +494,7 @@ class Pump:
         return done
 
     def read_for(self, caller: Completion[None]) -> None:
+        """Notify `caller` once a read of the local store is linearizable."""
         if not self.running:
             caller.errback(Stopping())
             return
@@ -464,16 +506,21 @@ class Pump:
             self.wake()
 
     def read_barrier(self) -> Deferred[None]:
+        """
+        Return a Deferred that fires once a read of the local store is linearizable.
+        """
         done: Deferred[None] = Deferred()
         self.read_for(done)
         return done
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Process messages from another member, in order."""
+        """
+        Pass Raft messages from another member to the core, and process its output.
+        """
         if not self.running:
             return
         if self.health.ruled_out and not self.health.allows(Ability.REPLICATE):
-            return  # what it acknowledged would not survive a restart
+            return  # entries or votes acknowledged now would not survive a restart
         try:
             for message in messages:
                 self._step(message)
@@ -484,8 +531,11 @@ class Pump:
     def _step(self, message: Message) -> None:
         kind = message.type
         if kind is MessageType.PROP:
+            # A proposal is valid only for the leader of the term that it names.  Its
+            # proposer queues it again after a later term begins, so accepting it in
+            # another term could apply it twice.
             if self.leading and message.term == self.raw_node.raft.term:
-                self.outbox.has_callers(message.from_)
+                self.outbox.note_waiting_clients(message.from_)
                 self.forwarded.keep(self.raw_node.raft.term)
                 self.forwarded.hold(
                     self.clock.seconds(), message.from_, message.entries
@@ -502,8 +552,13 @@ class Pump:
             refusal := self.health.refusal(Ability.CAMPAIGN)
             or self.health.refusal(Ability.WRITE)
         ):
+            # As the leader, this member could not serve the cluster.
             log.warn("refused a leadership transfer: {why}", why=str(refusal))
-        elif not (kind is MessageType.APP and self.gate.is_stalled):  # sent again
+        elif kind is MessageType.APP and self.gate.is_stalled:
+            # The storage engine accepts no writes, so these entries would pile up
+            # unapplied.  They are not acknowledged, and the leader sends them again.
+            pass
+        else:
             self._step_core(message)
 
     def _step_core(self, message: Message) -> None:
@@ -513,37 +568,43 @@ class Pump:
             pass  # from a removed member, which may be this one if its disk was busy
 
     def connected(self, node: int) -> None:
-        """Messages to a member use a new connection from now on."""
+        """Note that messages to the member `node` use a new connection from now on."""
         self.outbox.reconnected()
         if self.running and node == self._last_leader:
-            # Proposals forwarded on the old one have arrived, or are lost.
+            # Proposals forwarded on the old connection have arrived or are lost, so
+            # they must not use up the window any longer.
             self.proposals.open_window()
             self.wake()
 
     def has_room(self, node: int) -> None:
-        """The connection to a member accepts data again."""
+        """
+        Resume forwarding proposals if `node`, whose connection accepts data again, is
+        the leader.
+        """
         if node == self.leader and self.proposals.queued_bytes:
             self.wake()
 
     def report_unreachable(self, node: int) -> None:
-        """The last messages to a member may be lost."""
+        """
+        Notify the Raft core that recent messages to the member `node` may be lost.
+        """
         if self.running:
             self.raw_node.report_unreachable(node)
             self.wake()
 
     def report_snapshot(self, node: int, ok: bool) -> None:
-        """The snapshot for a member has arrived, or has failed."""
+        """Notify the Raft core whether the snapshot sent to `node` has arrived."""
         if self.running:
             self.raw_node.report_snapshot(node, ok)
             self.wake()
 
     def transfer_leadership(self, to: int) -> None:
-        """Ask the leader, which may be this node, to transfer leadership to `to`."""
+        """Ask the leader, which may be this member, to transfer leadership to `to`."""
         self.raw_node.transfer_leadership(to)
         self.wake()
 
     def step_down(self) -> None:
-        """Stop leading, without waiting for a successor."""
+        """Make this member stop leading at once, without waiting for a successor."""
         self.raw_node.step_down()
         self.wake()
 
@@ -557,7 +618,7 @@ class Pump:
                 self.fail(Failure())
 
     def forget_leader(self) -> None:
-        """Follow no leader until one is heard."""
+        """Make this member forget its leader, so that it grants pre-votes at once."""
         self.raw_node.forget_leader()
         self.wake()
 
@@ -569,14 +630,16 @@ class Pump:
     # Processing.
 
     def _advance(self) -> None:
-        """Process the output of the core, and apply a slice."""
+        """
+        Process the output of the Raft core, and apply one slice of committed entries.
+        """
         raw_node, applier = self.raw_node, self.applier
         self._advancing = True
         try:
             for _ in range(MAX_READYS_PER_TURN):
                 if not raw_node.has_ready():
                     break
-                self._carry_out(raw_node.ready())
+                self._process_ready(raw_node.ready())
             else:
                 self.wake()
             if applier.queue and self._can_apply():
@@ -587,7 +650,10 @@ class Pump:
             self._advancing = False
 
     def _can_apply(self) -> bool:
-        """Whether neither the engine nor a snapshot holds up the queued entries."""
+        """
+        Whether committed entries may be applied now.  They wait while the storage
+        engine accepts no writes, and while an accepted snapshot is not installed yet.
+        """
         if self.gate.is_stalled:
             return False
         # Once the core has accepted a snapshot it uses the snapshot's membership.
@@ -596,21 +662,24 @@ class Pump:
         snapshot = self.raw_node.raft.log.unstable.snapshot
         return snapshot is None or snapshot.index <= self.store.applied_index
 
-    def _remember(self) -> None:
+    def _sync_commit_index(self) -> None:
         self.writer.remember()
 
-    def _applied(self, entries: int, commands: int) -> None:
+    def _notify_applied(self, entries: int, commands: int) -> None:
         for applied in self._on_applied:
             applied(entries, commands)
 
     def _after_event(self) -> None:
-        """Continue after a message from another member or the disk."""
-        if not self._advancing:  # else that call goes on
+        """
+        Process what the Raft core has produced for a peer's message or a disk write.
+        """
+        if not self._advancing:  # otherwise the running call will see the output
             self._advance()
         if self.proposals.queued_bytes or self.forwarded.size_bytes:
-            self.wake()  # there may be room for them now
+            self.wake()  # the event may have lifted what held the proposals back
 
     def _propose_all(self) -> None:
+        """Hand the queued proposals to the Raft core, or forward them to the leader."""
         if self.leader == NO_NODE:
             return
         core = self.raw_node.raft
@@ -619,6 +688,7 @@ class Pump:
         else:
             self.forwarded.clear()
         waiting_bytes = self.forwarded.size_bytes + self.proposals.queued_bytes
+        # The allowance runs out while the storage engine is behind with its flushes.
         if not waiting_bytes or self.gate.allowance <= 0:
             return
         if self.leading and self.batching.should_wait(core.log, waiting_bytes):
@@ -628,7 +698,7 @@ class Pump:
             self.proposals.offer(self._propose, core.term)
             self.batching.proposed(core.log.last_index())
         else:
-            self.proposals.offer(self._pass_on, core.term, elsewhere=True)
+            self.proposals.offer(self._forward, core.term, elsewhere=True)
         left = self.forwarded.size_bytes + self.proposals.queued_bytes
         self.gate.allowance -= waiting_bytes - left
 
@@ -641,14 +711,17 @@ class Pump:
             and entries[0].type is not EntryType.NORMAL
             and core.pending_conf_index > core.log.applied
         ):
-            # The core would replace it with an empty entry: wait until the previous
-            # change is applied.  Membership changes are proposed one at a time.
+            # Raft allows one membership change at a time, and the core would replace a
+            # second one with an empty entry.  So keep it queued until the previous
+            # change is applied.
             raise ProposalDropped
         self.raw_node.propose_entries(entries)
 
-    def _pass_on(self, entries: Sequence[Entry]) -> None:
-        # Not through the core: its messages may be dropped on the way, and a proposal
-        # dropped here must stay queued.
+    def _forward(self, entries: Sequence[Entry]) -> None:
+        """Send proposals to the leader, or raise `ProposalDropped` if none was sent."""
+        # This bypasses the core, whose messages may be dropped silently.  A proposal
+        # that cannot be sent must stay queued, or its client would get an unknown
+        # outcome.
         core = self.raw_node.raft
         message = Message(
             MessageType.PROP,
@@ -660,9 +733,12 @@ class Pump:
         if not self.outbox.send_now(message):
             raise ProposalDropped
 
-    def _carry_out(self, ready: Ready) -> None:
+    def _process_ready(self, ready: Ready) -> None:
+        """
+        Pass one batch of the Raft core's output to the peers, the log and the store.
+        """
         if ready.soft_state is not None:
-            self._note_leader(ready.soft_state)
+            self._leader_changed(ready.soft_state)
         outgoing: dict[int, list[Message]] = {}
         threads: list[Message] = []
         campaign: list[Message] = []
@@ -689,11 +765,11 @@ class Pump:
         for state in ready.read_states:
             self.reads.confirm(state)
         if ready.read_states and self.reads.can_ask:
-            self.wake()  # a round has ended
+            self.wake()  # reads that waited for a free round can ask the leader now
         if self.reads.confirmed:
             self.applier.release_reads()
 
-    def _note_leader(self, state: SoftState) -> None:
+    def _leader_changed(self, state: SoftState) -> None:
         leader = "no leader" if state.leader == NO_NODE else "leader {leader}"
         log.info(
             f"member {{node}} is {{role}}, {leader}, term {{term}}",
@@ -705,14 +781,15 @@ class Pump:
         if state.leader not in (NO_NODE, self._last_leader):
             self._last_leader = state.leader
             self.leader_changes += 1
-        # The previous leader's pending requests are lost.
+        # The previous leader will not respond to the read requests that it still held.
         self.reads.ask_again(self.clock.seconds(), self._read_index, all_rounds=True)
         if not self.leading:
             self.batching.stop()
         for observer in self._observers:
             observer.leader_changed()
 
-    def _deliver(self, responses: Sequence[Message]) -> None:
+    def _deliver_responses(self, responses: Sequence[Message]) -> None:
+        """Deliver the messages that waited for a write to the log or for an apply."""
         if not self.running:
             return
         outgoing: dict[int, list[Message]] = {}

@@ -30,13 +30,16 @@ from kvdb.raft.messages import ReadState
 from kvdb.telemetry.limits import Limit
 
 MAX_WAITING: Final = 65_536
-"""Waiting readers."""
+"""The most linearizable reads that may wait on one member.  Further reads are
+refused."""
 
 MAX_ROUNDS: Final = 4
-"""Rounds that wait for a response; later readers wait for one to end."""
+"""The most requests for the leader's commit index that a member has in flight.  Later
+reads wait until one of these rounds ends."""
 
 ASK_AGAIN_AFTER: Final = 0.3
-"""Seconds without a response after which a round asks again."""
+"""Seconds after which a request for the leader's commit index is sent again if it got
+no response."""
 
 # The context of a request is the id of its round, followed by the attempt.
 _ROUND_ID = struct.Struct(">QQ")  # session, number of the round
@@ -45,6 +48,10 @@ _ATTEMPT = struct.Struct(">Q")
 
 @define(slots=True, eq=False)
 class _Round:
+    """
+    Reads that share one request for the leader's commit index, with their deadlines.
+    """
+
     readers: list[tuple[float, Completion[None]]]
     asked_at: float
     attempt: int = 0
@@ -53,9 +60,14 @@ class _Round:
 @define(slots=True)
 class Reads:
     """
-    @ivar session: this run of this node, a random unsigned 64-bit integer.
-    @ivar timeout: seconds that a reader waits at most.
-    @ivar confirmed: rounds that wait only for an index to be applied here.
+    The linearizable reads that wait on this member, grouped into rounds that each share
+    one request for the leader's commit index.
+
+    @ivar session: a random 64-bit number that identifies this run of this member's
+        process.
+    @ivar timeout: the most seconds that a reader waits.
+    @ivar confirmed: the rounds that have the leader's commit index, and wait until this
+        member has applied it.
     """
 
     session: int
@@ -63,14 +75,17 @@ class Reads:
     _gathering: list[tuple[float, Completion[None]]] = field(factory=list)
     _asked: dict[bytes, _Round] = field(factory=dict)  # by the id of the round
     confirmed: list[tuple[int, _Round]] = field(factory=list)
-    _next: int = 0  # no lower index is waited for
+    _lowest_awaited: int = 0  # no lower index is waited for
     _waiting: int = 0
     _number: int = 0
 
     def submit(self, now: float, caller: Completion[None]) -> None:
         """
-        @param caller: notified when a local read is linearizable.
-        @raise Unavailable: too many are waiting (raised here, not through the caller).
+        Queue a linearizable read for the next request to the leader.
+
+        @param caller: notified when a read of the local store is linearizable.
+        @raise Unavailable: too many reads are waiting.  This is raised, not passed to
+            `caller`.
         """
         if self._waiting >= MAX_WAITING:
             raise Unavailable(
@@ -86,16 +101,21 @@ class Reads:
 
     @property
     def rounds(self) -> int:
-        """The number of rounds that wait."""
+        """
+        The number of groups of reads that wait for the leader or for entries to be
+        applied.
+        """
         return len(self._asked) + len(self.confirmed)
 
     @property
     def can_ask(self) -> bool:
-        """Whether a round can begin for the new readers."""
+        """
+        Whether new reads are waiting and another request to the leader may be sent.
+        """
         return bool(self._gathering) and len(self._asked) < MAX_ROUNDS
 
     def ask(self, now: float, read_index: Callable[[bytes], None]) -> None:
-        """Begin a round for the new readers."""
+        """Request the leader's commit index for all new reads, as one round."""
         if not self.can_ask:
             return
         self._number += 1
@@ -108,9 +128,11 @@ class Reads:
         self, now: float, read_index: Callable[[bytes], None], *, all_rounds: bool
     ) -> None:
         """
-        Send a new request for each round that got no response.
+        Request the leader's commit index again for each round of reads that has had no
+        response for `ASK_AGAIN_AFTER` seconds.
 
-        @param all_rounds: even the newest, as the leader has changed.
+        @param all_rounds: whether to repeat recent requests too, because the leader has
+            changed.
         """
         for round_id, round_ in list(self._asked.items()):
             if all_rounds or now - round_.asked_at >= ASK_AGAIN_AFTER:
@@ -119,18 +141,22 @@ class Reads:
                 read_index(round_id + _ATTEMPT.pack(round_.attempt))
 
     def confirm(self, state: ReadState) -> None:
-        """The leader's commit index for a round."""
+        """Record the commit index that the leader has returned for a round of reads."""
         round_ = self._asked.pop(state.context[: _ROUND_ID.size], None)
         if round_ is not None:
-            self._next = min(self._next, state.index) if self.confirmed else state.index
+            self._lowest_awaited = (
+                min(self._lowest_awaited, state.index)
+                if self.confirmed
+                else state.index
+            )
             self.confirmed.append((state.index, round_))
 
     def applied_to(self, index: int) -> None:
         """
-        Everything up to `index` is applied here: complete the reads that waited for it.
+        Complete the reads that waited for the store to apply entries up to `index`.
         """
-        if index < self._next:
-            return  # asked at every event of the core, while entries cannot be applied
+        if index < self._lowest_awaited:
+            return  # for speed: a stalled member calls this at every Raft event
         later: list[tuple[int, _Round]] = []
         ready: list[_Round] = []
         for needed, round_ in self.confirmed:
@@ -139,7 +165,7 @@ class Reads:
             else:
                 later.append((needed, round_))
         self.confirmed = later
-        self._next = min((needed for needed, _ in later), default=0)
+        self._lowest_awaited = min((needed for needed, _ in later), default=0)
         for round_ in ready:
             self._waiting -= len(round_.readers)
             for _, caller in round_.readers:
@@ -147,18 +173,18 @@ class Reads:
 
     def expire(self, now: float, why: Unavailable) -> None:
         """Fail the reads whose time has run out."""
-        late = self._cut(self._gathering, now)
+        late = self._remove_expired(self._gathering, now)
         for round_id, round_ in list(self._asked.items()):
-            late += self._cut(round_.readers, now)
+            late += self._remove_expired(round_.readers, now)
             if not round_.readers:
                 del self._asked[round_id]
         for _, round_ in self.confirmed:
-            late += self._cut(round_.readers, now)
+            late += self._remove_expired(round_.readers, now)
         self.confirmed = [one for one in self.confirmed if one[1].readers]
         self._refuse(late, why)
 
     @staticmethod
-    def _cut(
+    def _remove_expired(
         readers: list[tuple[float, Completion[None]]], now: float
     ) -> list[Completion[None]]:
         # All have the same timeout, so the oldest comes first.
@@ -170,7 +196,7 @@ class Reads:
         return cut
 
     def refuse_all(self, why: Unavailable) -> None:
-        """Fail all reads."""
+        """Fail all waiting reads with the error `why`."""
         rounds = [*self._asked.values(), *(round_ for _, round_ in self.confirmed)]
         self._asked.clear()
         self.confirmed.clear()

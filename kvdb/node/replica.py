@@ -25,7 +25,9 @@ from kvdb.wal.log import WriteAheadLog
 
 @frozen(slots=True)
 class Replica:
-    """Implements `LogReader`."""
+    """
+    A member's log and store, as the Raft core reads them.  Implements `LogReader`.
+    """
 
     log: WriteAheadLog
     store: Store
@@ -39,27 +41,34 @@ class Replica:
         return state, self.store.conf_state
 
     def first_index(self) -> int:
-        """The log's."""
+        """The index of the oldest entry that the log still holds."""
         return self.log.first_index()
 
     def last_index(self) -> int:
-        """The log's."""
+        """The index of the newest entry in the log."""
         return self.log.last_index()
 
     def term(self, index: int) -> int:
-        """The log's."""
+        """The term of the log entry at `index`."""
         return self.log.term(index)
 
     def entries(self, low: int, high: int, max_size: int) -> Sequence[Entry]:
-        """The log's."""
+        """
+        The log entries from index `low` up to but excluding `high`, limited to about
+        `max_size` bytes.
+        """
         return self.log.entries(low, high, max_size)
 
     def missing_file(self) -> str | None:
-        """The path of a file of the log or the store that is gone from the disk."""
+        """
+        The path of a file of the log or the store that was deleted or moved, or None.
+        """
         return self.log.missing_file() or self.store.engines.missing_file()
 
     def snapshot(self) -> Snapshot:
-        """The store, as it is now."""
+        """
+        The index, term and membership that a snapshot of the store would have now.
+        """
         store = self.store
         if store.applied_index == 0:
             raise SnapshotTemporarilyUnavailable
@@ -73,8 +82,8 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     A store ahead of its log is a snapshot install interrupted by a crash, or a
     bootstrap: the log restarts after it.
 
-    @raise PartsDiffer: they are not parts of the same data directory, or one of them is
-        an older copy.
+    @raise PartsDiffer: the log and the store are not parts of the same data directory,
+        or one of them is an older copy.
     """
     _check_owner(log, store)
     applied = store.applied_index
@@ -111,7 +120,11 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
 
 
 def _check_owner(log: WriteAheadLog, store: Store) -> None:
-    """@raise PartsDiffer: the store is of another cluster or instance."""
+    """
+    Check that the store and the log belong to the same data directory.
+
+    @raise PartsDiffer: the store is of another cluster or instance than the log.
+    """
     identity = log.identity
     if identity is None or store.applied_index == 0:
         return
@@ -137,7 +150,10 @@ def continues(log: WriteAheadLog, store: Store) -> bool:
 
 
 def may_be_ahead(log: WriteAheadLog, store: Store) -> bool:
-    """Whether `store` may hold entries that `log` does not."""
+    """
+    Whether `store` may legitimately be ahead of `log`: a snapshot was being installed,
+    or the cluster was only just created.
+    """
     if log.identity is not None and log.identity.installing:
         return True
     return log.last_index() == 0 and store.applied_index == BOOTSTRAP_INDEX

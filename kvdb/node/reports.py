@@ -34,10 +34,12 @@ from kvdb.store.rolling_hash import MAX_WINDOWS
 log = Logger(namespace="kvdb.node")
 
 FRESH_SECONDS: Final = 5.0
-"""Age up to which a report is shown."""
+"""The age in seconds after which another member's status report is no longer used."""
 
 REPORTED_WINDOWS: Final = 8
-"""Windows in a report: usually more than are applied between two reports."""
+"""How many of its newest hashes of applied entries a member includes in each report.
+Each hash covers a window of the log, and usually fewer windows are applied between two
+reports."""
 
 
 _ROLES: Final = {
@@ -49,20 +51,22 @@ _ROLES: Final = {
 
 
 def own_role(core: Status) -> str:
-    """This member's role, in one word."""
+    """This member's role for a status: leader, follower, candidate or learner."""
     return "learner" if core.is_learner else _ROLES[core.role]
 
 
 @define(slots=True, eq=False)
 class Reports:
     """
-    See the head of this module.
+    Creates this member's status reports, keeps those of the other members, and compares
+    the hashes in them to detect diverged data.
 
-    @ivar client_url: where this member serves clients; empty until it does.
+    @ivar client_url: the URL at which this member serves clients; empty until it does.
     @ivar connected: returns the ids of the members that this one is connected to.
     @ivar diverged: called with the reason if this member's data must not be used any
         more.
-    @ivar alarms: the alarms, with the ids of the other members that each names.
+    @ivar alarms: the text of each alarm about diverged data, with the ids of the other
+        members that it names.
     """
 
     pump: Pump
@@ -71,7 +75,7 @@ class Reports:
     client_url: str = ""
     alarms: dict[str, list[int]] = field(factory=dict)
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
-    _heard: dict[int, dict[int, int]] = field(factory=dict)
+    _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
 
     def set_client_url(self, url: str) -> None:
@@ -79,7 +83,9 @@ class Reports:
         self.client_url = url
 
     def own(self) -> MemberReport:
-        """This member's report."""
+        """
+        Create the report of this member's state that it sends to the other members.
+        """
         pump = self.pump
         core, store = pump.status(), pump.store
         newest = [*store.rolling_hash.hashes.items()][-REPORTED_WINDOWS:]
@@ -104,7 +110,10 @@ class Reports:
         )
 
     def full_voters(self) -> list[int]:
-        """The other voters with full disks, if a majority needs one of them."""
+        """
+        The ids of the other voters whose disks are full, if no majority can commit
+        without them.  Otherwise the list is empty.
+        """
         full = [n for n, (_, report, _) in self._latest.items() if report.is_full]
         if not full:
             return full
@@ -140,28 +149,34 @@ class Reports:
         return not any(Ability.LEAD in one.rules_out for one in effects)
 
     def store_bytes(self, node: int) -> int:
-        """The size of a member's store; 0 if it is unknown."""
+        """
+        The size of the store of member `node` by its last report, or 0 if unknown.
+        """
         found = self.latest(node)
         return 0 if found is None else found[1].store_bytes
 
     def received(self, sender: int, report: MemberReport) -> None:
-        """Another member's report."""
+        """
+        Keep the report of the member `sender`, and compare its hashes with this
+        member's.
+        """
         if sender not in self.pump.store.members:
             return
         own_last = self.pump.status().last_index
         self._latest[sender] = (self.pump.clock.seconds(), report, own_last)
         for index, window in report.windows:
-            if index in self._heard or index > self._oldest_kept():
-                self._heard.setdefault(index, {})[sender] = window
+            if index in self._peer_hashes or index > self._oldest_compared_index():
+                self._peer_hashes.setdefault(index, {})[sender] = window
                 self._compare(index)
-        while len(self._heard) > MAX_WINDOWS:
-            oldest = min(self._heard)
-            del self._heard[oldest]
+        while len(self._peer_hashes) > MAX_WINDOWS:
+            oldest = min(self._peer_hashes)
+            del self._peer_hashes[oldest]
             self._differs_since.pop(oldest, None)
 
     def latest(self, node: int) -> tuple[float, MemberReport] | None:
         """
-        The age in seconds and the content of a member's last report, if it is fresh.
+        The age in seconds and the content of the last report of the member `node`, or
+        None if no report has arrived within `FRESH_SECONDS`.
         """
         if node == self.pump.node_id:
             return 0.0, self.own()
@@ -173,8 +188,8 @@ class Reports:
 
     def behind(self, node: int) -> int | None:
         """
-        The number of entries by which a member's log was behind this one's at its last
-        report, if that is fresh.
+        The number of entries by which the log of the member `node` was behind this
+        member's when its last report arrived, or None if there is no recent report.
         """
         found = self._latest.get(node)
         if found is None or self.latest(node) is None:
@@ -182,30 +197,37 @@ class Reports:
         _, report, own_last = found
         return max(0, own_last - report.last_index)
 
-    def _oldest_kept(self) -> int:
-        return min(self._heard) if len(self._heard) >= MAX_WINDOWS else 0
+    def _oldest_compared_index(self) -> int:
+        return min(self._peer_hashes) if len(self._peer_hashes) >= MAX_WINDOWS else 0
 
     def ticked(self) -> None:
-        """Forget removed members; compare the hashes of what was applied meanwhile."""
+        """
+        Forget the reports of removed members, and compare the hashes that other members
+        have reported with those that this member has computed since.
+        """
         for node in self._latest.keys() - self.pump.store.members.keys():
             self._forget(node)
-        for index in list(self._heard):
+        for index in list(self._peer_hashes):
             self._compare(index)
 
     def _forget(self, node: int) -> None:
         """Forget a removed member, and the alarms that name it."""
         del self._latest[node]
-        for heard in self._heard.values():
+        for heard in self._peer_hashes.values():
             heard.pop(node, None)
         for alarm, named in list(self.alarms.items()):
             if node in named:
                 del self.alarms[alarm]
 
     def _compare(self, index: int) -> None:
-        """Compare the known hashes of one window."""
+        """
+        Compare the members' hashes of the entries applied up to `index`.  Stop this
+        member if it differs from a majority, and raise an alarm for any other
+        difference.
+        """
         store = self.pump.store
         own = store.rolling_hash.hashes.get(index)
-        heard = self._heard[index]
+        heard = self._peer_hashes[index]
         if own is None or all(window == own for window in heard.values()):
             return
         hashes = {**heard, self.pump.node_id: own}
@@ -217,7 +239,7 @@ class Reports:
             now = self.pump.clock.seconds()
             if now - self._differs_since.setdefault(index, now) < FRESH_SECONDS:
                 return  # further reports may decide it
-            self._say(
+            self._raise_alarm(
                 f"the data of members {_names([self.pump.node_id, *others])} has"
                 f" diverged at index {index}, and it is unknown which is right: check"
                 " the data of each (kvdbctl status, kvdbctl fsck), and replace the"
@@ -233,13 +255,14 @@ class Reports:
                 " new id with an empty data directory, on a healthy machine"
             )
         else:
-            self._say(
+            self._raise_alarm(
                 f"the data of member {_names(others)} has diverged from the majority"
                 f" at index {index}, and it stops: replace it",
                 others,
             )
 
-    def _say(self, alarm: str, others: list[int]) -> None:
+    def _raise_alarm(self, alarm: str, others: list[int]) -> None:
+        """Record and log `alarm`, unless it repeats an earlier one at another index."""
         kind = alarm.partition(" at index ")[0]
         if not any(known.startswith(kind) for known in self.alarms):
             self.alarms[alarm] = others

@@ -12,36 +12,43 @@ from kvdb.node.watches import PROGRESS_SECONDS
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
 
 NO_HISTORY: Final = -1
+"""The value of `NodeSettings.history_revisions` that keeps no history at all."""
 
 
 @frozen(slots=True, kw_only=True)
 class NodeSettings:
     """
-    @ivar name: of this member; empty for `member-ID`.
-    @ivar tick: seconds between ticks.
-    @ivar election_ticks: ticks without a leader before a follower campaigns, at least;
-        the number is random, up to twice that.
-    @ivar heartbeat_ticks: ticks between a leader's heartbeats.
-    @ivar sync_interval: seconds for which entries may be acknowledged before they are
-        synced; 0: they are synced first.
-    @ivar request_timeout: seconds that a caller waits for a write or a read.
-    @ivar progress_seconds: between progress notifications to a watch.
-    @ivar snapshot_count: applied entries between compactions of the log.
-    @ivar snapshot_bytes: the same in bytes of log, whichever comes first.
-    @ivar catch_up_entries: entries kept in the log by a compaction, so that a follower
-        slightly behind needs no snapshot; at most `snapshot_count`.
-    @ivar catch_up_bytes: the same in bytes of log, whichever is less.
-    @ivar max_log_bytes: size of the log at which writes wait for a flush.  It holds
-        `catch_up_bytes`, the `snapshot_bytes` that are being flushed, and as much again
-        for what is written meanwhile.
-    @ivar history_revisions: number of revisions of history kept; 0: all of them, until
-        a client requests a compaction; `NO_HISTORY`: none.
+    The timing of a member, and the limits on its log and history.
+
+    @ivar name: the name of this member; empty for `member-ID`.
+    @ivar tick: the seconds between ticks.
+    @ivar election_ticks: the least number of ticks without a leader before a follower
+        campaigns.  The actual number is random, up to twice as many.
+    @ivar heartbeat_ticks: the ticks between a leader's heartbeats.
+    @ivar sync_interval: the seconds for which entries may be acknowledged before they
+        are synced.  With 0 they are synced first.
+    @ivar request_timeout: the seconds that a caller waits for a write or a read.
+    @ivar progress_seconds: the seconds between progress notifications to a watch.
+    @ivar snapshot_count: the number of applied entries after which the store is flushed
+        and the log is cut.
+    @ivar snapshot_bytes: the bytes of applied entries after which the store is flushed
+        and the log is cut, if `snapshot_count` is not reached first.
+    @ivar catch_up_entries: the number of entries kept when the log is cut, so that a
+        follower that is slightly behind needs no snapshot; at most `snapshot_count`.
+    @ivar catch_up_bytes: the most bytes that the `catch_up_entries` may take.
+    @ivar max_log_bytes: the size of the log at which writes wait for a flush.  It holds
+        `catch_up_bytes`, the `snapshot_bytes` that are being flushed, and another
+        `snapshot_bytes` for what is written meanwhile.
+    @ivar history_revisions: the number of revisions of history kept.  With 0 all are
+        kept until a client requests a compaction, and with `NO_HISTORY` none.
     @ivar history_seconds: if not 0, history is kept for this long, in place of
         `history_revisions`.
-    @ivar history_bytes: the same in bytes of history, whichever is less.
-    @ivar segment_bytes: size of a file of the log.
-    @ivar low_space_bytes: free disk space below which there is an alarm; 0: never.
-    @ivar recent_bytes: entries of the log kept in memory, in bytes.
+    @ivar history_bytes: the size at which history is compacted, even if it is within
+        `history_revisions` or `history_seconds`.
+    @ivar segment_bytes: the size of one file of the log.
+    @ivar low_space_bytes: the free space below which there is an alarm, or 0 for no
+        alarm.
+    @ivar recent_bytes: the bytes of the newest log entries that are kept in memory.
     """
 
     name: str = ""

@@ -34,30 +34,34 @@ from kvdb.wal.filesystem import DiskFull
 log = Logger(namespace="kvdb.node")
 
 PAUSE_SECONDS: Final = 10.0
-"""The longest pause between two offers to a member that refuses them; from a second on,
-each is twice the one before."""
+"""The longest pause between two offers of a snapshot to a member that refuses them.
+The pause starts at one second, and doubles with each refusal."""
 
 NO_ROOM_SECONDS: Final = 600.0
-"""The size of the sender's store includes old pairs, so a snapshot is tried with half
-as much room.  If that was too little, all of it is required for so long."""
+"""For this many seconds after a snapshot ran out of disk space, a member accepts
+another only if the sender's whole store would fit.  Normally half is enough to try,
+because the size of a store includes obsolete records."""
 
 
 class SnapshotNetwork(Protocol):
-    """The part of the peer connections used here."""
+    """The part of the peer connections that `Snapshots` uses."""
 
     def send_snapshot(
         self, to: int, message: Message, chunks: Iterator[bytes]
     ) -> Deferred[None]:
-        """Stream a snapshot; fires once the receiver has all of it."""
+        """Stream a snapshot to member `to`.  The result fires once all has arrived."""
 
 
 @define(slots=True, eq=False)
 class Snapshots(PumpObserver):
     """
-    @ivar installed: called when the store was replaced.
-    @ivar count_sent, count_failed: number of snapshots that arrived, and that did not.
-    @ivar count_installed: number of snapshots installed here.
-    @ivar store_bytes_of: returns the size of a member's store, or 0.
+    Sends snapshots of the store to other members, and receives and installs theirs.
+
+    @ivar installed: called when a snapshot has replaced the store.
+    @ivar store_bytes_of: returns the size of a member's store, or 0 if it is unknown.
+    @ivar count_sent: the number of snapshots sent that arrived.
+    @ivar count_failed: the number of snapshots sent that did not arrive.
+    @ivar count_installed: the number of snapshots installed on this member.
     """
 
     store: Store
@@ -70,7 +74,7 @@ class Snapshots(PumpObserver):
     count_installed: int = 0
     _received: tuple[Snapshot, SnapshotReceiver] | None = None
     _incoming: Incoming | None = None
-    _no_room_until: float = 0.0
+    _require_full_size_until: float = 0.0
     _pause: float = 1.0
     _paused_until: dict[int, float] = field(factory=dict)
 
@@ -83,7 +87,7 @@ class Snapshots(PumpObserver):
                 self.pump.report_snapshot(node, False)
 
     def stop(self) -> None:
-        """Discard a snapshot that waits for the disk."""
+        """Discard the incoming snapshot if it is waiting for the disk."""
         if self._incoming is not None and self._incoming.is_waiting:
             self._incoming.abort()
 
@@ -121,6 +125,9 @@ class Snapshots(PumpObserver):
             )
             lasting = SnapshotDeclined, EngineDamaged
             if isinstance(result, Failure) and result.check(*lasting):
+                # The Raft core offers another snapshot as soon as it learns of the
+                # failure.  This cause will last, so report the failure only after a
+                # pause.
                 self._paused_until[message.to] = self.pump.clock.seconds() + self._pause
                 self._pause = min(2 * self._pause, PAUSE_SECONDS)
             else:
@@ -133,20 +140,20 @@ class Snapshots(PumpObserver):
 
     def begin(self, message: Message) -> Incoming:
         """
-        A member offers the snapshot that `message` describes.
+        Start receiving the snapshot that another member offers in `message`.
 
-        @raise SnapshotRefused: the previous one is not installed yet, or there is no
-            room.
+        @raise SnapshotRefused: the previous snapshot is not installed yet, or there is
+            too little free space.
         """
         if self._received is not None:
             raise SnapshotRefused("the previous snapshot is still being installed")
         size = self.store_bytes_of(message.from_)
-        has_failed = self.pump.clock.seconds() < self._no_room_until
-        self._require_room(size if has_failed else size // 2)
+        has_failed = self.pump.clock.seconds() < self._require_full_size_until
+        self._require_free_space(size if has_failed else size // 2)
         self._incoming = Incoming(self, message, self.store.receive_snapshot())
         return self._incoming
 
-    def _require_room(self, size: int) -> None:
+    def _require_free_space(self, size: int) -> None:
         store = self.store
         try:
             self.pump.disk.room()
@@ -161,15 +168,22 @@ class Snapshots(PumpObserver):
             )
 
     def check_room(self, size: int) -> None:
-        """@raise SnapshotRefused: there is none for so many more bytes of it."""
+        """
+        Check that `size` more bytes of the incoming snapshot fit on the disk.
+
+        @raise SnapshotRefused: there is too little free space.
+        """
         try:
-            self._require_room(size)
+            self._require_free_space(size)
         except SnapshotRefused:
-            self._no_room_until = self.pump.clock.seconds() + NO_ROOM_SECONDS
+            self._require_full_size_until = self.pump.clock.seconds() + NO_ROOM_SECONDS
             raise
 
     def received(self, message: Message, receiver: SnapshotReceiver) -> None:
-        """A snapshot has arrived completely: the core decides whether to install it."""
+        """
+        Pass a complete snapshot to the Raft core, and discard it if the core ignores
+        it.
+        """
         snapshot = message.snapshot
         assert snapshot is not None, "a MsgSnap without its snapshot"
         self._received = (snapshot, receiver)
@@ -203,7 +217,9 @@ class Snapshots(PumpObserver):
 
 @define(slots=True, eq=False)
 class Incoming:
-    """Implements `SnapshotSink`."""
+    """
+    A snapshot that is being received into a new store.  Implements `SnapshotSink`.
+    """
 
     _snapshots: Snapshots
     _message: Message
@@ -212,44 +228,49 @@ class Incoming:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it waits for the disk."""
+        """Whether the transfer of the snapshot is paused until the disk catches up."""
         return self._waiting is not None
 
     def chunk(self, data: bytes) -> Deferred[None]:
-        """The next bytes of the stream."""
+        """
+        Write the next bytes of the snapshot to the new store.  The result fires when
+        the disk is ready for more.
+        """
         engine = self._receiver.engine
         self._snapshots.check_room(engine.unflushed_bytes + len(data))
         self._receiver.write(data)
-        return self._when(lambda: engine.backlog < SLOW_BACKLOG)
+        return self._wait_until(lambda: engine.backlog < SLOW_BACKLOG)
 
     def finish(self) -> Deferred[None]:
-        """The stream is complete."""
+        """
+        Flush the completely received snapshot to disk, and offer it to the Raft core.
+        """
         return Deferred.fromCoroutine(self._finish())
 
     async def _finish(self) -> None:
         engine = self._receiver.engine
         try:
             engine.begin_flush()
-            await self._when(engine.flushed)
+            await self._wait_until(engine.flushed)
             self._receiver.finish()
         except Exception:
-            self._receiver.abort()  # the caller does not
+            self._receiver.abort()  # the caller does not abort after `finish`
             raise
         self._snapshots.received(self._message, self._receiver)
 
     def abort(self) -> None:
-        """The stream has ended early."""
+        """Discard the partly received snapshot."""
         self._waiting = None
         self._receiver.abort()
 
-    def _when(self, condition: Callable[[], bool]) -> Deferred[None]:
+    def _wait_until(self, condition: Callable[[], bool]) -> Deferred[None]:
         holds: Deferred[None] = Deferred()
         self._waiting = condition, holds
         self.poll()
         return holds
 
     def poll(self) -> None:
-        """Continue if the disk has done what was waited for."""
+        """Resume the paused transfer of the snapshot if the disk has caught up."""
         if self._waiting is None:
             return
         condition, holds = self._waiting

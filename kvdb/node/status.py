@@ -23,8 +23,10 @@ def node_status(
     pump: Pump, reports: Reports, more_warnings: Iterable[str]
 ) -> NodeStatus:
     """
+    Assemble the status that a member shows of itself and its cluster.
+
     @param reports: the last reports of the other members.
-    @param more_warnings: warnings from outside the node.
+    @param more_warnings: warnings to add to those that this module finds.
     """
     core = pump.status()
     store = pump.store
@@ -109,7 +111,9 @@ def _member_status(
 
 
 def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
-    """Faults, each a sentence that says what to do."""
+    """
+    Yield a sentence for each fault of this member or cluster that needs an operator.
+    """
     yield from reports.alarms
     yield from pump.health.alarms()
     if pump.full is None and (low := pump.disk.low_space()) is not None:

@@ -30,7 +30,11 @@ from kvdb.telemetry.limits import Limit
 
 
 def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcome:
-    """@raise TooLong: it has more than a command may store."""
+    """
+    Apply `command` to `store` as its next entry, without Raft, and return the outcome.
+
+    @raise TooLong: the command exceeds a size limit.
+    """
     index = store.applied_index + 1
     encoded = encode_command(1, index, time_ms, command)
     if excess := excess_of(command, encoded):
@@ -40,7 +44,10 @@ def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcom
 
 
 class Unreplicated(Database):
-    """Its subclasses write, and know the members."""
+    """
+    Base class of the test databases that have one store and no Raft.  Subclasses
+    implement the writes and the membership.
+    """
 
     store: Store = NotImplemented  # in place of the property
     health: Health = NotImplemented  # in place of the property

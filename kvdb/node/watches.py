@@ -52,33 +52,40 @@ from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
 
 MAX_WATCHES: Final = 20_000
-"""Watches on one node."""
+"""The most watches that may be open on one member."""
 
 SLICE_EVENTS: Final = 500
-"""Events of history read in one turn for the watches that are behind."""
+"""The number of history events read in one reactor turn for watches that are catching
+up."""
 
 MAX_TOLD_PER_TURN: Final = 2_000
-"""Changes delivered in one turn, counted once per watch; the last revision is
-completed."""
+"""The number of changes, counted once per receiving watch, after which no further
+revision is delivered in the same reactor turn."""
 
 MAX_TOLD_BYTES_PER_TURN: Final = 1 << 20
-"""Size of these changes, not counting the last delivery."""
+"""The bytes of changes, counted once per receiving watch, after which nothing more is
+delivered in the same reactor turn."""
 
 CHANGE_BYTES: Final = 100
-"""Approximate size of a change besides its keys and values."""
+"""The approximate bytes that a change takes in a watch's response besides its key and
+values."""
 
 PROGRESS_SECONDS: Final = 10.0
-"""Seconds between progress notifications to a live watch, by default."""
+"""The default time between the notifications that give an up-to-date watch the current
+revision."""
 
 MAX_PROGRESS_PER_TICK: Final = 200
-"""Progress notifications sent at one tick."""
+"""The most watches that get a progress notification in one tick."""
 
 
 _Kind = TypeVar("_Kind", bytes, KeyRange)
 
 
 class WatchState(enum.Enum):
-    """The state of a watch."""
+    """
+    Whether a watch gets changes as they are applied (`LIVE`), reads them from history
+    (`BEHIND`), waits for its client to read (`PAUSED`), or has ended.
+    """
 
     LIVE = enum.auto()
     BEHIND = enum.auto()
@@ -88,25 +95,28 @@ class WatchState(enum.Enum):
 
 @define(slots=True, eq=False)
 class Turn:
-    """What was delivered in one turn of the reactor."""
+    """
+    Counts the changes delivered to watches in one reactor turn, to keep the turn short.
+    """
 
     _changes: int = 0
     _bytes: int = 0
 
     @property
     def is_over(self) -> bool:
-        """Whether no further revision may be delivered in it."""
+        """Whether this turn has delivered so much that the next revision must wait."""
         return self._changes >= MAX_TOLD_PER_TURN or self.is_full
 
     @property
     def is_full(self) -> bool:
         """
-        Whether the current revision may not be delivered to further watches either.
+        Whether this turn has delivered so many bytes that even the remaining watches of
+        the current revision must wait.
         """
         return self._bytes > MAX_TOLD_BYTES_PER_TURN
 
     def count(self, changes: Sequence[Change]) -> None:
-        """`changes` were delivered to one more watch."""
+        """Count `changes` as delivered to one more watch in this turn."""
         self._changes += len(changes)
         for change in changes:
             self._bytes += CHANGE_BYTES + len(change.key)
@@ -118,10 +128,10 @@ class Turn:
 @define(slots=True, eq=False)
 class StoreWatch:
     """
-    Implements `Watch`.
+    One client's watch on the store.  Implements `kvdb.database.Watch`.
 
-    @ivar position: everything that it selects was delivered up to this revision; while
-        it is live, up to the newest.
+    @ivar position: the revision up to which all selected changes were delivered.  A
+        live watch has also got everything up to the newest revision.
     """
 
     _watches: Watches
@@ -147,9 +157,11 @@ class StoreWatch:
 @define(slots=True, eq=False)
 class WatchIndex:
     """
-    Watches by what they select.  Finding those of a key takes time proportional to the
-    number of different prefix lengths, and of different ranges that are neither one key
-    nor a prefix; not of watches.
+    A set of watches, indexed by the keys that they select.
+
+    The time to find the watches of a key does not depend on the number of watches.  It
+    grows with the number of different prefix lengths, and of different ranges that are
+    neither one key nor a prefix.
     """
 
     _by_key: dict[bytes, dict[StoreWatch, None]] = field(factory=dict)
@@ -159,7 +171,7 @@ class WatchIndex:
     watches: dict[StoreWatch, None] = field(factory=dict)
 
     def add(self, watch: StoreWatch) -> None:
-        """Add a watch."""
+        """Index `watch` under the key, prefix or range that it selects."""
         self.watches[watch] = None
         keys = watch.selection.keys
         if keys.is_one_key:
@@ -174,7 +186,7 @@ class WatchIndex:
             self._others.setdefault(keys, {})[watch] = None
 
     def remove(self, watch: StoreWatch) -> None:
-        """Remove a watch."""
+        """Remove `watch`, which must have been added, from the index."""
         del self.watches[watch]
         keys = watch.selection.keys
         if keys.is_one_key:
@@ -189,8 +201,9 @@ class WatchIndex:
 
     def matching(self, key: bytes) -> list[dict[StoreWatch, None]]:
         """
-        The watches that select `key`, those of the same keys together: a revision may
-        have a thousand changes, and each a thousand watches.
+        The watches that select `key`, in groups that select the same keys.  Groups save
+        time, since a revision may have a thousand changes and each change a thousand
+        watches.
         """
         found = [self._by_key[key]] if key in self._by_key else []
         found += [
@@ -205,7 +218,10 @@ class WatchIndex:
 def _discard(
     table: dict[_Kind, dict[StoreWatch, None]], kind: _Kind, watch: StoreWatch
 ) -> bool:
-    """Remove a watch; return whether it was the last one of its kind."""
+    """
+    Remove `watch` from the group `table[kind]`, and return whether the group became
+    empty and was deleted.
+    """
     alike = table[kind]
     del alike[watch]
     if not alike:
@@ -216,11 +232,13 @@ def _discard(
 @define(slots=True, eq=False)
 class Watches:
     """
-    See the head of this module.
+    All watches of one member.  Delivers the store's changes to each, in order and
+    without gaps.
 
-    @ivar told_events: number of changes delivered, to all watches together.
-    @ivar ended_slow: number of watches ended because they fell behind a compaction.
-    @ivar is_in_outage: whether the node has known no leader for too long; see `ticked`.
+    @ivar told_events: the number of changes delivered, to all watches together.
+    @ivar ended_slow: the number of watches ended because they fell behind a compaction.
+    @ivar is_in_outage: whether this member has known no leader for too long (see
+        `ticked`).
     """
 
     store: Store
@@ -237,7 +255,7 @@ class Watches:
     _cursor: int = 0
     _goal: int = 0
     _call: IDelayedCall | None = None
-    _due: dict[StoreWatch, float] = field(factory=dict)
+    _progress_due: dict[StoreWatch, float] = field(factory=dict)
     _ending_in_outage: dict[StoreWatch, None] = field(factory=dict)
     _leaderless_since: float | None = None
 
@@ -249,7 +267,7 @@ class Watches:
 
     @property
     def paused(self) -> int:
-        """Number of watches that wait for their readers."""
+        """The number of watches that are paused until their clients read more."""
         return len(self._paused)
 
     def watch(
@@ -263,14 +281,14 @@ class Watches:
             )
         position = self.store.revision if since is None else since
         if position < self.store.history_start:
-            raise CompactedRevision(self._forgotten(position))
+            raise CompactedRevision(self._compacted_text(position))
         watch = StoreWatch(self, selection, listener, position)
         if selection.ends_in_outage:
             self._ending_in_outage[watch] = None
         self._place(watch)
         return watch
 
-    def _forgotten(self, position: int) -> str:
+    def _compacted_text(self, position: int) -> str:
         return (
             f"changes after revision {position} were compacted: history begins at"
             f" {self.store.compacted_revision}"
@@ -279,7 +297,7 @@ class Watches:
     # Calls by watches.
 
     def pause(self, watch: StoreWatch) -> None:
-        """Its reader accepts no more for now."""
+        """Stop delivering to `watch`, whose client accepts no more data for now."""
         if watch.state in (WatchState.LIVE, WatchState.BEHIND):
             if watch.state is WatchState.LIVE:
                 watch.position = max(watch.position, self._told)
@@ -288,13 +306,13 @@ class Watches:
             self._paused[watch] = None
 
     def resume(self, watch: StoreWatch) -> None:
-        """Its reader accepts data again."""
+        """Continue a paused watch, beginning with the changes that it has missed."""
         if watch.state is WatchState.PAUSED:
             self._remove(watch)
             self._place(watch)
 
     def cancel(self, watch: StoreWatch) -> None:
-        """Its reader is gone: deliver nothing more."""
+        """Remove `watch` for good, without notifying its listener."""
         if watch.state is not WatchState.ENDED:
             self._remove(watch)
             self._ending_in_outage.pop(watch, None)
@@ -304,7 +322,7 @@ class Watches:
         if watch.position >= self._told == self.store.revision:
             watch.state = WatchState.LIVE
             self._live.add(watch)
-            self._due[watch] = self.clock.seconds() + self.progress_seconds
+            self._progress_due[watch] = self.clock.seconds() + self.progress_seconds
         else:
             watch.state = WatchState.BEHIND
             self._behind[watch] = None
@@ -313,7 +331,7 @@ class Watches:
     def _remove(self, watch: StoreWatch) -> None:
         if watch.state is WatchState.LIVE:
             self._live.remove(watch)
-            del self._due[watch]
+            del self._progress_due[watch]
         elif watch.state is WatchState.BEHIND:
             del self._behind[watch]
             if watch in self._reading.watches:
@@ -331,7 +349,11 @@ class Watches:
             self._end(watch, error)
 
     def end_refused(self, why: str) -> None:
-        """Clients may have lost rights: end the watches of those that have."""
+        """
+        Check the permissions of every watch again, and end the watches that fail.
+
+        @param why: what has changed about the accounts or permissions.
+        """
         for watch in [*self._live.watches, *self._behind, *self._paused]:
             if watch.state is not WatchState.ENDED:  # with another one of its client
                 error = watch.selection.refusal(why)
@@ -341,12 +363,14 @@ class Watches:
     # Calls by the node.
 
     def applied(self) -> None:
-        """The store may hold more changes than before."""
+        """
+        Deliver the store's newly applied changes to the watches that are up to date.
+        """
         if self._live.watches and self._told != self.store.revision:
-            self._tell_live()
+            self._deliver_live()
         self._told = self.store.revision
 
-    def _tell_live(self) -> None:
+    def _deliver_live(self) -> None:
         turn = Turn()
         try:
             newest = self.store.events(self._told, just_applied=True)
@@ -360,7 +384,7 @@ class Watches:
             self._fall_behind()
 
     def _fall_behind(self) -> None:
-        """Deliver nothing more in this turn: the rest is read from history."""
+        """Switch all live watches to reading from history, starting in a later turn."""
         for watch in list(self._live.watches):
             self._remove(watch)
             watch.position = max(watch.position, self._told)
@@ -382,9 +406,10 @@ class Watches:
         self, index: WatchIndex, revision: int, events: Sequence[Event], turn: Turn
     ) -> bool:
         """
-        Deliver a revision to the watches of `index`, as far as the turn allows.
+        Deliver the changes of one revision to the watches in `index`, as far as the
+        limits of `turn` allow.
 
-        @return: whether all of them got it.
+        @return: whether every watch that selects one of the changes has got them.
         """
         # By the identity of their table: the watches of the same keys, and the numbers
         # of the events that they select.
@@ -422,9 +447,11 @@ class Watches:
 
     def ticked(self, has_leader: bool, patience: float) -> None:
         """
-        Time has passed.
+        Send the progress notifications that are due, and in an outage end the watches
+        that have asked for that.
 
-        @param patience: seconds without a leader after which the node is in an outage.
+        @param patience: the seconds without a leader after which this member is in an
+            outage.
         """
         self.applied()  # a snapshot may have brought some
         now = self.clock.seconds()
@@ -439,19 +466,19 @@ class Watches:
             for watch in list(self._ending_in_outage):
                 if watch.state is not WatchState.ENDED:  # by another one's listener
                     self._end(watch, error)
-        self._tell_progress(now)
+        self._notify_progress(now)
 
-    def _tell_progress(self, now: float) -> None:
-        for _ in range(min(MAX_PROGRESS_PER_TICK, len(self._due))):
-            watch = next(iter(self._due))
-            if self._due[watch] > now:
+    def _notify_progress(self, now: float) -> None:
+        for _ in range(min(MAX_PROGRESS_PER_TICK, len(self._progress_due))):
+            watch = next(iter(self._progress_due))
+            if self._progress_due[watch] > now:
                 return
-            del self._due[watch]
-            self._due[watch] = now + self.progress_seconds
+            del self._progress_due[watch]
+            self._progress_due[watch] = now + self.progress_seconds
             watch.listener.progress(self._told)
 
     def stop(self) -> None:
-        """Stop reading history."""
+        """Cancel the scheduled reading of history for the watches that are behind."""
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -470,9 +497,9 @@ class Watches:
             self._begin_pass()
         if self._reading.watches:
             try:
-                self._cursor = self._read_on()
+                self._cursor = self._deliver_history()
             except CompactedRevision:
-                self._break_off()
+                self._abandon_pass()
             except EngineDamaged as error:
                 self.end_all(error)
             if self._cursor >= self._goal:
@@ -486,25 +513,31 @@ class Watches:
     def _begin_pass(self) -> None:
         for watch in list(self._behind):
             if watch.position < self.store.history_start:
-                self._end_forgotten(watch)
+                self._end_compacted(watch)
         for watch in self._behind:
             self._reading.add(watch)
         self._cursor = min((watch.position for watch in self._behind), default=0)
         self._goal = self.store.revision
 
-    def _break_off(self) -> None:
-        """History was cut where it was being read."""
+    def _abandon_pass(self) -> None:
+        """
+        Stop the current pass through history, because a compaction has overtaken it.
+        The next pass ends the watches that needed the compacted revisions.
+        """
         for watch in list(self._reading.watches):
             self._reading.remove(watch)
             watch.position = max(watch.position, self._cursor)
 
-    def _end_forgotten(self, watch: StoreWatch) -> None:
+    def _end_compacted(self, watch: StoreWatch) -> None:
         self.ended_slow += 1
         hint = "List the keys, and watch from the list's revision."
-        self._end(watch, CompactedRevision(self._forgotten(watch.position), hint))
+        self._end(watch, CompactedRevision(self._compacted_text(watch.position), hint))
 
-    def _read_on(self) -> int:
-        """Read a slice; return the revision up to which it was read."""
+    def _deliver_history(self) -> int:
+        """
+        Deliver one slice of history to the watches that are catching up, and return the
+        revision up to which the history was read.
+        """
         turn = Turn()
         count = 0
         for revision, events in self.store.events(self._cursor):

@@ -29,28 +29,31 @@ from twisted.internet.interfaces import IReactorTime
 
 CLOCK_SECONDS: Final = 2.0
 """The longest time between two entries that the leader commits while there are leases.
-It is also the most that the beginning of an outage can count as working time."""
+At most this much of the beginning of an outage counts against a lease."""
 
 LEAST_STEP_SECONDS: Final = 0.1
-"""Working time that counts between two proofs even if there was an outage."""
+"""The time by which leases age between two applied entries even if an outage lay
+between them, so that leases end however often the leader changes."""
 
 LONG_OUTAGE_SECONDS: Final = 3.0
-"""Length of an outage after which clients get time to reconnect.  An ordinary election
-is shorter.  It is also the least time that they get, however short their TTL is."""
+"""The length of an outage after which leases are extended so that their clients can
+reconnect.  An ordinary election is shorter.  Clients get at least this long, however
+short their TTL is."""
 
 START_OUTAGE_SECONDS: Final = 30.0
-"""Assumed length of an outage during which this member did not run."""
+"""The length assumed for an outage that ended with this member's start, and that the
+member therefore could not measure.  It determines how far leases are extended."""
 
 MAX_OUTAGES: Final = 16
-"""Long outages that are remembered."""
+"""The most long outages that a member remembers for extending leases."""
 
 
 class Outage(NamedTuple):
     """
-    A long outage.
+    A period without commits that was long enough for leases to be extended.
 
-    @ivar ended: when it ended, in working time.
-    @ivar seconds: its length in real time.
+    @ivar ended: the working time at which the outage ended.
+    @ivar seconds: the length of the outage in real time.
     """
 
     ended: float
@@ -60,7 +63,7 @@ class Outage(NamedTuple):
 @define(slots=True, eq=False)
 class RealTime:
     """
-    The time of a database without replication, which has no outages.
+    The clock for leases in a database without replication, which has no outages.
 
     @ivar interruptions: the number of outages so far, however short.
     """
@@ -69,7 +72,10 @@ class RealTime:
     interruptions: int = field(default=0, init=False)
 
     def seconds(self) -> float:
-        """The working time now, including the provisional part."""
+        """
+        The current working time, by which leases age.  The part since the last applied
+        entry is provisional, and is taken back if it turns out to be an outage.
+        """
         return self.clock.seconds()
 
     def proven(self) -> float:
@@ -85,17 +91,19 @@ class RealTime:
 
     def progressed(self, *, was_expected: bool) -> None:
         """
-        Record that entries were applied.
+        Record that entries were applied, which proves that the cluster works.
 
-        @param was_expected: whether there were leases since the previous entry.  If
-            not, a long wait for this one was no outage.
+        @param was_expected: whether there were leases since the previous entry.
+            Without leases the leader commits nothing by itself, so a long wait was no
+            outage.
         """
 
 
 @define(slots=True, eq=False)
 class WorkingTime(RealTime):
     """
-    The working time of a cluster, as one member observes it.
+    The clock by which leases age: it stands still while this member sees that the
+    cluster cannot commit.
 
     @ivar election_timeout: the shortest time without a leader before an election.
     """
@@ -112,12 +120,15 @@ class WorkingTime(RealTime):
 
     @property
     def _longest_wait(self) -> float:
-        """Seconds between two proofs beyond which the cluster was not committing."""
+        """
+        The gap between two applied entries, in seconds, beyond which the gap counts as
+        an outage.
+        """
         return CLOCK_SECONDS + self.election_timeout
 
     def start(self, *, after_outage: bool) -> None:
         """
-        Begin to count, once this member has caught up after its start.
+        Start the clock for leases, once this member has caught up after its start.
 
         @param after_outage: whether the cluster had no leader when this member started.
         """

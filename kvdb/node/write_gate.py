@@ -1,7 +1,7 @@
 """
 Refuses writes when disks are full, and slows them down when the engine is behind.
 
-Both happen before a write is proposed.  Then its client can be told that nothing was
+Both happen before a write is proposed.  Then its client can be sure that nothing was
 done; and no entry that has to wait for space stands in the log before the deletions
 that would free some.
 
@@ -31,19 +31,25 @@ from kvdb.store.transaction import Transaction
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 SLOW_BYTES_PER_SECOND: Final = 32 << 20
-"""The rate of proposals at `SLOW_BACKLOG`."""
+"""The rate to which proposals are limited when the storage engine's backlog reaches
+`SLOW_BACKLOG`.  The rate falls to 0 as the backlog approaches `FULL_BACKLOG`."""
 
 
 @define(slots=True, eq=False)
 class WriteGate:
     """
-    @ivar full_voters: returns those with full disks, if the rest is no majority.
-    @ivar others_full: the same as a reason, as of the last tick; or empty.
-    @ivar allowance: bytes that may be proposed until the next tick.  The last proposals
-        may exceed it, which later ticks make up for.
-    @ivar is_stalled: whether the engine takes no writes.
-    @ivar stalled_seconds: for how long it has taken none, or one flush has kept the log
-        at its bound.
+    Refuses writes while disks are full, and limits their rate while the storage engine
+    is behind.
+
+    @ivar full_voters: returns the other voters whose disks are full, if no majority can
+        commit without them.
+    @ivar others_full: a sentence that names the `full_voters` of the last tick, or
+        empty.
+    @ivar allowance: the bytes that may be proposed until the next tick.  The last
+        proposals may exceed it, which later ticks make up for.
+    @ivar is_stalled: whether the storage engine accepts no writes.
+    @ivar stalled_seconds: how long the engine has accepted no writes, or one flush has
+        kept the log at its size limit.
     """
 
     _store: Store
@@ -59,7 +65,12 @@ class WriteGate:
     _durable_index: int = 0  # as of the last tick
 
     def check(self, command: Command) -> None:
-        """@raise NoSpace: there is none for `command`."""
+        """
+        Check whether `command` may be proposed although a disk is full.  Commands that
+        add no data may, as long as the reserve lasts.
+
+        @raise NoSpace: there is too little free space for the command.
+        """
         full = self._disk.full or self.others_full
         if full and not self._disk.has_reserve():
             raise NoSpace(str(full), "Free some space, or ask another member.")
@@ -70,11 +81,16 @@ class WriteGate:
             isinstance(command, Delete | Transaction | EndLease)
             and self._disk.needs_flush()
         ):
+            # Deleted values are copied to the history, so more deletions could use up
+            # the space that the next flush needs.
             raise NoSpace(str(full), "Retry; with --history 0, compact first.")
 
     @property
     def why_slow(self) -> str:
-        """Why writes wait; empty if they do not."""
+        """
+        A sentence that explains why writes are being slowed down, or empty if they are
+        not.
+        """
         if self.allowance == math.inf and not self._waits_for_flush:
             return ""
         return (
@@ -83,7 +99,12 @@ class WriteGate:
         )
 
     def ticked(self, seconds: float) -> None:
-        """So many seconds have passed."""
+        """
+        Update the state of the other members' disks, and set the bytes that may be
+        proposed until the next tick.
+
+        @param seconds: the length of a tick.
+        """
         voters = ", ".join(map(str, self.full_voters()))
         self.others_full = voters and f"no space on the disks of members {voters}"
         backlog = self._store.engine.backlog

@@ -146,7 +146,7 @@ def test_many_leases_end_together(cluster: Cluster) -> None:
     assert all(not node.store.leases.by_id for node in cluster.nodes())
     for node in cluster.nodes():
         expiry = node.lease_expiry
-        assert not expiry._due and not expiry._heap and not expiry._looked_at
+        assert not expiry._due and not expiry._heap and not expiry._next_check
 
 
 def test_renewed_leases_do_not_delay_the_end_of_others(cluster: Cluster) -> None:

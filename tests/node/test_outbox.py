@@ -79,7 +79,7 @@ class OutboxTests(SynchronousTestCase):
         self.assertEqual([to for to, _ in self.sent], [3, 2])
 
     def test_members_with_waiting_clients_get_updates_immediately(self) -> None:
-        self.outbox.has_callers(2)
+        self.outbox.note_waiting_clients(2)
         self.outbox.send(2, [news(5)])
         self.assertEqual(len(self.sent), 1)
         self.clock.advance(EAGER_SECONDS)
