@@ -34,7 +34,10 @@ from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
 
 ID_ROTATION: Final = 32
-"""The bits by which the member ids of a new cluster are rotated."""
+"""
+The number of bits by which a new cluster rotates the member ids that it shows to
+clients of etcd, because jq and JavaScript keep only the first 53 bits of a number.
+"""
 
 ROTATION_FORMAT: Final = 4
 """The first store format that records the rotation of member ids."""
@@ -81,7 +84,10 @@ class MemberIdForm:
 
     @property
     def rotation(self) -> int:
-        """The bits by which this member rotates the ids that it shows."""
+        """
+        The number of bits by which this member rotates the member ids that it shows to
+        clients of etcd; 0 for plain ids.
+        """
         return self.recorded or (ID_ROTATION if self.is_pending else 0)
 
     def expect_rotation(self) -> None:
@@ -92,7 +98,10 @@ class MemberIdForm:
         self.is_pending = True
 
     def expect_no_rotation(self) -> None:
-        """Show plain ids, unless the store has recorded a rotation."""
+        """
+        Show unrotated member ids to clients of etcd, unless the store has recorded a
+        rotation.
+        """
         if not self.recorded:
             self.is_pending = False
 

@@ -82,7 +82,7 @@ def refusal(
 
 
 def voters_of(conf_state: ConfState) -> set[int]:
-    """All voters, of both halves in a joint configuration."""
+    """The ids of all voters, including the outgoing voters of a joint configuration."""
     return {*conf_state.voters, *conf_state.voters_outgoing}
 
 

@@ -77,9 +77,10 @@ class RangeView:
 
     def hold(self) -> None:
         """
-        Declare that the view stays open for as long as a client takes to read.
+        Declare that the view stays open for as long as a client takes to read, so that
+        it counts towards `MAX_HELD_VIEWS`.
 
-        @raise Unavailable: there are too many such readers.
+        @raise Unavailable: slow readers already hold too many views.
         """
         self._views.hold(self._shared)
 

@@ -240,7 +240,7 @@ class Store(StoreReads):
 
     @property
     def id_form(self) -> MemberIdForm:
-        """The form in which clients of etcd see member ids."""
+        """Whether member ids are shown to clients of etcd plain or bit-rotated."""
         return self._members.id_form
 
     @property

@@ -174,7 +174,9 @@ class StoreReads:
         return count.keys if count.is_complete else None
 
     def continue_count(self) -> None:
-        """Count another slice of keys, if `count_keys` was called."""
+        """
+        Count another slice of the store's keys, if `count_keys` has started a count.
+        """
         # A new store is counted at once, while that costs nothing.
         is_wanted = self._keys.count.has_begun or self.revision <= 1
         if is_wanted and not self.engine.damage.reason:

@@ -123,7 +123,9 @@ class MemoryEngine:
         pass
 
     def crash(self) -> None:
-        """Lose all writes that were not flushed, and forget which reads failed."""
+        """
+        Simulate a crash: lose all unflushed writes, and forget which reads failed.
+        """
         self.damage = Damage()
         for key, value in {**self._undo, **self._flushing}.items():
             if value is None:
@@ -161,7 +163,7 @@ class MemoryEngines:
         pass
 
     def crash(self) -> None:
-        """Lose all writes that were not flushed, and all staged engines."""
+        """Simulate a crash: lose all unflushed writes and all staged engines."""
         self.current.crash()
 
     def copy(self) -> MemoryEngines:
