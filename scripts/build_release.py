@@ -106,7 +106,7 @@ def build_client(target: Path) -> None:
         for name in ("__init__.py", "py.typed", *SHARED_MODULES):
             shutil.copy(ROOT / "kvdb" / name, package)
         shutil.copy(ROOT / "LICENSE", project)
-        shutil.copy(ROOT / "docs/using/client.md", project / "README.md")
+        shutil.copy(ROOT / "docs/using/python-client.md", project / "README.md")
         main = tomllib.loads((ROOT / "pyproject.toml").read_text())
         (project / "pyproject.toml").write_text(client_project(main))
         build(project, target, "--wheel")
