@@ -43,7 +43,7 @@ class Batching:
 
     clock: IReactorTime
     wake: Callable[[], None]
-    _under_way: deque[int] = field(factory=deque)
+    _in_flight: deque[int] = field(factory=deque)
     _waiting: IDelayedCall | None = None
 
     def should_wait(self, log: RaftLog, waiting_bytes: int) -> bool:
@@ -52,7 +52,7 @@ class Batching:
 
         @param waiting_bytes: the total size of the queued proposals.
         """
-        in_flight = self._under_way
+        in_flight = self._in_flight
         while in_flight and not log.committed < in_flight[0] <= log.last_index():
             in_flight.popleft()
         if len(in_flight) >= MAX_BATCHES and waiting_bytes < GATHER_BYTES:
@@ -64,16 +64,16 @@ class Batching:
 
     def proposed(self, last_index: int) -> None:
         """Record that the leader has proposed a batch that ends at `last_index`."""
-        self._under_way.append(last_index)
+        self._in_flight.append(last_index)
 
     def stop(self) -> None:
         """Stop holding proposals back, and forget the batches in flight."""
-        self._under_way.clear()
+        self._in_flight.clear()
         self._stop_waiting()
 
     def _wait_expired(self) -> None:
         self._waiting = None
-        self._under_way.clear()
+        self._in_flight.clear()
         self.wake()
 
     def _stop_waiting(self) -> None:
@@ -82,4 +82,4 @@ class Batching:
             self._waiting = None
 
     def __len__(self) -> int:
-        return len(self._under_way)
+        return len(self._in_flight)

@@ -248,7 +248,7 @@ class Watches:
     ended_slow: int = 0
     is_in_outage: bool = False
     _live: WatchIndex = field(factory=WatchIndex)
-    _told: int = 0
+    _delivered_revision: int = 0
     _behind: dict[StoreWatch, None] = field(factory=dict)
     _paused: dict[StoreWatch, None] = field(factory=dict)
     _reading: WatchIndex = field(factory=WatchIndex)
@@ -260,7 +260,7 @@ class Watches:
     _leaderless_since: float | None = None
 
     def __attrs_post_init__(self) -> None:
-        self._told = self.store.revision
+        self._delivered_revision = self.store.revision
 
     def __len__(self) -> int:
         return len(self._live.watches) + len(self._behind) + len(self._paused)
@@ -300,7 +300,7 @@ class Watches:
         """Stop delivering to `watch`, whose client accepts no more data for now."""
         if watch.state in (WatchState.LIVE, WatchState.BEHIND):
             if watch.state is WatchState.LIVE:
-                watch.position = max(watch.position, self._told)
+                watch.position = max(watch.position, self._delivered_revision)
             self._remove(watch)
             watch.state = WatchState.PAUSED
             self._paused[watch] = None
@@ -319,7 +319,7 @@ class Watches:
             watch.state = WatchState.ENDED
 
     def _place(self, watch: StoreWatch) -> None:
-        if watch.position >= self._told == self.store.revision:
+        if watch.position >= self._delivered_revision == self.store.revision:
             watch.state = WatchState.LIVE
             self._live.add(watch)
             self._progress_due[watch] = self.clock.seconds() + self.progress_seconds
@@ -366,19 +366,19 @@ class Watches:
         """
         Deliver the store's newly applied changes to the watches that are up to date.
         """
-        if self._live.watches and self._told != self.store.revision:
+        if self._live.watches and self._delivered_revision != self.store.revision:
             self._deliver_live()
-        self._told = self.store.revision
+        self._delivered_revision = self.store.revision
 
     def _deliver_live(self) -> None:
         turn = Turn()
         try:
-            newest = self.store.events(self._told, just_applied=True)
+            newest = self.store.events(self._delivered_revision, just_applied=True)
             for revision, events in newest:
-                if not self._tell(self._live, revision, events, turn):
+                if not self._deliver(self._live, revision, events, turn):
                     self._fall_behind()
                     return
-                self._told = revision
+                self._delivered_revision = revision
         except CompactedRevision:
             # A snapshot replaced the store, or no history is kept at all.
             self._fall_behind()
@@ -387,7 +387,7 @@ class Watches:
         """Switch all live watches to reading from history, starting in a later turn."""
         for watch in list(self._live.watches):
             self._remove(watch)
-            watch.position = max(watch.position, self._told)
+            watch.position = max(watch.position, self._delivered_revision)
             watch.state = WatchState.BEHIND
             self._behind[watch] = None
         self._wake()
@@ -402,7 +402,7 @@ class Watches:
             revision, event.key, record, event.previous, event.time_ms, replaced
         )
 
-    def _tell(
+    def _deliver(
         self, index: WatchIndex, revision: int, events: Sequence[Event], turn: Turn
     ) -> bool:
         """
@@ -475,7 +475,7 @@ class Watches:
                 return
             del self._progress_due[watch]
             self._progress_due[watch] = now + self.progress_seconds
-            watch.listener.progress(self._told)
+            watch.listener.progress(self._delivered_revision)
 
     def stop(self) -> None:
         """Cancel the scheduled reading of history for the watches that are behind."""
@@ -544,6 +544,6 @@ class Watches:
             if count >= SLICE_EVENTS or not self._reading.watches:
                 return revision - 1
             count += len(events)
-            if not self._tell(self._reading, revision, events, turn):
+            if not self._deliver(self._reading, revision, events, turn):
                 return revision - 1
         return self.store.revision

@@ -977,7 +977,7 @@ MUTANTS: Final = (
     Mutant(
         "a batch is delayed forever",
         "node/batching.py",
-        "        self._waiting = None\n        self._under_way.clear()\n        self.wake()\n",
+        "        self._waiting = None\n        self._in_flight.clear()\n        self.wake()\n",
         "        self._waiting = None\n",
         tests="tests/node",
     ),
@@ -1462,8 +1462,8 @@ MUTANTS: Final = (
     Mutant(
         "a watch is live while the store is ahead",
         "node/watches.py",
-        "self._told == self.store.revision:",
-        "self._told:",
+        "self._delivered_revision == self.store.revision:",
+        "self._delivered_revision:",
         tests="tests/node/test_watches.py",
     ),
     Mutant(

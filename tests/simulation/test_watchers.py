@@ -130,7 +130,7 @@ def test_only_compacted_history_may_end_a_watch() -> None:
 def test_a_faulty_node_is_detected(
     fault: str, grpc: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tell = Watches._tell
+    tell = Watches._deliver
     counted = Counter[str]()
 
     def wrong(self: Watches, index: WatchIndex, revision: int, *more: Any) -> bool:
@@ -144,7 +144,7 @@ def test_a_faulty_node_is_detected(
             tell(self, index, revision, *more)
         return True
 
-    monkeypatch.setattr(Watches, "_tell", wrong)
+    monkeypatch.setattr(Watches, "_deliver", wrong)
     case = draw_case(1, 20.0)
     plan = case.plan
     workload = evolve(
