@@ -70,7 +70,7 @@ def test_metrics_in_examples_exist(tmp_path: Path) -> None:
         )
     queries = expressions()
     assert len(queries["dashboard"]) > 30
-    assert len(queries["alerts"]) == 18
+    assert len(queries["alerts"]) == 19
     there["kvdb_tls_certificate_expiry_timestamp_seconds"] = {"port"}  # only with TLS
     for where, found in queries.items():
         for query in found:

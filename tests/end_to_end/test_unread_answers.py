@@ -106,6 +106,6 @@ def test_memory_is_bounded_for_all_connections_together(tmp_path: Path) -> None:
         for _ in range(CONNECTIONS):
             clients.enter_context(contextlib.closing(greedy(node, ASKED[1], 4096)))
         assert node.get("v") == bytes(VALUE_BYTES)
-        cut = "closed the slowest client connection"
+        cut = "too many responses are unsent (limit unsent_memory)"
         until(lambda: cut in node.log, "a connection is closed")
         assert peak_mib(node) < MOST_TOGETHER_MIB
