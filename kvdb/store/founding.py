@@ -54,7 +54,7 @@ def record_founders(
     return store_format
 
 
-def adopt_restored_data(keys: Keyspace, accounts: AccountTable) -> bool:
+def adopt_restored_data(keys: Keyspace, accounts: AccountTable, revision: int) -> bool:
     """
     Prepare data that was copied from another cluster for use in a new cluster.
 
@@ -62,10 +62,11 @@ def adopt_restored_data(keys: Keyspace, accounts: AccountTable) -> bool:
     what a restore by an earlier release may have left in the data: accounts that nobody
     can manage, and keys that name a lease that has ended.
 
-    @param keys: the restored keys, already at the new cluster's first revision.
+    @param revision: the new cluster's first revision, which also counts as compacted.
     @return: whether users and roles were disabled because there was no user `root`.
     """
-    keys.history.swept = keys.revision
+    keys.revision = keys.history.compacted = revision
+    keys.history.swept = revision
     keys.history.written = 0
     was_locked = accounts.open_if_locked(keys.batch)
     _remove_stray_attachments(keys.batch, keys.leases)

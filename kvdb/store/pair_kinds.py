@@ -102,7 +102,7 @@ class PairKind(Generic[T]):
 # What a new cluster takes over.
 
 
-def _same(key: bytes, value: bytes) -> Iterable[Pair]:
+def _copy_unchanged(key: bytes, value: bytes) -> Iterable[Pair]:
     """Copy an engine record to the restored cluster unchanged."""
     return ((key, value),)
 
@@ -211,14 +211,14 @@ OUTCOMES: Final = PairKind(
     "outcome",
     "kvdb.store.idempotency",
     lambda _, value: decode_outcome(value),
-    _same,
+    _copy_unchanged,
 )
 TOKENS: Final = PairKind(
     b"j",
     "idempotency key",
     "kvdb.store.idempotency",
     lambda name, value: (_number(name), value),
-    _same,
+    _copy_unchanged,
     checks.check_token,
 )
 
@@ -244,7 +244,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         "state",
         "kvdb.store.store_state",
         lambda _, value: decode_state(value),
-        _same,  # `Store.begin_anew` goes on from it
+        _copy_unchanged,  # `Store.begin_anew` goes on from it
     ),
     PairKind(
         b"ma",
@@ -260,7 +260,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         "user",
         "kvdb.store.accounts",
         lambda name, value: (name.decode(), decode_user(value)),
-        _same,
+        _copy_unchanged,
         checks.check_user,
     ),
     PairKind(
@@ -268,14 +268,14 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         "role",
         "kvdb.store.accounts",
         lambda name, value: (name.decode(), decode_role(value)),
-        _same,
+        _copy_unchanged,
     ),
     PairKind(
         b"ml",
         "alarms",
         "kvdb.store.alarms",
         lambda _, value: decode_alarms(value),
-        _same,
+        _copy_unchanged,
         show=lambda active, _: {"members": list(active)},
     ),
     PairKind(

@@ -65,18 +65,18 @@ def url_problem(url: str) -> str | None:
     if len(url) > MAX_URL_BYTES:
         return f"the URL has {len(url)} characters; the limit is {MAX_URL_BYTES}"
     if not _SHOWN.issuperset(url):
-        return _not(url)
+        return _invalid_url_message(url)
     scheme, host, port = read_url(url)
     bare = url.translate(_TO_LOWER)
     if bare not in (made := _join_url(scheme, host, port), made + "/"):
-        return _not(url)
+        return _invalid_url_message(url)
     if scheme not in SCHEMES or not host or not port:
-        return _not(url)
+        return _invalid_url_message(url)
     number = _number(port, 5)
     if number is None or not 0 < number < 1 << 16:
-        return _not(url, "the port must be a number from 1 to 65535")
+        return _invalid_url_message(url, "the port must be a number from 1 to 65535")
     why = _ipv6_problem(host) if "[" in url else _host_problem(host)
-    return None if why is None else _not(url, why)
+    return None if why is None else _invalid_url_message(url, why)
 
 
 def _join_url(scheme: str, host: str, port: str) -> str:
@@ -84,7 +84,7 @@ def _join_url(scheme: str, host: str, port: str) -> str:
     return f"{scheme}://{bracketed}:{port}"
 
 
-def _not(url: str, why: str = "") -> str:
+def _invalid_url_message(url: str, why: str = "") -> str:
     """The message for users that says that `url` is not a peer URL, and `why`."""
     shown = "".join(c if c in _SHOWN else "?" for c in url)
     if why:

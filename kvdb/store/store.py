@@ -276,8 +276,7 @@ class Store(StoreReads):
         """
         assert revision >= self.revision, "the revision decreases"
         assert not self.members, "the membership of another cluster was taken over"
-        self._keys.revision = self._history.compacted = revision
-        was_locked = adopt_restored_data(self._keys, self.accounts)
+        was_locked = adopt_restored_data(self._keys, self.accounts, revision)
         self._start_cluster(cluster_id, members)
         return was_locked
 
@@ -610,8 +609,8 @@ class Store(StoreReads):
         else:
             # The Raft core must see every committed change.  It treats one that names
             # no member as a no-op.
-            nobody = tuple(evolve(one, node_id=NO_NODE) for one in v2.changes)
-            conf_state = switch(evolve(v2, changes=nobody))
+            no_ops = tuple(evolve(one, node_id=NO_NODE) for one in v2.changes)
+            conf_state = switch(evolve(v2, changes=no_ops))
         # A temporary refusal is not stored, so that a retry with the same idempotency
         # key is validated again.
         if token and known is None and outcome.reason not in TRANSIENT:

@@ -73,15 +73,15 @@ def transact(
     # Earlier releases refuse at the lower limit.  While one may be a member, all
     # members must, or their states would differ.
     most = MAX_COMPARED_KEYS if version >= LONG_COMPARES else FORMER_COMPARED_KEYS
-    left = _CompareBudget(most)
+    budget = _CompareBudget(most)
     try:
-        branches = _choose_branches(keys, transaction, left)
+        branches = _choose_branches(keys, transaction, budget)
         steps = list(branches_of(transaction, iter(branches)))
         deleted = _find_deleted(keys, steps)
     except _TooManyKeys:
         return _refused(Reason.TOO_MANY_KEYS)
     finally:
-        keys.compared += most - left.keys
+        keys.compared += most - budget.keys
     reason = _find_refusal(keys, steps)
     if reason is not None:
         return _refused(reason)
@@ -99,31 +99,31 @@ def _refused(reason: Reason) -> Outcome:
 
 
 def _choose_branches(
-    keys: Keyspace, transaction: Transaction, left: _CompareBudget
+    keys: Keyspace, transaction: Transaction, budget: _CompareBudget
 ) -> list[int]:
     """
     Evaluate the compares.  The result has 1 (held) or 0 for the transaction, and then
     for each transaction that is nested in the chosen branch, in order.
     """
-    held = all(_holds(keys, compare, left) for compare in transaction.compares)
+    held = all(_holds(keys, compare, budget) for compare in transaction.compares)
     branches = [int(held)]
     for operation in transaction.success if held else transaction.failure:
         if isinstance(operation, Transaction):
-            branches += _choose_branches(keys, operation, left)
+            branches += _choose_branches(keys, operation, budget)
     return branches
 
 
-def _holds(keys: Keyspace, compare: Compare, left: _CompareBudget) -> bool:
+def _holds(keys: Keyspace, compare: Compare, budget: _CompareBudget) -> bool:
     if compare.keys.is_one_key:
-        left.keys -= 1
+        budget.keys -= 1
         record = keys.current(b"k" + compare.keys.low)
         return _matches(compare, record)
     is_empty = True
     for _, record in keys.scan(compare.keys):
-        if left.keys <= 0 or left.size < 0:
+        if budget.keys <= 0 or budget.size < 0:
             raise _TooManyKeys
-        left.keys -= 1
-        left.size -= len(record)
+        budget.keys -= 1
+        budget.size -= len(record)
         is_empty = False
         if not _matches(compare, record):
             return False

@@ -409,8 +409,8 @@ MUTANTS: Final = (
     Mutant(
         "non-ASCII characters are allowed in a peer URL",
         "store/peer_urls.py",
-        "    if not _SHOWN.issuperset(url):\n        return _not(url)\n",
-        "    if not url.isprintable():\n        return _not(url)\n",
+        "    if not _SHOWN.issuperset(url):\n        return _invalid_url_message(url)\n",
+        "    if not url.isprintable():\n        return _invalid_url_message(url)\n",
         tests="tests/store",
     ),
     Mutant(
@@ -437,7 +437,7 @@ MUTANTS: Final = (
     Mutant(
         "a refused membership change is applied",
         "store/store.py",
-        "            conf_state = switch(evolve(v2, changes=nobody))\n",
+        "            conf_state = switch(evolve(v2, changes=no_ops))\n",
         "            conf_state = switch(v2)\n",
         tests="tests/node tests/store",
     ),
@@ -1134,15 +1134,15 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a restored cluster accepts watches of the old one",
-        "store/store.py",
-        "        self._keys.revision = self._history.compacted = revision\n",
-        "        self._keys.revision = revision\n",
+        "store/founding.py",
+        "    keys.revision = keys.history.compacted = revision\n",
+        "    keys.revision = revision\n",
         tests="tests/store/test_new_cluster.py",
     ),
     Mutant(
         "users are left out of a new cluster",
         "store/pair_kinds.py",
-        "        lambda name, value: (name.decode(), decode_user(value)),\n        _same,\n",
+        "        lambda name, value: (name.decode(), decode_user(value)),\n        _copy_unchanged,\n",
         "        lambda name, value: (name.decode(), decode_user(value)),\n        None,\n",
         tests="tests/offline/test_everything.py",
     ),
@@ -1214,9 +1214,9 @@ MUTANTS: Final = (
     Mutant(
         "one compare that holds is enough",
         "store/transactor.py",
-        "    held = all(_holds(keys, compare, left) for compare in transaction.compares)\n",
+        "    held = all(_holds(keys, compare, budget) for compare in transaction.compares)\n",
         "    held = not transaction.compares or any(\n"
-        "        _holds(keys, compare, left) for compare in transaction.compares\n"
+        "        _holds(keys, compare, budget) for compare in transaction.compares\n"
         "    )\n",
         seed=8,
     ),
