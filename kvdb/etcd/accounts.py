@@ -6,9 +6,10 @@ The accounts in the store as access rules: etcd's users and roles for all APIs.
     ChangeAccounts --log--> store.accounts --update--> Guard --> HTTP, gRPC, JSON
 
 A member applies a change some time after the others.  So while accounts are enabled,
-rights are checked after a read barrier, which waits for everything that was committed
-before the request (`Guard.confirm`).  The same holds until this member has caught up
-after its start, since accounts may have been enabled in the meantime.
+permissions are checked after a read barrier, which waits for everything that was
+committed before the request (`Guard.confirm`).  The barrier is also required until this
+member has caught up after its start, since accounts may have been enabled in the
+meantime.
 
 Rules: the access file takes precedence over the accounts; a user with the role `root`
 may do everything, any user may read the metrics, and clients without a user nothing.
@@ -41,21 +42,21 @@ from kvdb.store.accounts import (
 )
 
 _ALL_KEYS: Final = KeyRange(b"\0", None)
-"""All keys as clients of etcd select them: the empty key does not exist."""
+"""The range with which clients of etcd select all keys; no key is empty."""
 
 
-_ROOT_RIGHTS: Final = Principal(None, (b"",), (b"",), admin=True, metrics=True)
+_ROOT_PRINCIPAL: Final = Principal(None, (b"",), (b"",), admin=True, metrics=True)
 
 _Grants = tuple[KeyGrant, ...]
 
 
 @define(slots=True, eq=False)
-class _Rights:
+class _RolePermissions:
     """
-    What a list of roles allows.
+    The permissions that a list of roles gives, shared by all users with these roles.
 
-    @ivar grants: those of each role, from which `principal` was computed.
-    @ivar state: of the accounts when `grants` were last found to be current.
+    @ivar grants: the grants of each role, from which `principal` was computed.
+    @ivar state: the state of the accounts when `grants` were last found to be current.
     """
 
     grants: Sequence[_Grants]
@@ -64,11 +65,11 @@ class _Rights:
 
 
 @frozen(slots=True)
-class _Decoded:
-    """A user, and what it was computed from."""
+class _CachedUser:
+    """A decoded user, with the record and the permissions from which it was built."""
 
     record: UserRecord
-    rights: _Rights
+    rights: _RolePermissions
     user: User
 
 
@@ -83,9 +84,9 @@ class Users(Mapping[str, User]):
     """
 
     accounts: AccountTable
-    _decoded: OrderedDict[str, _Decoded] = field(factory=OrderedDict, repr=False)
-    _rights: WeakValueDictionary[tuple[bytes, ...], _Rights] = field(
-        factory=WeakValueDictionary, repr=False
+    _decoded: OrderedDict[str, _CachedUser] = field(factory=OrderedDict, repr=False)
+    _permissions_by_roles: WeakValueDictionary[tuple[bytes, ...], _RolePermissions] = (
+        field(factory=WeakValueDictionary, repr=False)
     )
 
     def __getitem__(self, name: str) -> User:
@@ -97,7 +98,9 @@ class Users(Mapping[str, User]):
             or not self._is_current(found.rights, record.roles)
         ):
             found = self._decoded[name] = self._decode(name, record)
-            if len(self._decoded) > MAX_ACCOUNTS:  # some of them were deleted
+            # The store holds at most MAX_ACCOUNTS users, so the cache can only be
+            # larger because it still holds deleted ones.
+            if len(self._decoded) > MAX_ACCOUNTS:
                 self._decoded.popitem(last=False)
         return found.user
 
@@ -107,19 +110,19 @@ class Users(Mapping[str, User]):
     def __len__(self) -> int:
         return len(self.accounts.users)
 
-    def _decode(self, name: str, record: UserRecord) -> _Decoded:
+    def _decode(self, name: str, record: UserRecord) -> _CachedUser:
         hashed = parse_hashed(record.secret.decode()) if record.secret else None
         roles = record.roles
-        rights = self._rights.get(roles)
+        rights = self._permissions_by_roles.get(roles)
         if rights is None or not self._is_current(rights, roles):
             grants = self._grants_of(roles)
-            principal = _ROOT_RIGHTS if ROOT in roles else _principal_with(grants)
-            rights = _Rights(grants, principal, self.accounts.state)
-            self._rights[roles] = rights
-        return _Decoded(record, rights, User(hashed, rights.principal.named(name)))
+            principal = _ROOT_PRINCIPAL if ROOT in roles else _principal_with(grants)
+            rights = _RolePermissions(grants, principal, self.accounts.state)
+            self._permissions_by_roles[roles] = rights
+        return _CachedUser(record, rights, User(hashed, rights.principal.named(name)))
 
-    def _is_current(self, rights: _Rights, roles: Sequence[bytes]) -> bool:
-        """Whether none of these roles has changed since `rights` were computed."""
+    def _is_current(self, rights: _RolePermissions, roles: Sequence[bytes]) -> bool:
+        """Whether none of `roles` has changed since `rights` was computed from them."""
         if rights.state is not self.accounts.state:
             if not all(map(is_, rights.grants, self._grants_of(roles))):
                 return False
@@ -127,12 +130,14 @@ class Users(Mapping[str, User]):
         return True
 
     def _grants_of(self, roles: Sequence[bytes]) -> Sequence[_Grants]:
-        """The grants of each role; none matter for a user with the role `root`."""
+        """
+        Return the grants of each of `roles`, or none if `root` makes them irrelevant.
+        """
         return [] if ROOT in roles else [self.accounts.roles[role] for role in roles]
 
 
 def _principal_with(grants: Iterable[_Grants]) -> Principal:
-    """The permissions of a user whose roles have these grants."""
+    """Return the permissions of a user whose roles have the given `grants`."""
     read = Ranges()
     write = Ranges()
     for grant in chain.from_iterable(grants):
@@ -152,13 +157,18 @@ def _principal_with(grants: Iterable[_Grants]) -> Principal:
 
 @define(slots=True)
 class Ranges:
-    """Ranges of keys, in the form of a `Principal`."""
+    """
+    Ranges of keys, divided into prefixes and other ranges as a `Principal` needs them.
+    """
 
     prefixes: list[bytes] = field(factory=list)
     others: list[KeyRange] = field(factory=list)
 
     def add(self, keys: KeyRange) -> None:
-        """Add a range."""
+        """
+        Add `keys` as a prefix if it is one and `MAX_PREFIXES` allows, otherwise as a
+        range.
+        """
         if keys == _ALL_KEYS:
             keys = with_prefix(b"")
         if keys == with_prefix(keys.low) and len(self.prefixes) < MAX_PREFIXES:
@@ -169,7 +179,7 @@ class Ranges:
 
 @define(slots=True, eq=False)
 class EnforcedAccounts:
-    """Keeps the rules of a `Guard` equal to the accounts in the store."""
+    """Keeps the access rules of a `Guard` equal to the users and roles in the store."""
 
     _database: Database
     _guard: Guard
@@ -178,29 +188,36 @@ class EnforcedAccounts:
     _users: Users | None = None
 
     def start(self) -> None:
-        """Enforce the accounts from now on."""
+        """Enforce the store's users and roles now, and again whenever they change."""
         self._database.store.accounts_changed = self.update
         self.update()
 
     def update(self) -> None:
-        """The accounts may have changed."""
+        """
+        Give the guard the store's current users, roles and key for signing tokens.
+        """
         accounts, guard = self._database.store.accounts, self._guard
         before, self._state = self._state, accounts.state
         now = self._state
         guard.token_key = now.token_key
+        # An access file takes precedence over the users and roles in the store.
         if guard.has_file:
             return
+        # A member that lags could grant a permission that has been revoked, or not know
+        # yet that authentication is enabled.  So requests must pass a read barrier.
         may_lag = now.is_enabled or not self._has_caught_up
         guard.confirm = self._confirm if may_lag else None
-        is_new = not before.is_enabled or now.revoked > before.revision
-        revokes = now.is_enabled and is_new
+        may_have_lost_access = not before.is_enabled or now.revoked > before.revision
+        revokes = now.is_enabled and may_have_lost_access
         guard.revocations += revokes
         guard.replace(self._access_of(accounts))
         if revokes:
             guard.revoked("users or roles have changed")
 
     def _access_of(self, accounts: AccountTable) -> Access | None:
-        """The rules that the accounts mean; None if they are not enabled."""
+        """
+        Return the access rules of `accounts`, or None if authentication is disabled.
+        """
         if not accounts.state.is_enabled:
             self._users = None
             return None

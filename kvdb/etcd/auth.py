@@ -3,10 +3,12 @@
 
 Rules:
 
-* With an access file, its users can get tokens, and everything else is refused.
+* If there is an access file, its users can get tokens, and all other methods are
+  refused.
 * Users may read their own record, and their roles; all else requires the role `root`
   while accounts are enabled.
-* An unknown name, a wrong password and a user without one get the same response.
+* An unknown name, a wrong password and a user without a password get the same response,
+  so that a client cannot find out which users exist.
 """
 
 from __future__ import annotations
@@ -78,7 +80,7 @@ _RIGHTS: Final = {
 
 _PREFIX: Final = "etcdserverpb.Auth/"
 
-_Made = Steps[Any]
+_Steps = Steps[Any]
 
 
 def _user_delete(request: AuthUserDeleteRequest) -> ChangeAccounts:
@@ -98,7 +100,7 @@ def _revoke_role(request: AuthUserRevokeRoleRequest) -> ChangeAccounts:
 def _role_add(request: AuthRoleAddRequest) -> ChangeAccounts:
     if not request.name:
         raise errors.role_empty()
-    return ChangeAccounts(AccountChange.ADD_ROLE, _checked(request.name))
+    return ChangeAccounts(AccountChange.ADD_ROLE, _encode_new_name(request.name))
 
 
 def _role_delete(request: AuthRoleDeleteRequest) -> ChangeAccounts:
@@ -141,11 +143,18 @@ _CHANGES: Final[dict[str, tuple[Callable[[Any], ChangeAccounts], type[Any]]]] = 
     "RoleGrantPermission": (_grant_keys, AuthRoleGrantPermissionResponse),
     "RoleRevokePermission": (_revoke_keys, AuthRoleRevokePermissionResponse),
 }
-"""The methods that only propose a command, which is made of the request."""
+"""
+The methods of `Auth` that only propose one command.  Each has a function that converts
+the request into the command, and the class of its response.
+"""
 
 
-def _checked(name: str) -> bytes:
-    """@raise EtcdError: a new name is too long."""
+def _encode_new_name(name: str) -> bytes:
+    """
+    Encode the name of a new user or role as UTF-8.
+
+    @raise EtcdError: the name is longer than `MAX_NAME_BYTES`.
+    """
     encoded = name.encode()
     if len(encoded) > MAX_NAME_BYTES:
         text = f"etcdserver: the name has more than {MAX_NAME_BYTES} bytes"
@@ -155,15 +164,15 @@ def _checked(name: str) -> bytes:
 
 @define(slots=True, eq=False)
 class Auth:
-    """See the head of this module."""
+    """etcd's service `Auth`, which manages users and roles and issues tokens."""
 
     backend: Backend
 
     def services(self) -> Services:
-        """Its methods."""
+        """Return the handlers of the service `Auth`, by the full name of the method."""
         changes = {
-            _PREFIX + name: partial(self._request_change, make, response)
-            for name, (make, response) in _CHANGES.items()
+            _PREFIX + name: partial(self._request_change, to_command, response)
+            for name, (to_command, response) in _CHANGES.items()
         }
         return {
             **changes,
@@ -177,8 +186,12 @@ class Auth:
             _PREFIX + "RoleList": self.roles,
         }
 
-    def _guard(self) -> Guard:
-        """@raise EtcdError: users and roles are not those in the store."""
+    def _require_stored_accounts(self) -> Guard:
+        """
+        Return the guard, provided that it takes its users and roles from the store.
+
+        @raise EtcdError: the member has no guard, or uses an access file.
+        """
         guard = self.backend.permissions.guard
         if guard is None:
             raise errors.auth_not_enabled()
@@ -191,30 +204,32 @@ class Auth:
     @inlineCallbacks
     def _request_change(
         self,
-        make: Callable[[Any], ChangeAccounts],
+        to_command: Callable[[Any], ChangeAccounts],
         response: type[Any],
         request: Any,
         caller: Caller,
-    ) -> _Made:
-        self._guard()
-        command = make(request)
+    ) -> _Steps:
+        self._require_stored_accounts()
+        command = to_command(request)
         if command.kind is AccountChange.GRANT_KEYS and command.grant is not None:
             self.backend.check_range(command.grant.keys)
         yield self.backend.linearize(caller, [ADMIN])
         yield from self._propose(command)
         return response(header=self.backend.header())
 
-    def _propose(self, command: ChangeAccounts) -> _Made:
+    def _propose(self, command: ChangeAccounts) -> _Steps:
         outcome = yield self.backend.database.write(command)
         check_outcome(outcome)
 
     @inlineCallbacks
-    def add_user(self, request: AuthUserAddRequest, caller: Caller) -> _Made:
-        """Add a user."""
-        guard = self._guard()
+    def add_user(self, request: AuthUserAddRequest, caller: Caller) -> _Steps:
+        """
+        Serve `UserAdd`: create a user, with a password unless the request says not to.
+        """
+        guard = self._require_stored_accounts()
         if not request.name:
             raise errors.user_empty()
-        name, secret = _checked(request.name), b""
+        name, secret = _encode_new_name(request.name), b""
         yield self.backend.linearize(caller, [ADMIN])
         if not request.options.no_password:
             secret = yield from self._hash(guard, request)
@@ -225,9 +240,12 @@ class Auth:
     @inlineCallbacks
     def change_password(
         self, request: AuthUserChangePasswordRequest, caller: Caller
-    ) -> _Made:
-        """Change a user's password; one that was added without keeps none."""
-        guard = self._guard()
+    ) -> _Steps:
+        """
+        Serve `UserChangePassword`.  A user that was created without a password stays
+        without one.
+        """
+        guard = self._require_stored_accounts()
         yield self.backend.linearize(caller, [ADMIN])
         secret = yield from self._hash(guard, request)
         name = request.name.encode()
@@ -238,8 +256,8 @@ class Auth:
     @staticmethod
     def _hash(
         guard: Guard, request: AuthUserAddRequest | AuthUserChangePasswordRequest
-    ) -> _Made:
-        """The hash of the password in a request."""
+    ) -> _Steps:
+        """Hash the password in `request`, and return the hash as the store keeps it."""
         if request.hashedPassword and not request.password:
             text = "etcdserver: hashed passwords are not supported"
             raise EtcdError(Code.INVALID_ARGUMENT, text)
@@ -256,10 +274,12 @@ class Auth:
     # Tokens.
 
     @inlineCallbacks
-    def authenticate(self, request: AuthenticateRequest, caller: Caller) -> _Made:
-        """Exchange a name and a password for a token."""
+    def authenticate(self, request: AuthenticateRequest, caller: Caller) -> _Steps:
+        """Serve `Authenticate`: exchange a user's name and password for a token."""
         guard = self.backend.permissions.guard
-        yield self.backend.barrier()  # whatever credentials the caller still sends
+        # The caller's credentials are not checked here: a client that logs in again may
+        # still send the token that is no longer valid.
+        yield self.backend.barrier()
         if guard is None or guard.access is None:
             raise errors.auth_not_enabled()
         try:
@@ -268,39 +288,45 @@ class Auth:
             raise limit_errors.exhausted(error.limit, str(error)) from error
         except AccessDenied as error:
             raise errors.authentication_failed() from error
+        # The first login creates the key that signs tokens.  The key goes through the
+        # log, so that every member accepts the tokens of the others.
         while not guard.token_key:
             key = guard.entropy(TOKEN_KEY_BYTES)
             command = ChangeAccounts(AccountChange.SET_TOKEN_KEY, secret=key)
             yield from self._propose(command)
         try:
             token = guard.token_of(request.name)
-        except KeyError as error:  # deleted meanwhile
+        except KeyError as error:  # The user was deleted during the login.
             raise errors.authentication_failed() from error
         return AuthenticateResponse(header=self.backend.header(), token=token)
 
     # Reading.
 
     @inlineCallbacks
-    def _read(self, caller: Caller, **allowed: str) -> _Made:
+    def _read_accounts(self, caller: Caller, **allowed: str) -> _Steps:
         """
-        The accounts.
+        Return the table of users and roles after a read barrier.
 
-        @param allowed: the `user` or the `role` to read, which may be the caller's own.
-        @raise EtcdError: the caller may not read that.
+        @param allowed: the `user` or the `role` to read.  Callers may read their own
+            user and their own roles without being an administrator.
+        @raise EtcdError: the caller lacks the permission.
         """
-        guard = self._guard()
+        guard = self._require_stored_accounts()
         yield self.backend.linearize(caller, [])
         accounts = self.backend.database.store.accounts
         principal = yield self.backend.permissions.identify(guard, caller)
         name = principal.name
-        if name is None or not _owns(accounts, name, **allowed):
+        if name is None or not _is_own_account(accounts, name, **allowed):
             check_all(principal, [ADMIN])
         return accounts
 
     @inlineCallbacks
-    def status(self, request: AuthStatusRequest, caller: Caller) -> _Made:
-        """Whether access is restricted; anybody may ask, as in etcd 3.7."""
-        self._guard()
+    def status(self, request: AuthStatusRequest, caller: Caller) -> _Steps:
+        """
+        Serve `AuthStatus`: report whether authentication is enabled.  Any client may
+        ask, as in etcd 3.7.
+        """
+        self._require_stored_accounts()
         yield self.backend.barrier()
         accounts = self.backend.database.store.accounts
         return AuthStatusResponse(
@@ -310,9 +336,9 @@ class Auth:
         )
 
     @inlineCallbacks
-    def user(self, request: AuthUserGetRequest, caller: Caller) -> _Made:
-        """A user's roles."""
-        accounts = yield self._read(caller, user=request.name)
+    def user(self, request: AuthUserGetRequest, caller: Caller) -> _Steps:
+        """Serve `UserGet`: return the names of a user's roles."""
+        accounts = yield self._read_accounts(caller, user=request.name)
         user = accounts.users.get(request.name.encode())
         if user is None:
             raise errors.user_not_found()
@@ -320,16 +346,16 @@ class Auth:
         return AuthUserGetResponse(header=self.backend.header(), roles=roles)
 
     @inlineCallbacks
-    def users(self, request: AuthUserListRequest, caller: Caller) -> _Made:
-        """The names of all users."""
-        accounts = yield self._read(caller)
+    def users(self, request: AuthUserListRequest, caller: Caller) -> _Steps:
+        """Serve `UserList`: return the names of all users, sorted."""
+        accounts = yield self._read_accounts(caller)
         users = [name.decode() for name in sorted(accounts.users)]
         return AuthUserListResponse(header=self.backend.header(), users=users)
 
     @inlineCallbacks
-    def role(self, request: AuthRoleGetRequest, caller: Caller) -> _Made:
-        """A role's rights."""
-        accounts = yield self._read(caller, role=request.role)
+    def role(self, request: AuthRoleGetRequest, caller: Caller) -> _Steps:
+        """Serve `RoleGet`: return the ranges of keys that a role may read or write."""
+        accounts = yield self._read_accounts(caller, role=request.role)
         grants = accounts.roles.get(request.role.encode())
         if grants is None:
             raise errors.role_not_found()
@@ -344,24 +370,24 @@ class Auth:
         return AuthRoleGetResponse(header=self.backend.header(), perm=perm)
 
     @inlineCallbacks
-    def roles(self, request: AuthRoleListRequest, caller: Caller) -> _Made:
-        """The names of all roles."""
-        accounts = yield self._read(caller)
+    def roles(self, request: AuthRoleListRequest, caller: Caller) -> _Steps:
+        """Serve `RoleList`: return the names of all roles, sorted."""
+        accounts = yield self._read_accounts(caller)
         roles = [name.decode() for name in sorted(accounts.roles)]
         return AuthRoleListResponse(header=self.backend.header(), roles=roles)
 
 
-def _owns(
+def _is_own_account(
     accounts: AccountTable, name: str, user: str | None = None, role: str | None = None
 ) -> bool:
-    """Whether `user` is the user `name`, or has the role `role`."""
+    """Whether the user called `name` is `user`, or has been granted `role`."""
     record = accounts.users.get(name.encode())
     has_role = role is not None and record is not None and role.encode() in record.roles
     return name == user or has_role
 
 
 def _range_end(keys: KeyRange) -> bytes:
-    """The inverse of `range_of`."""
+    """Return the `range_end` with which etcd's API describes the range `keys`."""
     if keys.is_one_key:
         return b""
     return b"\0" if keys.high is None else keys.high

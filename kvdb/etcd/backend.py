@@ -24,27 +24,34 @@ from kvdb.queries.lease_rights import may_use
 from kvdb.queries.range_query import SortMemory
 
 MAX_REQUEST_BYTES: Final = 3 << 19
-"""Keys and values in one request: the default of `--max-request-bytes`, as in etcd."""
+"""
+Bytes of keys and values that one request may hold: the default of
+`--max-request-bytes`, which is also etcd's.
+"""
 
 DEFAULT_MAX_KEY_BYTES: Final = 4096
-"""The longest new key, by default."""
+"""The default limit on the length of a key that is written, in bytes."""
 
 LEASE_BITS: Final = 64
 
 LEASE_SLICE: Final = 1000
-"""Leases or their keys that are read in one turn."""
+"""The number of leases, or of keys of one lease, that are read in one turn."""
 
-_SHOWN: Final = 1 << 63
+_TOP_BIT: Final = 1 << 63
+"""The bit that is set in every member id that clients of etcd see."""
 
 
 @define(slots=True, eq=False)
 class Backend:
     """
+    The database, limits and permission checks that all services of etcd's API share.
+
     @ivar turns: shares the reactor's time between long reads.
-    @ivar max_request_bytes: keys and values in one request.
-    @ivar max_key_bytes: the longest new key: HTTP clients can neither read a longer one
-        nor list the keys from it on.
-    @ivar sorting: memory that ranges in another order than that of the keys share.
+    @ivar max_request_bytes: the limit on the bytes of keys and values in one request.
+    @ivar max_key_bytes: the limit on the length of a key that is written.  HTTP clients
+        could neither read a longer key nor continue a list from it.
+    @ivar sorting: the memory shared by range reads that are not sorted by key.
+    @ivar _encoded: the term, revision and result of the last `encoded_header`.
     """
 
     database: Database
@@ -59,7 +66,9 @@ class Backend:
     _encoded_rotation: int = 0
 
     def header(self, revision: int | None = None) -> ResponseHeader:
-        """The header of a response, by default with the newest revision."""
+        """
+        Build the header of a response, with `revision` or else the newest revision.
+        """
         at = self.database.position()
         return ResponseHeader(
             cluster_id=at.cluster_id,
@@ -69,14 +78,19 @@ class Backend:
         )
 
     def encoded_header(self, revision: int) -> bytes:
-        """A serialized response with nothing but its header."""
+        """
+        Return a serialized response that has only a header with `revision`.  The last
+        result is cached, since consecutive responses often have the same header.
+        """
         term = self.database.term()
         rotation = self.database.store.id_rotation
         if rotation != self._encoded_rotation:
-            # The founders of a cluster settle the form of its ids within a term.
+            # The founding members agree on the rotation of member ids without a change
+            # of term, so the cached header would keep the old id.
             self._encoded_rotation, self._encoded = rotation, (-1, -1, b"")
         if self._encoded[:2] != (term, revision):
-            # A member that joins learns its cluster within a term.
+            # A member that joins learns its cluster's id without a change of term, so a
+            # header that lacks the id must not be reused.
             if term != self._encoded[0] or not self._header.cluster_id:
                 self._header = self.header()
             self._header.revision = revision
@@ -88,28 +102,43 @@ class Backend:
         return self._encoded[2]
 
     def shown_id(self, node_id: int) -> int:
-        """A member's id as clients of etcd see it."""
+        """Convert kvdb's id of a member into the id that clients of etcd see."""
         return shown_id(node_id, self.database.store.id_rotation)
 
     def node_of(self, member_id: int) -> int:
-        """The member that a client means, also by its own id."""
+        """
+        Convert a member id from a request into kvdb's id of the member.  The client may
+        give either the id that etcd's API shows or kvdb's own.
+        """
         shown = {self.shown_id(node): node for node in self.database.members()}
-        return shown.get(member_id, member_id & ~_SHOWN)
+        return shown.get(member_id, member_id & ~_TOP_BIT)
 
     def check_key(self, key: bytes) -> None:
-        """@raise EtcdError: a new key is too long."""
+        """
+        Validate the length of a key that is to be written.
+
+        @raise EtcdError: `key` is longer than `max_key_bytes`.
+        """
         if len(key) > self.max_key_bytes:
             raise errors.key_too_long(len(key), self.max_key_bytes)
 
     def check_range(self, keys: KeyRange) -> None:
-        """@raise EtcdError: a range that is to be stored has a key that is too long."""
+        """
+        Validate the bounds of a range that is to be stored in a role's permission.
+
+        @raise EtcdError: a bound is longer than `max_key_bytes`.
+        """
         self.check_key(keys.low)
         if keys.high is not None:
-            # That of one key ends with it and a zero byte.
+            # The range of a single key ends at that key plus a zero byte.  Counting
+            # that byte would refuse a key of exactly the maximum length.
             self.check_key(keys.high.removesuffix(b"\0"))
 
     def barrier(self) -> Deferred[Any]:
-        """Fires once a local read is linearizable, that of the accounts too."""
+        """
+        Start a read barrier.  The Deferred fires once reading keys, users and roles
+        from this member's store is linearizable.
+        """
         guard = self.permissions.guard
         confirm = None if guard is None else guard.confirm
         return (confirm or self.database.read_barrier)()
@@ -118,9 +147,10 @@ class Backend:
         self, caller: Caller, needs: Sequence[Need], *leases: int
     ) -> Deferred[Any]:
         """
-        Wait until a local read is linearizable, then check rights.
+        Wait for a read barrier, then check that `caller` has the permissions `needs`.
 
-        @param leases: those that the call uses, signed or not; 0 is none.
+        @param leases: the ids, signed or unsigned, of leases that the caller must be
+            allowed to use.  An id of 0 means no lease.
         """
         barrier = self.barrier()
         if self.permissions.guard is not None:
@@ -133,8 +163,8 @@ class Backend:
         self, caller: Caller, needs: Sequence[Need]
     ) -> Deferred[None] | None:
         """
-        Check that this member may answer from its store without a barrier, and that the
-        caller has these rights.
+        Check that this member may serve a stale read, and that `caller` has the
+        permissions `needs`.
 
         @raise Unavailable: this member's data must not be shown now.
         """
@@ -149,15 +179,16 @@ class Backend:
         serializable: bool = False,
     ) -> Any:
         """
-        The same for a response that `respond` makes; cheaper if all clients may do
-        everything.
+        Serve a read: pass a read barrier, check the permissions that `needs` returns,
+        and build the response with `respond`.  If access is unrestricted, the result is
+        a `Pending`, which is cheaper than a Deferred.
 
-        @param serializable: check only: the response may be made from old data.
+        @param serializable: whether to skip the barrier, which allows a stale read.
         """
         permissions = self.permissions
 
         def allowed(_: object) -> Any:
-            # By the rules that there are after the barrier.
+            # Ask again: authentication may have been enabled during the barrier.
             if permissions.is_open:
                 return respond(None)
             checked = permissions.check_here(caller, needs())
@@ -181,7 +212,11 @@ class Backend:
 
     @inlineCallbacks
     def keys_of_lease(self, lease: int, caller: Caller) -> Steps[list[bytes]]:
-        """The keys attached to a lease, if the caller may read them all."""
+        """
+        Return the keys attached to `lease`, reading them in slices.
+
+        @raise EtcdError: `caller` may not read one of the keys.
+        """
         keys: list[bytes] = []
         after = b""
         while True:
@@ -197,8 +232,10 @@ class Backend:
 
 def range_of(key: bytes, range_end: bytes) -> KeyRange:
     """
-    The keys that a request means: one, if `range_end` is empty; all from `key` on, if
-    it is a zero byte; else those before it.
+    Convert the `key` and `range_end` of an etcd request into a range of keys.
+
+    An empty `range_end` selects `key` alone, and a zero byte selects all keys from
+    `key` on.  Any other value is the exclusive end of the range.
     """
     if not range_end:
         return one_key(key)
@@ -207,17 +244,20 @@ def range_of(key: bytes, range_end: bytes) -> KeyRange:
 
 def shown_id(node_id: int, rotation: int) -> int:
     """
-    With 16 hexadecimal digits, since scripts look for that in what `etcdctl` prints;
-    rotated to the left, since jq and JavaScript keep the first 53 bits of a number.
+    Convert kvdb's id of a member into the id that clients of etcd see.
+
+    The top bit is set, because scripts expect 16 hexadecimal digits in what `etcdctl`
+    prints.  The id is rotated left by `rotation` bits, because jq and JavaScript keep
+    only the first 53 bits of a number, and members must differ in those.
     """
-    return (node_id << rotation | node_id >> 63 - rotation) % _SHOWN | _SHOWN
+    return (node_id << rotation | node_id >> 63 - rotation) % _TOP_BIT | _TOP_BIT
 
 
 def signed(lease_id: int) -> int:
-    """A lease id as clients of etcd see it: a signed number."""
+    """Convert a lease id from the store's unsigned form to etcd's signed 64 bits."""
     return lease_id - (lease_id >> LEASE_BITS - 1 << LEASE_BITS)
 
 
 def unsigned(lease_id: int) -> int:
-    """A lease id as the store has it."""
+    """Convert a lease id from etcd's signed 64 bits to the store's unsigned form."""
     return lease_id % (1 << LEASE_BITS)

@@ -1,5 +1,5 @@
 """
-Calls: the interface between the services of etcd's API and what carries them.
+Calls: the interface between the services of etcd's API and their transports.
 
 A service is one function for each method.  Neither it nor the transport (`rpc` for
 gRPC, `gateway` for JSON) knows the other::
@@ -12,8 +12,8 @@ Rules:
 
 * A service raises an `EtcdError`, or a `DatabaseError`, which the transport maps
   (`kvdb.etcd.errors.error_of`).  Anything else is an internal error.
-* `Requests.received` and `half_closed` may raise the same, which ends the call.  The
-  other methods of `Requests` may not raise.
+* `Requests.received` and `half_closed` may raise these errors too, which ends the call.
+  The other methods of `Requests` may not raise.
 * What is sent after the end of a call is ignored.
 """
 
@@ -30,20 +30,23 @@ from kvdb.database import Completion
 from kvdb.etcd.errors import EtcdError
 
 UNREAD_SECONDS: Final = 60.0
-"""How long the client of a long response may read nothing: the engine keeps old files
-meanwhile."""
+"""
+Seconds for which a client may read nothing of a long response before its call is
+aborted.  An unfinished response keeps the storage engine from deleting old files.
+"""
 
 
-@define(slots=True, eq=False)  # not frozen: that doubles the cost of a call's begin
+# The class is not frozen, because that would double the cost of starting a call.
+@define(slots=True, eq=False)
 class Caller:
     """
-    Who calls, and under which conditions.  Constant.
+    The client of one call, with its credentials and deadline.  Never modified.
 
-    @ivar metadata: gRPC's metadata or the HTTP headers, by lower-case name; `token`,
-        `hasleader` and `authorization` are among them.
+    @ivar metadata: gRPC's metadata or the HTTP headers, by lower-case name, such as
+        `token`, `hasleader` and `authorization`.
     @ivar address: the client's IP address.
     @ivar certificate_name: the common name in the client's certificate, if it has one.
-    @ivar deadline: when the call ends without a response, in seconds of the clock.
+    @ivar deadline: the time, in seconds of the clock, at which the call is ended.
     """
 
     metadata: Mapping[str, str] = field(repr=False)  # some are secret
@@ -53,7 +56,10 @@ class Caller:
 
     @property
     def requires_leader(self) -> bool:
-        """Whether the call is to fail without a leader: `kvdb.etcd.required_leader`."""
+        """
+        Whether the client wants the call to fail if this member knows no leader (see
+        `kvdb.etcd.required_leader`).
+        """
         return self.metadata.get("hasleader") == "true"
 
 
@@ -62,10 +68,10 @@ class LongResponse:
     """
     A response that is too long to be held in memory.
 
-    @ivar length: of the serialized message, in bytes; less than 4 GiB.
-    @ivar pieces: the serialized message.  Each piece is made in about a millisecond,
-        once the client has room, and is a message by itself, with some of the fields;
-        the elements of a repeated field are in consecutive pieces.
+    @ivar length: the length of the serialized message, in bytes; less than 4 GiB.
+    @ivar pieces: the serialized message.  Each piece is produced in about a
+        millisecond, once the client can receive more, and is a message by itself, with
+        some of the fields; the elements of a repeated field are in consecutive pieces.
     @ivar close: releases what the pieces are made from; always called once, also if not
         all pieces were taken.
     """
@@ -76,25 +82,27 @@ class LongResponse:
 
 
 UnaryResponse: TypeAlias = Message | bytes | LongResponse
-"""A response; bytes are a serialized message."""
+"""The response of a unary method: a message, a serialized one, or one in pieces."""
 
 
 @define(slots=True, eq=False)
 class Pending:
     """
-    A response that waits for one outcome of the database.
+    A response that waits for one result from the database, without a Deferred.
 
-    Most calls are of this kind, and a Deferred costs as much as the rest of them.
+    Most calls wait in this way, and a Deferred would cost as much CPU time as the rest
+    of such a call.
 
-    @ivar ask: asks the database; called once.
-    @ivar respond: makes the response from the outcome, or raises.
+    @ivar ask: starts the database operation, which reports to the given completion.  It
+        is called once.
+    @ivar respond: builds the response from the operation's result, or raises.
     """
 
     ask: Callable[[Completion[Any]], None]
     respond: Callable[[Any], UnaryResponse | Deferred[Any]]
 
     def as_deferred(self) -> Deferred[Any]:
-        """The same as a Deferred."""
+        """Start the database operation, and return a Deferred of the response."""
         done: Deferred[Any] = Deferred()
         self.ask(done)
         return done.addCallback(self.respond)
@@ -102,15 +110,15 @@ class Pending:
 
 Unary: TypeAlias = Callable[[Any, Caller], UnaryResponse | Pending | Deferred[Any]]
 """
-A method with one request and one response: a `UnaryResponse`, or a Deferred of one, or
-what waits for it.
+The handler of a method with one request and one response.  It returns a
+`UnaryResponse`, a `Pending`, or a Deferred of a `UnaryResponse`.
 
 The Deferred is cancelled when the client cancels the call or its deadline passes.
 """
 
 
 def call_unary(service: Unary, request: Any, caller: Caller) -> Deferred[Any]:
-    """Call a method; the Deferred fires with its `UnaryResponse`."""
+    """Call the handler of a unary method, and return a Deferred of its response."""
     response: Deferred[Any] = maybeDeferred(service, request, caller)
     return response.addCallback(
         lambda one: one.as_deferred() if isinstance(one, Pending) else one
@@ -118,14 +126,18 @@ def call_unary(service: Unary, request: Any, caller: Caller) -> Deferred[Any]:
 
 
 class Responses(Protocol):
-    """Takes the responses of a streaming method."""
+    """
+    The transport's side of a streaming call, to which the service sends responses.
+    """
 
     @property
     def is_full(self) -> bool:
-        """Whether the client reads too slowly: what is sent now is held in memory."""
+        """
+        Whether the client reads too slowly, so further responses pile up in memory.
+        """
 
     def send(self, message: Message | bytes) -> None:
-        """Send a response; bytes are a serialized message."""
+        """Send one response to the client, as a message or already serialized."""
 
     def finish(self) -> None:
         """End the call with success."""
@@ -135,33 +147,34 @@ class Responses(Protocol):
 
 
 class Requests(Protocol):
-    """Takes the requests of a streaming method."""
+    """The service's side of a streaming call, which receives the client's requests."""
 
     def received(self, message: Any) -> None:
-        """The next request."""
+        """Handle the next request that the client has sent on the stream."""
 
     def half_closed(self) -> None:
         """
-        There are no more requests.  The call goes on until the service ends it: watches
-        of JSON clients are in this state from the beginning.
+        Handle the end of the client's requests.  The call goes on until the service
+        ends it; watches of JSON clients are half-closed from the beginning.
         """
 
     def stopped(self) -> None:
-        """The call has ended, for whatever reason.  Called once."""
+        """Release what the call holds.  Called once, however the call has ended."""
 
     def pause(self) -> None:
-        """`Responses.is_full` has become true."""
+        """Stop sending responses, because `Responses.is_full` has become true."""
 
     def resume(self) -> None:
-        """`Responses.is_full` has become false."""
+        """Continue to send responses, because `Responses.is_full` has become false."""
 
 
 Streaming: TypeAlias = Callable[[Responses, Caller], Requests]
 """
-Begins a call of a method with several requests or responses.
+The handler that starts a call of a method with several requests or responses.
 
-A single request comes through `Requests.received` too, followed by `half_closed`.
+If the method takes a single request, that request also arrives through
+`Requests.received`, followed by `half_closed`.
 """
 
 Services: TypeAlias = Mapping[str, Unary | Streaming]
-"""Functions by the name of their method, as in `kvdb.etcd.messages.METHODS`."""
+"""The handlers of etcd's API by method name, such as `etcdserverpb.KV/Range`."""

@@ -2,7 +2,7 @@
 `etcdserverpb.Cluster`: the members.
 
 A member that is added begins as a learner, whatever the request says, and becomes a
-voter by itself once it has caught up.  So a promotion only tells whether that has
+voter by itself once it has caught up.  So a promotion only reports whether that has
 happened.
 """
 
@@ -39,9 +39,10 @@ from kvdb.store.peer_urls import read_url, url_problem
 
 def url_of(urls: Sequence[str]) -> str:
     """
-    The peer URL in a request; members have one.
+    Return the peer URL of a request, without a trailing slash. etcd's API allows
+    several, but a member of kvdb has exactly one.
 
-    @raise EtcdError: it is invalid, or there are several.
+    @raise EtcdError: `urls` is not exactly one valid URL.
     """
     if len(urls) != 1 or url_problem(urls[0]) is not None:
         raise errors.bad_member_urls()
@@ -50,12 +51,14 @@ def url_of(urls: Sequence[str]) -> str:
 
 @define(slots=True, eq=False)
 class Cluster:
-    """See the head of this module."""
+    """etcd's service `Cluster`, which lists, adds, updates and removes members."""
 
     backend: Backend
 
     def services(self) -> Services:
-        """Its methods."""
+        """
+        Return the handlers of the service `Cluster`, by the full name of the method.
+        """
         prefix = "etcdserverpb.Cluster/"
         return {
             prefix + "MemberAdd": self.add,
@@ -66,10 +69,11 @@ class Cluster:
         }
 
     def _header(self) -> ResponseHeader:
-        return self.backend.header(0)  # these responses have no revision
+        # As in etcd, the responses of this service have no revision.
+        return self.backend.header(0)
 
     def _member(self, member: commands.Member) -> Member:
-        """A member as clients see it."""
+        """Convert the store's record of a member into etcd's message `Member`."""
         return Member(
             ID=self.backend.shown_id(member.id),
             name=member.name,
@@ -85,7 +89,9 @@ class Cluster:
     def list(
         self, request: MemberListRequest, caller: Caller
     ) -> Steps[MemberListResponse]:
-        """All members."""
+        """
+        Serve `MemberList`, as a stale read unless the request sets `linearizable`.
+        """
         if request.linearizable:
             yield self.backend.linearize(caller, [ANY_ROLE])
         else:
@@ -96,14 +102,15 @@ class Cluster:
     def add(
         self, request: MemberAddRequest, caller: Caller
     ) -> Steps[MemberAddResponse]:
-        """Add a member, under the next id."""
+        """Serve `MemberAdd`: add a learner under the next unused member id."""
         url = url_of(request.peerURLs)
         yield self.backend.linearize(caller, [ADMIN])
         database = self.backend.database
         if request.isLearner and any(
             one.learner for one in database.members().values()
         ):
-            # It becomes a voter by itself; then the next one can be added.
+            # etcd allows one learner by default.  The present learner becomes a voter
+            # by itself, and then the client can add the next one.
             raise errors.too_many_learners()
         while True:
             self._check_url(url, 0)
@@ -122,7 +129,11 @@ class Cluster:
         )
 
     def _check_url(self, url: str, node_id: int) -> None:
-        """@raise EtcdError: a member other than `node_id` has the URL."""
+        """
+        Check that the peer URL `url` is free for the member `node_id`.
+
+        @raise EtcdError: another member has the same address.
+        """
         for member in self.backend.database.members().values():
             if member.id != node_id and read_url(member.url)[1:] == read_url(url)[1:]:
                 raise errors.peer_url_exists()
@@ -131,7 +142,7 @@ class Cluster:
     def remove(
         self, request: MemberRemoveRequest, caller: Caller
     ) -> Steps[MemberRemoveResponse]:
-        """Remove a member."""
+        """Serve `MemberRemove`: remove a member, and return the remaining ones."""
         yield self.backend.linearize(caller, [ADMIN])
         yield self.backend.database.remove_member(self.backend.node_of(request.ID))
         return MemberRemoveResponse(header=self._header(), members=self._members())
@@ -140,7 +151,7 @@ class Cluster:
     def update(
         self, request: MemberUpdateRequest, caller: Caller
     ) -> Steps[MemberUpdateResponse]:
-        """Change the peer URL of a member, which uses it from its next start."""
+        """Serve `MemberUpdate`: change a member's peer URL, from its next start on."""
         url = url_of(request.peerURLs)
         yield self.backend.linearize(caller, [ADMIN])
         node_id = self.backend.node_of(request.ID)
@@ -154,7 +165,10 @@ class Cluster:
     def promote(
         self, request: MemberPromoteRequest, caller: Caller
     ) -> Steps[MemberPromoteResponse]:
-        """Whether a learner has become a voter."""
+        """
+        Serve `MemberPromote`, which changes nothing: learners become voters by
+        themselves.  The call succeeds if the given learner has become one.
+        """
         yield self.backend.linearize(caller, [ADMIN])
         database = self.backend.database
         node_id = self.backend.node_of(request.ID)

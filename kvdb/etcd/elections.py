@@ -53,12 +53,12 @@ def _needs(queue: Queue) -> list[Need]:
 
 @define(slots=True, eq=False)
 class Elections:
-    """See the head of this module."""
+    """etcd's service `Election`, with which clients elect a leader among themselves."""
 
     backend: Backend
 
     def services(self) -> Services:
-        """Its methods."""
+        """Return the handlers of the service `Election`, by the full method name."""
         prefix = "v3electionpb.Election/"
         return {
             prefix + "Campaign": self.campaign,
@@ -72,12 +72,14 @@ class Elections:
     def campaign(
         self, request: CampaignRequest, caller: Caller
     ) -> Steps[CampaignResponse]:
-        """Wait until the client leads."""
+        """Serve `Campaign`: enter the client in an election, and wait until it wins."""
         queue = Queue(self.backend, request.name)
         yield self.backend.linearize(caller, _needs(queue), request.lease)
         place = yield queue.join(request.lease, request.value)
-        if place.value != request.value:  # an earlier call has created the key
-            yield self._set(place.key, place.created, place.lease, request.value)
+        # If an earlier call with this lease has created the key, the client keeps its
+        # place in the queue, and only the value is replaced.
+        if place.value != request.value:
+            yield self._set_value(place.key, place.created, place.lease, request.value)
         yield queue.wait(place, caller)
         leader = LeaderKey(
             name=request.name, key=place.key, rev=place.created, lease=place.lease
@@ -86,9 +88,17 @@ class Elections:
             header=self.backend.header(place.revision), leader=leader
         )
 
-    def _set(self, key: bytes, created: int, lease: int, value: bytes) -> Deferred[Any]:
-        """@raise EtcdError: the key is another contender's, or gone."""
-        put = PutKey(key, value, unsigned(lease) or None)  # else it would lead for ever
+    def _set_value(
+        self, key: bytes, created: int, lease: int, value: bytes
+    ) -> Deferred[Any]:
+        """
+        Set the value of a contender's `key`, if its create revision is still `created`.
+
+        @raise EtcdError: the key has been deleted, or deleted and created again.
+        """
+        # If the request names no lease, the key keeps the one it has.  Without a lease
+        # the key would never expire, and a dead client would lead for ever.
+        put = PutKey(key, value, unsigned(lease) or None)
         command = Transaction((created_at(key, created),), (put,))
         done: Deferred[Any] = self.backend.database.write(command)
         return done.addCallback(_check_held)
@@ -97,17 +107,19 @@ class Elections:
     def proclaim(
         self, request: ProclaimRequest, caller: Caller
     ) -> Steps[ProclaimResponse]:
-        """Change the leader's value."""
+        """Serve `Proclaim`: change the value that an election's leader publishes."""
         leader = _check_leader(request)
         yield self.backend.linearize(
             caller, [writes(one_key(leader.key))], leader.lease
         )
-        outcome = yield self._set(leader.key, leader.rev, leader.lease, request.value)
+        outcome = yield self._set_value(
+            leader.key, leader.rev, leader.lease, request.value
+        )
         return ProclaimResponse(header=self.backend.header(outcome.revision))
 
     @inlineCallbacks
     def leader(self, request: LeaderRequest, caller: Caller) -> Steps[LeaderResponse]:
-        """The leader's key and value."""
+        """Serve `Leader`: return the key and value of an election's current leader."""
         queue = Queue(self.backend, request.name)
         yield self.backend.linearize(caller, [reads(queue.keys)])
         found = yield queue.oldest()
@@ -117,7 +129,7 @@ class Elections:
 
     @inlineCallbacks
     def resign(self, request: ResignRequest, caller: Caller) -> Steps[ResignResponse]:
-        """Stop leading."""
+        """Serve `Resign`: delete the leader's key, so that the next contender leads."""
         leader = _check_leader(request)
         yield self.backend.linearize(caller, [writes(one_key(leader.key))])
         queue = Queue(self.backend, leader.name)
@@ -125,7 +137,9 @@ class Elections:
         return ResignResponse(header=self.backend.header(outcome.revision))
 
     def observe(self, responses: Responses, caller: Caller) -> Observer:
-        """Send the leader, and each later one, and their changes of value."""
+        """
+        Serve `Observe`: stream an election's leader whenever it or its value changes.
+        """
         return Observer(self.backend, responses, caller)
 
 
@@ -139,9 +153,11 @@ def _check_held(outcome: Outcome) -> Outcome:
 @define(slots=True, eq=False)
 class Observer:
     """
-    The `Requests` of one call, and a `WatchListener` for the keys of an election.
+    One call of `Observe`: the call's `Requests`, and the `WatchListener` for the keys
+    of the election.
 
-    A client that does not read gets only the leader at the time when it reads again.
+    A client that stops reading misses the leaders in between, and gets the current one
+    when it reads again.
     """
 
     _backend: Backend
@@ -149,9 +165,9 @@ class Observer:
     _caller: Caller
     _queue: Queue = field(init=False)
     _watch: Watch | None = None
-    _told: int = 0  # mod revision of what was sent last
-    _looking: bool = False
-    _look_again: bool = False
+    _sent_mod_revision: int = 0
+    _is_reading_leader: bool = False
+    _must_read_again: bool = False
     _has_ended: bool = False
 
     def received(self, message: LeaderRequest) -> None:
@@ -164,31 +180,35 @@ class Observer:
             selection = self._backend.permissions.selection(
                 self._caller, self._queue.keys
             )
+            # Like a watch, the call outlasts an outage.  If the client requires a
+            # leader, `kvdb.etcd.required_leader` ends the call.
             selection = evolve(selection, ends_in_outage=False)
             self._watch = self._backend.database.watch(selection, None, self)
-            self._look()
+            self._read_leader()
 
-    def _look(self) -> None:
-        """Find the leader, and send it if it is new."""
-        if self._looking or self._responses.is_full:
-            self._look_again = True
+    def _read_leader(self) -> None:
+        """Read the election's leader, and send it unless the client already has it."""
+        # Changes are merged into one later read, so that neither reads nor unsent
+        # responses pile up.
+        if self._is_reading_leader or self._responses.is_full:
+            self._must_read_again = True
             return
-        self._looking, self._look_again = True, False
-        self._queue.oldest().addCallback(self._found).addErrback(self._fail)
+        self._is_reading_leader, self._must_read_again = True, False
+        self._queue.oldest().addCallback(self._send_if_changed).addErrback(self._fail)
 
-    def _found(self, found: Any) -> None:
-        self._looking = False
+    def _send_if_changed(self, found: Any) -> None:
+        self._is_reading_leader = False
         if self._has_ended:
             return
         if found is not None:
             kv = key_value(found)
-            if kv.mod_revision != self._told:
-                self._told = kv.mod_revision
+            if kv.mod_revision != self._sent_mod_revision:
+                self._sent_mod_revision = kv.mod_revision
                 self._responses.send(
                     LeaderResponse(header=self._backend.header(), kv=kv)
                 )
-        if self._look_again:
-            self._look()
+        if self._must_read_again:
+            self._read_leader()
 
     def _fail(self, failure: Failure) -> None:
         self._responses.fail(error_of(failure))
@@ -203,13 +223,13 @@ class Observer:
     def pause(self) -> None: ...
 
     def resume(self) -> None:
-        if self._look_again:
-            self._look()
+        if self._must_read_again:
+            self._read_leader()
 
     # WatchListener.
 
     def changed(self, changes: Sequence[Change]) -> None:
-        self._look()
+        self._read_leader()
 
     def progress(self, revision: int) -> None: ...
 

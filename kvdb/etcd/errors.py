@@ -65,17 +65,17 @@ class Code(IntEnum):
 
     @property
     def go_name(self) -> str:
-        """As Go's gRPC library writes it."""
+        """The status code's name as Go's gRPC library spells it, such as `NotFound`."""
         name = self.name.replace("CANCELLED", "CANCELED")
         return name.title().replace("_", "") if self else name
 
 
 class EtcdError(Exception):
     """
-    The call has failed.
+    The error with which a call of etcd's API fails.
 
-    @ivar code: one of `Code`.
-    @ivar text: what the client is told.
+    @ivar code: the gRPC status code.
+    @ivar text: the message that the client receives.
     @ivar limit: the limit that the call has hit, if that is why it failed.
     """
 
@@ -87,11 +87,16 @@ class EtcdError(Exception):
 
     @property
     def status(self) -> str:
-        """Code and text in one, as Go's gRPC library writes them."""
+        """
+        The error's code and text in one string, as Go's gRPC library formats them.
+        """
         return f"rpc error: code = {self.code.go_name} desc = {self.text}"
 
 
-def _named(code: Code, text: str, limit: Limit | None = None) -> partial[EtcdError]:
+def _server_error(
+    code: Code, text: str, limit: Limit | None = None
+) -> partial[EtcdError]:
+    """Return a factory of errors whose text is `text` after etcd's usual prefix."""
     return partial(EtcdError, code, "etcdserver: " + text, limit=limit)
 
 
@@ -102,138 +107,150 @@ deadline_exceeded: Final = partial(
 )
 
 # Keys.
-empty_key: Final = _named(Code.INVALID_ARGUMENT, "key is not provided")
-key_not_found: Final = _named(Code.INVALID_ARGUMENT, "key not found")
-invalid_sort_option: Final = _named(Code.INVALID_ARGUMENT, "invalid sort option")
-value_provided: Final = _named(Code.INVALID_ARGUMENT, "value is provided")
-lease_provided: Final = _named(Code.INVALID_ARGUMENT, "lease is provided")
-too_many_operations: Final = _named(
+empty_key: Final = _server_error(Code.INVALID_ARGUMENT, "key is not provided")
+key_not_found: Final = _server_error(Code.INVALID_ARGUMENT, "key not found")
+invalid_sort_option: Final = _server_error(Code.INVALID_ARGUMENT, "invalid sort option")
+value_provided: Final = _server_error(Code.INVALID_ARGUMENT, "value is provided")
+lease_provided: Final = _server_error(Code.INVALID_ARGUMENT, "lease is provided")
+too_many_operations: Final = _server_error(
     Code.INVALID_ARGUMENT,
     "too many operations in txn request",
     Limit.TRANSACTION_OPERATIONS,
 )
-duplicate_key: Final = _named(
+duplicate_key: Final = _server_error(
     Code.INVALID_ARGUMENT, "duplicate key given in txn request"
 )
-compacted: Final = _named(
+compacted: Final = _server_error(
     Code.OUT_OF_RANGE, "mvcc: required revision has been compacted"
 )
-future_revision: Final = _named(
+future_revision: Final = _server_error(
     Code.OUT_OF_RANGE, "mvcc: required revision is a future revision"
 )
-no_space: Final = _named(Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-request_too_large: Final = _named(
+no_space: Final = _server_error(
+    Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"
+)
+request_too_large: Final = _server_error(
     Code.INVALID_ARGUMENT, "request is too large", Limit.REQUEST_SIZE
 )
-message_too_large: Final = _named(
+message_too_large: Final = _server_error(
     Code.RESOURCE_EXHAUSTED, "request is too large", Limit.REQUEST_SIZE
 )
-"""The transport did not accept the message, whatever is in it."""
-response_too_large: Final = _named(  # etcd has no limit
+"""The error for a gRPC message that the transport refuses for its length alone."""
+response_too_large: Final = _server_error(  # etcd has no limit
     Code.RESOURCE_EXHAUSTED,
     "the response is too large, the changes were made",
     Limit.RESPONSE_SIZE,
 )
-too_much_unsent: Final = _named(
+too_much_unsent: Final = _server_error(
     Code.RESOURCE_EXHAUSTED,
     "too many responses wait for their clients; changes, if any, were made",
     Limit.RESPONSE_MEMORY,
 )
-too_many_requests: Final = _named(Code.RESOURCE_EXHAUSTED, "too many requests")
+too_many_requests: Final = _server_error(Code.RESOURCE_EXHAUSTED, "too many requests")
 
 # Leases and watches.
-lease_not_found: Final = _named(Code.NOT_FOUND, "requested lease not found")
-lease_exists: Final = _named(Code.FAILED_PRECONDITION, "lease already exists")
-lease_ttl_too_large: Final = _named(Code.OUT_OF_RANGE, "too large lease TTL")
+lease_not_found: Final = _server_error(Code.NOT_FOUND, "requested lease not found")
+lease_exists: Final = _server_error(Code.FAILED_PRECONDITION, "lease already exists")
+lease_ttl_too_large: Final = _server_error(Code.OUT_OF_RANGE, "too large lease TTL")
 
 # Members.
-peer_url_exists: Final = _named(Code.FAILED_PRECONDITION, "Peer URLs already exists")
-too_few_started: Final = _named(
+peer_url_exists: Final = _server_error(
+    Code.FAILED_PRECONDITION, "Peer URLs already exists"
+)
+too_few_started: Final = _server_error(
     Code.FAILED_PRECONDITION,
     "re-configuration failed due to not enough started members",
 )
-bad_member_urls: Final = _named(Code.INVALID_ARGUMENT, "given member URLs are invalid")
-member_not_found: Final = _named(Code.NOT_FOUND, "member not found")
-not_a_learner: Final = _named(
+bad_member_urls: Final = _server_error(
+    Code.INVALID_ARGUMENT, "given member URLs are invalid"
+)
+member_not_found: Final = _server_error(Code.NOT_FOUND, "member not found")
+not_a_learner: Final = _server_error(
     Code.FAILED_PRECONDITION, "can only promote a learner member"
 )
-learner_not_ready: Final = _named(
+learner_not_ready: Final = _server_error(
     Code.FAILED_PRECONDITION,
     "can only promote a learner member which is in sync with leader",
 )
-too_many_learners: Final = _named(
+too_many_learners: Final = _server_error(
     Code.FAILED_PRECONDITION, "too many learner members in cluster"
 )
-bad_leader_transferee: Final = _named(Code.FAILED_PRECONDITION, "bad leader transferee")
+bad_leader_transferee: Final = _server_error(
+    Code.FAILED_PRECONDITION, "bad leader transferee"
+)
 
 # Users and roles.
-root_user_missing: Final = _named(Code.FAILED_PRECONDITION, "root user does not exist")
-root_role_missing: Final = _named(
+root_user_missing: Final = _server_error(
+    Code.FAILED_PRECONDITION, "root user does not exist"
+)
+root_role_missing: Final = _server_error(
     Code.FAILED_PRECONDITION, "root user does not have root role"
 )
-user_exists: Final = _named(Code.FAILED_PRECONDITION, "user name already exists")
-user_empty: Final = _named(Code.INVALID_ARGUMENT, "user name is empty")
-user_not_found: Final = _named(Code.FAILED_PRECONDITION, "user name not found")
-role_exists: Final = _named(Code.FAILED_PRECONDITION, "role name already exists")
-role_empty: Final = _named(Code.INVALID_ARGUMENT, "role name is empty")
-role_not_found: Final = _named(Code.FAILED_PRECONDITION, "role name not found")
-role_not_granted: Final = _named(
+user_exists: Final = _server_error(Code.FAILED_PRECONDITION, "user name already exists")
+user_empty: Final = _server_error(Code.INVALID_ARGUMENT, "user name is empty")
+user_not_found: Final = _server_error(Code.FAILED_PRECONDITION, "user name not found")
+role_exists: Final = _server_error(Code.FAILED_PRECONDITION, "role name already exists")
+role_empty: Final = _server_error(Code.INVALID_ARGUMENT, "role name is empty")
+role_not_found: Final = _server_error(Code.FAILED_PRECONDITION, "role name not found")
+role_not_granted: Final = _server_error(
     Code.FAILED_PRECONDITION, "role is not granted to the user"
 )
-permission_not_granted: Final = _named(
+permission_not_granted: Final = _server_error(
     Code.FAILED_PRECONDITION, "permission is not granted to the role"
 )
-permission_not_given: Final = _named(Code.INVALID_ARGUMENT, "permission not given")
-authentication_failed: Final = _named(
+permission_not_given: Final = _server_error(
+    Code.INVALID_ARGUMENT, "permission not given"
+)
+authentication_failed: Final = _server_error(
     Code.INVALID_ARGUMENT, "authentication failed, invalid user ID or password"
 )
-permission_denied: Final = _named(Code.PERMISSION_DENIED, "permission denied")
-auth_not_enabled: Final = _named(
+permission_denied: Final = _server_error(Code.PERMISSION_DENIED, "permission denied")
+auth_not_enabled: Final = _server_error(
     Code.FAILED_PRECONDITION, "authentication is not enabled"
 )
-accounts_in_file: Final = _named(  # etcd has no such file
+accounts_in_file: Final = _server_error(  # etcd has no such file
     Code.FAILED_PRECONDITION, "users and roles are defined in the access file"
 )
-invalid_auth_token: Final = _named(Code.UNAUTHENTICATED, "invalid auth token")
-invalid_auth_management: Final = _named(
+invalid_auth_token: Final = _server_error(Code.UNAUTHENTICATED, "invalid auth token")
+invalid_auth_management: Final = _server_error(
     Code.INVALID_ARGUMENT, "invalid auth management"
 )
 
 # The cluster.
-no_leader: Final = _named(Code.UNAVAILABLE, "no leader")
-not_leader: Final = _named(Code.FAILED_PRECONDITION, "not leader")
-leader_changed: Final = _named(Code.UNAVAILABLE, "leader changed")
-stopped: Final = _named(Code.UNAVAILABLE, "server stopped")
-timed_out: Final = _named(Code.UNAVAILABLE, "request timed out")
+no_leader: Final = _server_error(Code.UNAVAILABLE, "no leader")
+not_leader: Final = _server_error(Code.FAILED_PRECONDITION, "not leader")
+leader_changed: Final = _server_error(Code.UNAVAILABLE, "leader changed")
+stopped: Final = _server_error(Code.UNAVAILABLE, "server stopped")
+timed_out: Final = _server_error(Code.UNAVAILABLE, "request timed out")
 
 
 def key_too_long(length: int, limit: int) -> EtcdError:
-    """Etcd has no such limit."""
+    """Build the error for a key of `length` bytes, over a `limit` that etcd lacks."""
     text = f"etcdserver: the key has {length} bytes, the limit is {limit}"
     return EtcdError(Code.INVALID_ARGUMENT, text, limit=Limit.KEY_SIZE)
 
 
 def after_changes(reason: str) -> EtcdError:
     """
-    A call has failed after it proposed a write.  The text does not begin with `reason`,
-    which by itself would tell the client that nothing was done.
+    Build the error for a call that failed after it proposed a write.  The text does not
+    begin with `reason`, from which a client would conclude that nothing was changed.
     """
     text = f"etcdserver: changes may have been made, and then: {reason}"
     return EtcdError(Code.UNAVAILABLE, text)
 
 
 def error_of(failure: Failure) -> EtcdError:
-    """Map the exception with which a call failed."""
+    """Convert the failure of a call into the `EtcdError` that the client receives."""
     error = failure.value
     if isinstance(error, EtcdError | DatabaseError):
         drop_tracebacks(failure)
-    mapped = _map(failure)
+    mapped = _convert(failure)
     if isinstance(error, DatabaseError) and error.limit is not None:
         mapped.limit = error.limit
     return mapped
 
 
-def _map(failure: Failure) -> EtcdError:
+def _convert(failure: Failure) -> EtcdError:
     match error := failure.value:
         case EtcdError():
             return error

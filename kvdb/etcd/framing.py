@@ -22,16 +22,17 @@ from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.errors import Code, EtcdError, message_too_large
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-"""How much longer than `--max-request-bytes` a message may be, as in etcd."""
+"""Bytes by which a gRPC message may exceed `--max-request-bytes`, as in etcd."""
 
 MAX_MESSAGE_BYTES: Final = MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES
-"""The longest accepted message by default, inflated."""
+"""The default limit on the bytes of a gRPC request message, after decompression."""
 
 PREFIX: Final = Struct(">BL")
+"""The five bytes before each gRPC message: its compression flag and its length."""
 
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
-_SECONDS: Final = {
+_SECONDS_PER_UNIT: Final = {
     b"H": 3600.0,
     b"M": 60.0,
     b"S": 1.0,
@@ -39,46 +40,53 @@ _SECONDS: Final = {
     b"u": 1e-6,
     b"n": 1e-9,
 }
-_PLAIN: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
+_UNESCAPED_CHARACTERS: Final = "".join(
+    chr(code) for code in range(0x20, 0x7F) if chr(code) != "%"
+)
 
 
 @define(slots=True, eq=False)
 class MessageReader:
     """
-    Finds the messages in the data of a call, however it is cut.
+    Splits the data of one gRPC call into messages, in whatever pieces it arrives.
 
     @ivar encoding: the call's `grpc-encoding`.
-    @ivar max_bytes: the longest accepted message.
-    @ivar missing_bytes: after `next` returned None: how much of the message is missing;
-        0 if none has begun, or its length has not arrived.
+    @ivar max_bytes: the length of the longest accepted message.
+    @ivar missing_bytes: after `next` has returned None, the bytes that the current
+        message still lacks; 0 if no message has begun or its length has not arrived.
     """
 
     encoding: bytes = b"identity"
     max_bytes: int = MAX_MESSAGE_BYTES
     missing_bytes: int = field(default=0, init=False)
     _data: bytes | bytearray = field(default=b"", init=False)
-    _at: int = field(default=0, init=False)
+    _offset: int = field(default=0, init=False)
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is no incomplete message."""
-        return self._at == len(self._data)
+        """Whether all data that was fed to the reader has been returned as messages."""
+        return self._offset == len(self._data)
 
     def feed(self, data: bytes) -> None:
-        """Add the next data."""
-        if self._at == len(self._data):
-            self._data = data  # most messages arrive whole
+        """
+        Append `data` from the stream to the buffer from which `next` takes messages.
+        """
+        if self._offset == len(self._data):
+            # Most messages arrive whole, and need not be copied into a buffer.
+            self._data = data
         elif isinstance(self._data, bytearray):
-            del self._data[: self._at]
+            del self._data[: self._offset]
             self._data += data
         else:
-            self._data = bytearray(self._data[self._at :]) + data
-        self._at = 0
+            self._data = bytearray(self._data[self._offset :]) + data
+        self._offset = 0
 
     def whole(self, data: bytes) -> bytes | None:
         """
-        The message, if `data` begins the call and is exactly one message, which is not
-        compressed: nearly all requests are.  Else None, and `data` is to be fed.
+        Return the message in `data` without buffering: the fast path for most requests.
+
+        The result is None unless the buffer is empty and `data` is exactly one
+        uncompressed message within the limit.  The caller must then `feed` the data.
         """
         if self._data or len(data) < PREFIX.size:
             return None
@@ -89,15 +97,15 @@ class MessageReader:
 
     def next(self) -> bytes | None:
         """
-        The next message; None if it has not fully arrived.
+        Take the next message from the buffer; return None if it is incomplete.
 
-        @raise EtcdError: it is too long, or compressed in an unknown way.
+        @raise EtcdError: the message is too long, or cannot be decompressed.
         """
-        data, start = self._data, self._at + PREFIX.size
+        data, start = self._data, self._offset + PREFIX.size
         if len(data) < start:
             self.missing_bytes = 0
             return None
-        flag, length = PREFIX.unpack_from(data, self._at)
+        flag, length = PREFIX.unpack_from(data, self._offset)
         if length > self.max_bytes:
             raise message_too_large()
         end = start + length
@@ -106,9 +114,9 @@ class MessageReader:
             return None
         message = bytes(data[start:end])
         if end == len(data):
-            self._data, self._at = b"", 0
+            self._data, self._offset = b"", 0
         else:
-            self._at = end
+            self._offset = end
         return self._inflate(message) if flag else message
 
     def _inflate(self, message: bytes) -> bytes:
@@ -118,6 +126,8 @@ class MessageReader:
             )
         inflater = zlib.decompressobj(_GZIP)
         try:
+            # The output is limited, because a small message can inflate to gigabytes.
+            # One byte past the limit shows that the message is too long.
             inflated = inflater.decompress(message, self.max_bytes + 1)
         except zlib.error:
             raise EtcdError(Code.INTERNAL, "the message is not valid gzip") from None
@@ -129,27 +139,27 @@ class MessageReader:
 
 
 def max_message_bytes(max_request_bytes: int) -> int:
-    """The longest accepted message, inflated, for a value of `--max-request-bytes`."""
+    """Return the limit on a decompressed gRPC message, given `--max-request-bytes`."""
     return max_request_bytes + MESSAGE_OVERHEAD_BYTES
 
 
 def frame(message: bytes) -> bytes:
-    """A message as it is sent, not compressed."""
+    """Put gRPC's five-byte prefix before a serialized, uncompressed message."""
     return PREFIX.pack(0, len(message)) + message
 
 
 def timeout_of(value: bytes) -> float:
     """
-    The seconds that a `grpc-timeout` allows.
+    Parse the value of a `grpc-timeout` header into seconds.
 
-    @raise EtcdError: it is invalid.
+    @raise EtcdError: the value is malformed.
     """
     match = _TIMEOUT.fullmatch(value)
     if match is None:
         raise EtcdError(Code.INVALID_ARGUMENT, "invalid grpc-timeout")
-    return int(match[1]) * _SECONDS[match[2]]
+    return int(match[1]) * _SECONDS_PER_UNIT[match[2]]
 
 
 def encode_text(text: str) -> bytes:
-    """The value of `grpc-message`: UTF-8 with percent-encoding."""
-    return quote(text, safe=_PLAIN, errors="replace").encode()
+    """Encode an error's text for the header `grpc-message`: percent-encoded UTF-8."""
+    return quote(text, safe=_UNESCAPED_CHARACTERS, errors="replace").encode()

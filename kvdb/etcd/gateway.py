@@ -45,22 +45,31 @@ from kvdb.telemetry.limits import Limit, LimitHits
 log = Logger(namespace="kvdb.etcd")
 
 ETCD_PREFIXES: Final = (b"/v3/", b"/v3beta/", b"/v3alpha/")
-"""Addresses of the API; the last two are those of earlier releases of etcd."""
+"""
+The path prefixes of etcd's JSON API.  Clients of early releases of etcd use `/v3beta/`
+and `/v3alpha/`.
+"""
 
 MAX_OBJECTS: Final = 10_000
-"""How many JSON objects a body may have: each takes a few microseconds."""
+"""The limit on JSON objects in a request body; each takes microseconds to convert."""
 
 MAX_VALUES: Final = 100_000
-"""The same for all values in arrays and objects."""
+"""The limit on array elements and object fields in a JSON request body."""
 
 UNSENT_BYTES: Final = 64 << 10
-"""How much a stream may send before its HTTP response begins, and one response."""
+"""
+Bytes that a streaming call may buffer before its HTTP response has begun.  The response
+that reaches this limit is kept, and then the service is paused.
+"""
 
 WHOLE_JSON_BYTES: Final = 16 << 10
-"""Messages up to this length become JSON in one turn."""
+"""The size in bytes up to which a response message is converted to JSON in one turn."""
 
 JSON_SLICE: Final = 500
-"""How many elements of longer ones do."""
+"""
+Elements of a repeated field that are converted to JSON in one turn, when a response is
+larger than `WHOLE_JSON_BYTES`.
+"""
 
 _CALLS: Final = {
     "etcdserverpb.KV": {
@@ -131,7 +140,7 @@ PATHS: Final[Mapping[str, Method]] = {
     for service, calls in _CALLS.items()
     for path, name in calls.items()
 }
-"""The methods by path, without the prefix."""
+"""The gRPC method for each path of the JSON API, without the `/v3/` prefix."""
 
 HTTP_STATUSES: Final[Mapping[Code, int]] = {
     Code.CANCELLED: 408,
@@ -151,7 +160,7 @@ HTTP_STATUSES: Final[Mapping[Code, int]] = {
     Code.DATA_LOSS: 500,
     Code.UNAUTHENTICATED: 401,
 }
-"""The status of HTTP for each code, as etcd 3.5 gives it."""
+"""The HTTP status for each gRPC status code, as etcd 3.5's gateway maps them."""
 
 _HEADERS: Final = {b"content-type": JSON_TYPE}
 _NOT_FOUND: Final = {"code": Code.NOT_FOUND, "message": "Not Found"}
@@ -160,7 +169,7 @@ _SPACE: Final = re.compile(r"\s*")
 
 @define(slots=True, eq=False)
 class Gateway:
-    """The handler of all addresses below `ETCD_PREFIXES`."""
+    """Serves etcd's API as JSON over HTTP, at all paths below `ETCD_PREFIXES`."""
 
     services: Services
     clock: IReactorTime
@@ -168,7 +177,9 @@ class Gateway:
     limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
 
     def post(self, request: ApiRequest) -> Deferred[Response | StreamingResponse]:
-        """Carry out a call."""
+        """
+        Serve a POST request by calling the method of etcd's API that its path names.
+        """
         path = request.path.decode("latin-1").split("/", 2)[2]
         method = PATHS.get(path)
         if method is None:
@@ -190,10 +201,12 @@ class Gateway:
             ) from error
         if method.client_streaming or method.server_streaming:
             if not method.client_streaming:
-                requests = [_only(requests, method)]
+                requests = [_single_request(requests, method)]
             stream = JsonStream(method, self.clock, self.limit_hits)
             return stream.start(service, requests, caller)
-        response: Deferred[Any] = call_unary(service, _only(requests, method), caller)
+        response: Deferred[Any] = call_unary(
+            service, _single_request(requests, method), caller
+        )
         return response.addCallback(self._respond, method)
 
     def _respond(
@@ -202,7 +215,8 @@ class Gateway:
         if isinstance(response, LongResponse):
             body = LongBody(self.turns, method, response)
             return StreamingResponse(_HEADERS, self.clock, body.begin, response.close)
-        message = _message(response, method)
+        message = _as_message(response, method)
+        # Converting a large message in one turn would block the reactor.
         if message.ByteSize() > WHOLE_JSON_BYTES:
             return self._respond_in_slices(message)
         return Response(200, encode(json_of(message)), _HEADERS)
@@ -218,20 +232,23 @@ class Gateway:
 
 
 def _metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """`Grpc-Metadata-Token` is gRPC's `token`, and so on."""
+    """Convert HTTP headers to gRPC metadata: `Grpc-Metadata-Token` becomes `token`."""
     return {name.removeprefix("grpc-metadata-"): headers[name] for name in headers}
 
 
 class TooManyValues(ValueError):
-    """A body has more than `MAX_OBJECTS` objects or `MAX_VALUES` values."""
+    """A JSON request body exceeds `MAX_OBJECTS` objects or `MAX_VALUES` values."""
 
 
 def values_of(body: bytes) -> Iterator[Any]:
     """
-    The JSON values in a body, one after another.
+    Parse the JSON values that follow each other in a request body.
 
-    @raise ValueError: it is not JSON, has a name twice, or has too many values.
+    @raise ValueError: `body` is not JSON, repeats a name within an object, or has too
+        many values.
     """
+    # Counting characters overestimates, but refuses a costly body before the parser can
+    # block the reactor with it.
     if body.count(b"{") > MAX_OBJECTS:
         raise TooManyValues(f"there are more than {MAX_OBJECTS} objects")
     if body.count(b",") > MAX_VALUES:
@@ -247,55 +264,63 @@ def values_of(body: bytes) -> Iterator[Any]:
 
 
 def encode(value: object) -> bytes:
-    """JSON without spaces."""
+    """Serialize `value` as compact JSON in UTF-8."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 @define(slots=True, eq=False)
 class JsonObject:
-    """A JSON object that is made in parts; those of an array follow each other."""
+    """
+    Serializes one JSON object in parts, so that a long response can take several turns.
+    Consecutive parts with the same array field are joined into one array.
+    """
 
-    _between: bytes = b"{"  # stands before the next field
-    _array: str = ""  # the field whose elements may continue
+    _separator: bytes = b"{"  # stands before the next field
+    _open_array: str = ""  # the field whose elements may continue
 
     def add(self, fields: Mapping[str, Any]) -> bytes:
-        """The next part of the text."""
+        """Return the text that adds `fields` to the JSON object."""
         parts = []
         for name, value in fields.items():
             head = b'"%s":' % name.encode()
             if not isinstance(value, list):
-                parts += [self._between, head, encode(value)]
-                self._between, self._array = b",", ""
-            elif name == self._array:
+                parts += [self._separator, head, encode(value)]
+                self._separator, self._open_array = b",", ""
+            elif name == self._open_array:
                 parts += [b",", encode(value)[1:-1]]
             else:
-                parts += [self._between, head, encode(value)[:-1]]
-                self._between, self._array = b"],", name
+                parts += [self._separator, head, encode(value)[:-1]]
+                self._separator, self._open_array = b"],", name
         return b"".join(parts)
 
     def end(self) -> bytes:
-        """The end of the text."""
-        return self._between.removesuffix(b",") + b"}"
+        """
+        Return the text that closes the JSON object, and its last array if still open.
+        """
+        return self._separator.removesuffix(b",") + b"}"
 
 
-def _only(requests: list[Any], method: Method) -> Any:
+def _single_request(requests: list[Any], method: Method) -> Any:
+    """Return the one request of a call; an empty body means a request of defaults."""
     if len(requests) > 1:
         text = f"{method.name} takes one request, not {len(requests)}"
         raise EtcdError(Code.INVALID_ARGUMENT, text)
     return requests[0] if requests else method.request()
 
 
-def _message(response: Message | bytes, method: Method) -> Message:
+def _as_message(response: Message | bytes, method: Method) -> Message:
     if isinstance(response, bytes):
         return method.response.FromString(response)
     return response
 
 
 def _error_response(failure: Failure, limit_hits: LimitHits) -> Any:
-    if failure.check(Problem):  # the body could not be read
+    # The body could not be read.  The HTTP layer reports that in its own format.
+    if failure.check(Problem):
         return failure
     error = error_of(failure)
     limit_hits.hit(error.limit)
+    # As in etcd 3.5, the text appears under two names, and clients may read either.
     value = {"error": error.text, "message": error.text, "code": error.code}
     return Response(HTTP_STATUSES[error.code], encode(value), _HEADERS)
 
@@ -303,7 +328,8 @@ def _error_response(failure: Failure, limit_hits: LimitHits) -> Any:
 @define(slots=True, eq=False)
 class JsonStream:
     """
-    A streaming call: its service's `Responses`, and the `Source` of the HTTP response.
+    A streaming call over the JSON gateway: the `Responses` of its service, and the
+    `Source` of its HTTP response.
 
     @ivar first: fires with the HTTP response once the service has responded or failed.
     """
@@ -324,20 +350,22 @@ class JsonStream:
     def start(
         self, service: Streaming, requests: list[Any], caller: Caller
     ) -> Deferred[Response | StreamingResponse]:
-        """Begin the call, with all of its requests."""
+        """
+        Start `service`, pass it all `requests`, and return the coming HTTP response.
+        """
         try:
-            taker = self._requests = service(self, caller)
+            handler = self._requests = service(self, caller)
             for request in requests:
                 if not self._ended:
-                    taker.received(request)
+                    handler.received(request)
             if not self._ended:
-                taker.half_closed()
+                handler.half_closed()
         except Exception:
             self.fail(error_of(Failure()))
         return self.first
 
     def begin(self, sink: Sink) -> Source:
-        """Begin the body with what the service has sent until now."""
+        """Start the HTTP body with the responses that the service has sent so far."""
         self._sink = sink
         unsent, self._unsent = bytes(self._unsent), bytearray()
         sink.write(unsent)
@@ -355,7 +383,7 @@ class JsonStream:
 
     def send(self, message: Message | bytes) -> None:
         if not self._ended:
-            result = json_of(_message(message, self._method))
+            result = json_of(_as_message(message, self._method))
             self._write(encode({"result": result}) + b"\n")
 
     def finish(self) -> None:
@@ -380,6 +408,7 @@ class JsonStream:
             "http_status": HTTPStatus(status).phrase,
         }
         line = encode({"error": value})
+        # Once the HTTP status is decided, the error can only be a line of the body.
         if self.first.called:
             self._write(line)
         else:
@@ -420,32 +449,33 @@ class JsonStream:
 @define(slots=True, eq=False)
 class LongBody:
     """
-    A long response as JSON, piece by piece: the `Source` of the HTTP response.
+    The `Source` of an HTTP response that converts a `LongResponse` to JSON, one piece
+    in each turn.
     """
 
     _turns: Turns
     _method: Method
-    _answer: LongResponse
+    _response: LongResponse
     _sink: Sink | None = None
     _full: bool = False
     _object: JsonObject = field(factory=JsonObject)
 
     def begin(self, sink: Sink) -> Source:
-        """Begin the body."""
+        """Start to write the long response to `sink`, in the next free turn."""
         self._sink = sink
         self._turns.wait(self)
         return self
 
     def next_turn(self) -> None:
-        """Send the next piece."""
+        """Send the next piece of the long response as JSON, or finish the body."""
         sink = self._sink
         if self._full:
             return  # `resume` continues
         assert sink is not None, "sent before it began"
         try:
-            piece = next(self._answer.pieces, None)
+            piece = next(self._response.pieces, None)
             if piece is not None:
-                fields = json_of(_message(piece, self._method))
+                fields = json_of(_as_message(piece, self._method))
                 text = self._object.add(fields)
         except Exception:
             log.failure("a long response was aborted")
@@ -467,4 +497,4 @@ class LongBody:
 
     def stop(self) -> None:
         self._turns.forget(self)
-        self._answer.close()
+        self._response.close()

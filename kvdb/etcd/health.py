@@ -17,81 +17,87 @@ from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import HealthCheckRequest, HealthCheckResponse
 
 CHECK_SECONDS: Final = 1.0
-"""How often the status is read for those that watch it."""
+"""Seconds between checks of the member's readiness while clients watch its health."""
 
 
 @define(slots=True, eq=False)
 class Health:
-    """`grpc.health.v1.Health`."""
+    """gRPC's service `grpc.health.v1.Health`, which reports if this member is ready."""
 
     _database: Database
     _clock: IReactorTime
     _watches: dict[HealthWatch, None] = field(factory=dict, init=False)
-    _call: IDelayedCall | None = field(default=None, init=False)
+    _poll: IDelayedCall | None = field(default=None, init=False)
 
     def services(self) -> Services:
-        """Its methods."""
+        """Return the handlers of the health service, by the full name of the method."""
         return {
             "grpc.health.v1.Health/Check": self.check,
             "grpc.health.v1.Health/Watch": self.watch,
         }
 
     def check(self, request: HealthCheckRequest, caller: Caller) -> HealthCheckResponse:
-        """The status now."""
+        """Serve `Check`: report whether this member is ready to serve requests."""
         if request.service:
             raise EtcdError(Code.NOT_FOUND, "unknown service")
         return HealthCheckResponse(status=self.status())
 
     def watch(self, responses: Responses, caller: Caller) -> HealthWatch:
-        """The status now, and whenever it changes."""
+        """
+        Serve `Watch`: stream this member's serving status, now and at each change.
+        """
         return HealthWatch(self, responses)
 
     def status(self) -> int:
-        """The status of this member."""
+        """Return `SERVING` if this member is ready, and `NOT_SERVING` otherwise."""
         if self._database.is_ready():
             return HealthCheckResponse.SERVING
         return HealthCheckResponse.NOT_SERVING
 
     def add(self, watch: HealthWatch) -> None:
-        """Have `watch` told of changes."""
+        """Register `watch` to be notified when this member's serving status changes."""
         self._watches[watch] = None
-        if self._call is None:
-            self._call = self._clock.callLater(CHECK_SECONDS, self._tell)
+        if self._poll is None:
+            self._poll = self._clock.callLater(CHECK_SECONDS, self._notify_watches)
 
     def remove(self, watch: HealthWatch) -> None:
-        """`watch` has ended."""
+        """Unregister `watch`, and stop polling the status if it was the last one."""
         self._watches.pop(watch, None)
-        if not self._watches and self._call is not None:
-            self._call.cancel()
-            self._call = None
+        if not self._watches and self._poll is not None:
+            self._poll.cancel()
+            self._poll = None
 
-    def _tell(self) -> None:
-        self._call = self._clock.callLater(CHECK_SECONDS, self._tell)
+    def _notify_watches(self) -> None:
+        self._poll = self._clock.callLater(CHECK_SECONDS, self._notify_watches)
         status = self.status()
         for watch in list(self._watches):
-            watch.tell(status)
+            watch.notify(status)
 
 
 @define(slots=True, eq=False)
 class HealthWatch:
-    """A client that watches the status: the `Requests` of its call."""
+    """The `Requests` of one call that watches this member's serving status."""
 
     _health: Health
     _responses: Responses
-    _told: int | None = None
+    _sent_status: int | None = None
 
-    def tell(self, status: int) -> None:
-        """Send the status if it is new; a client that does not read gets the latest."""
-        if status != self._told and not self._responses.is_full:
-            self._told = status
+    def notify(self, status: int) -> None:
+        """
+        Send `status` if it differs from the last one sent.  A client that does not read
+        is skipped, and gets the current status at a later poll.
+        """
+        if status != self._sent_status and not self._responses.is_full:
+            self._sent_status = status
             self._responses.send(HealthCheckResponse(status=status))
 
     def received(self, message: HealthCheckRequest) -> None:
         if message.service:
-            self.tell(HealthCheckResponse.SERVICE_UNKNOWN)
+            # gRPC's health protocol keeps the call open for an unknown service.
+            self.notify(HealthCheckResponse.SERVICE_UNKNOWN)
             return
         self._health.add(self)
-        self.tell(self._health.status())
+        self.notify(self._health.status())
 
     def half_closed(self) -> None: ...
 

@@ -30,16 +30,20 @@ from google.protobuf.message import Message
 M = TypeVar("M", bound=Message)
 
 MAX_JSON_DEPTH: Final = 64
-"""How deep messages may be nested."""
+"""The limit on how deeply the messages in a JSON request may be nested."""
 
 _URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 _NUMBER: Final = re.compile(r"-?[0-9]{1,20}")
-_LONG: Final = {FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64}
+_64_BIT_TYPES: Final = {FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64}
 
 
 @frozen(slots=True)
 class _Field:
-    """@ivar group: the name of its `oneof`, if any."""
+    """
+    How one field of a protobuf message is converted from and to JSON.
+
+    @ivar group: the name of the field's `oneof`, if it belongs to one.
+    """
 
     name: str
     kind: FieldDescriptor
@@ -51,9 +55,9 @@ class _Field:
 
 def message_of(kind: type[M], value: object) -> M:
     """
-    Make a message of parsed JSON.
+    Build a protobuf message of the class `kind` from parsed JSON.
 
-    @raise ValueError: says which field is invalid.
+    @raise ValueError: a field is invalid; the text names the field.
     """
     try:
         return kind(**_decode(kind.DESCRIPTOR, value, 0))
@@ -62,7 +66,7 @@ def message_of(kind: type[M], value: object) -> M:
 
 
 def json_of(message: Message) -> dict[str, Any]:
-    """A message as an object that `json` can encode."""
+    """Convert a protobuf message into a dictionary that `json` can serialize."""
     fields = _by_number(message.DESCRIPTOR)
     found = {}
     for key, value in message.ListFields():
@@ -75,7 +79,10 @@ def json_of(message: Message) -> dict[str, Any]:
 
 
 def slices_of(message: Message, most: int) -> Iterator[dict[str, Any]]:
-    """`json_of` in parts, each with at most `most` elements of a repeated field."""
+    """
+    Convert a protobuf message into a series of dictionaries for `json`.  Each has one
+    field, and at most `most` elements if the field is repeated.
+    """
     fields = _by_number(message.DESCRIPTOR)
     for key, value in message.ListFields():
         field = fields[key.number]
@@ -98,6 +105,7 @@ def _decode(message: Any, value: object, depth: int) -> dict[str, Any]:
     groups = set()
     for name, item in value.items():
         field = fields.get(name)
+        # As in etcd, unknown fields are ignored, so that newer clients work.
         if field is None:
             continue
         if (first := spellings.setdefault(field.name, name)) != name:
@@ -162,13 +170,14 @@ def _codec(
     if field.type == FieldDescriptor.TYPE_BYTES:
         return _bytes_of, _base64_of
     if field.type == FieldDescriptor.TYPE_STRING:
-        return partial(_exactly, str, "a string"), str
+        return partial(_require_type, str, "a string"), str
     if field.type == FieldDescriptor.TYPE_BOOL:
-        return partial(_exactly, bool, "true or false"), bool
-    return _int_of, str if field.cpp_type in _LONG else int
+        return partial(_require_type, bool, "true or false"), bool
+    # protobuf's JSON mapping writes 64-bit integers as strings.
+    return _int_of, str if field.cpp_type in _64_BIT_TYPES else int
 
 
-def _exactly(kind: type, name: str, value: object) -> Any:
+def _require_type(kind: type, name: str, value: object) -> Any:
     if not isinstance(value, kind):
         raise ValueError(f"must be {name}")
     return value
@@ -177,6 +186,7 @@ def _exactly(kind: type, name: str, value: object) -> Any:
 def _int_of(value: object) -> int:
     if isinstance(value, str) and _NUMBER.fullmatch(value):
         return int(value)
+    # From 2**53 on, a float may have been rounded to another integer.
     if isinstance(value, float) and value.is_integer() and abs(value) < 2**53:
         return int(value)
     if not isinstance(value, int) or isinstance(value, bool):
@@ -186,7 +196,9 @@ def _int_of(value: object) -> int:
 
 def _bytes_of(value: object) -> bytes:
     try:
-        text = _exactly(str, "Base64", value).encode().translate(_URL_SAFE, b"\r\n")
+        text = (
+            _require_type(str, "Base64", value).encode().translate(_URL_SAFE, b"\r\n")
+        )
         padding = b"" if text.endswith(b"=") else b"=" * (-len(text) % 4)
         return b64decode(text + padding, validate=True)
     except ValueError:

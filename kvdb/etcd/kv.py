@@ -51,18 +51,25 @@ from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
 from kvdb.telemetry.limits import Limit
 
 FEW: Final = 512
-"""Keys that a range may have to be read at once: that takes about a millisecond."""
+"""
+The number of records that a range read handles in one turn, in about a millisecond.
+"""
 
 FEW_BYTES: Final = 1 << 20
-"""Size of their values."""
+"""Bytes of values up to which a range is read in one turn, instead of in slices."""
 
 MAX_LONG_BYTES: Final = (1 << 32) - (1 << 10)
-"""Records in one response: gRPC announces its length in four bytes."""
+"""
+The limit on the bytes of records in one range response. gRPC announces a message's
+length in four bytes, and the header needs some space too.
+"""
 
 SWEPT_SECONDS: Final = 0.05
-"""How often a compaction that the client waits for is checked."""
+"""
+Seconds between checks whether a `physical` compaction has deleted the old history.
+"""
 
-_ONE_KEY: Final = encode_counts(1, more=False)
+_COUNT_OF_ONE: Final = encode_counts(1, more=False)
 
 _TARGETS: Final = {
     RangeRequest.VERSION: Target.VERSION,
@@ -99,17 +106,17 @@ REFUSALS: Final = {
         exhausted, *APPLIED_LIMITS[Reason.TOO_MANY_ACCOUNTS]
     ),
 }
-"""The errors for refused commands."""
+"""The factory of the client's error for each reason why the store refuses a command."""
 
 
 def check_outcome(outcome: Outcome) -> None:
-    """@raise EtcdError: the command was refused."""
+    """Raise the matching `EtcdError` if the store refused the command of `outcome`."""
     if outcome.status is OutcomeStatus.REFUSED:
         raise REFUSALS[outcome.reason]()
 
 
 def key_value(found: Found, keys_only: bool = False) -> KeyValue:
-    """A record as clients see it."""
+    """Convert a key and its encoded record into etcd's message `KeyValue`."""
     key, record = found
     create, mod, version, lease = RECORD.unpack_from(record)
     return KeyValue(
@@ -123,7 +130,7 @@ def key_value(found: Found, keys_only: bool = False) -> KeyValue:
 
 
 def key_value_of(key: bytes, record: Record) -> KeyValue:
-    """The same for a decoded record."""
+    """Convert a key and its decoded `Record` into etcd's message `KeyValue`."""
     return KeyValue(
         key=key,
         create_revision=record.create_revision,
@@ -135,13 +142,14 @@ def key_value_of(key: bytes, record: Record) -> KeyValue:
 
 
 def query_of(request: RangeRequest) -> RangeQuery:
-    """The query that a request means."""
+    """Convert etcd's `RangeRequest` into the `RangeQuery` that the store executes."""
     order = _TARGETS.get(request.sort_target)
     descending: bool | None = None
     if request.sort_order:
         descending = request.sort_order == RangeRequest.DESCEND
         if order is None and not descending:
-            descending = None  # key order is what there is
+            # The store returns keys in ascending order, so nothing needs sorting.
+            descending = None
     return RangeQuery(
         range_of(request.key, request.range_end),
         max(0, request.limit),
@@ -156,7 +164,7 @@ def query_of(request: RangeRequest) -> RangeQuery:
 
 
 def check_range(request: RangeRequest) -> None:
-    """@raise EtcdError: the request is invalid."""
+    """Raise `EtcdError` if a range request has no key or an unknown sort option."""
     if not request.key:
         raise errors.empty_key()
     if (
@@ -167,7 +175,10 @@ def check_range(request: RangeRequest) -> None:
 
 
 def check_put(request: PutRequest) -> None:
-    """@raise EtcdError: the request is invalid."""
+    """
+    Raise `EtcdError` if a put has no key, or has a value or lease that it also asks to
+    ignore.
+    """
     if not request.key:
         raise errors.empty_key()
     if request.ignore_value and request.value:
@@ -177,7 +188,7 @@ def check_put(request: PutRequest) -> None:
 
 
 def put_key(request: PutRequest) -> PutKey:
-    """The operation that a request means."""
+    """Convert etcd's `PutRequest` into the `PutKey` operation of a transaction."""
     return PutKey(
         request.key,
         None if request.ignore_value else request.value,
@@ -186,15 +197,20 @@ def put_key(request: PutRequest) -> PutKey:
 
 
 def measure(keys_only: bool, found: Sequence[Found]) -> int:
-    """The size of records in a serialized `RangeResponse`."""
+    """
+    Return the bytes that the records `found` take in a serialized `RangeResponse`.
+    """
     return len(encode_kvs(found, keys_only))
 
 
 @define(slots=True, eq=False)
 class KV:
     """
-    @ivar last_range: the last short range, with its header, and its response.  Clients
-        that poll, or that one event has woken, ask for the same.
+    The methods of etcd's service `KV` that read, write, delete and compact keys.
+
+    @ivar _last_range: the header and query of the last short range read, and its
+        response.  Clients that poll, or that one event has woken, send the same
+        request.
     """
 
     backend: Backend
@@ -202,7 +218,9 @@ class KV:
     _page_counts: PageCounts = field(factory=PageCounts)
 
     def services(self) -> Services:
-        """Its methods."""
+        """
+        Return the handlers of `Range`, `Put`, `DeleteRange` and `Compact`, by name.
+        """
         return {
             "etcdserverpb.KV/Range": self.range,
             "etcdserverpb.KV/Put": self.put,
@@ -213,7 +231,7 @@ class KV:
     # Range.
 
     def range(self, request: RangeRequest, caller: Caller) -> Any:
-        """Read keys."""
+        """Serve `Range`: read one key or a range of keys, now or at a past revision."""
         check_range(request)
         read = partial(self._read, request)
 
@@ -224,7 +242,8 @@ class KV:
 
     def _read(self, request: RangeRequest, _: object) -> Any:
         if request.range_end:
-            # A barrier may release more reads in one turn than it has time for.
+            # One read barrier may release more range reads than fit into a turn, so
+            # each waits for its share of the reactor's time.
             return self.backend.turns.turn().addCallback(self._read_range, request)
         store, key = self.backend.database.store, request.key
         if request.revision > 0:
@@ -235,18 +254,22 @@ class KV:
         header = self.backend.encoded_header(store.revision)
         if record is None:
             return header
-        # Few requests have anything but their key.
+        # Most requests hold only a key, after one byte each of tag and length.  The
+        # size shows that, and saves building a query to look for filters.
         is_plain = request.ByteSize() == 2 + len(key)
         if not is_plain and (
             request.count_only or not query_of(request).selects(record)
         ):
-            return header + _ONE_KEY
-        return header + encode_kvs([(key, record)], request.keys_only) + _ONE_KEY
+            # As in etcd, the count includes a key that the filters leave out.
+            return header + _COUNT_OF_ONE
+        return header + encode_kvs([(key, record)], request.keys_only) + _COUNT_OF_ONE
 
     def _read_range(self, _: None, request: RangeRequest) -> Any:
         store, query = self.backend.database.store, query_of(request)
         revision = self.check_revision(request.revision)
         header = self.backend.encoded_header(store.revision)
+        # This is the fast path for a short range in key order at the newest revision.
+        # The header in the cache's key holds the revision, so any write invalidates it.
         if query.is_plain and not revision:
             asked = header, query, request.keys_only
             if self._last_range[0] == asked:
@@ -261,9 +284,9 @@ class KV:
 
     def check_revision(self, revision: int) -> int | None:
         """
-        The revision to read at; None for the newest.
+        Return the revision at which a request reads, or None for the newest.
 
-        @raise EtcdError: it is in the future.
+        @raise EtcdError: `revision` is later than the store's.
         """
         if revision <= 0:
             return None
@@ -275,8 +298,12 @@ class KV:
     def run(
         self, request: RangeRequest, view: Any, header: bytes
     ) -> Steps[UnaryResponse]:
-        """Read a range, and make the response, in slices."""
+        """
+        Read the range of `request` from `view`, and build the response, in slices.
+        """
         turns, query = self.backend.turns, query_of(request)
+        # Each page of a list reports how many keys remain.  Without the count from the
+        # previous page, every page would scan the rest of the range.
         count = self._page_counts.get(query, view.revision)
         sized = partial(measure, request.keys_only)
         try:
@@ -306,7 +333,7 @@ class KV:
     # Put.
 
     def put(self, request: PutRequest, caller: Caller) -> Pending | Deferred[Any]:
-        """Set a key."""
+        """Serve `Put`: set the value and the lease of one key."""
         check_put(request)
         self.backend.check_key(request.key)
         if len(request.key) + len(request.value) > self.backend.max_request_bytes:
@@ -320,6 +347,7 @@ class KV:
 
     def _put(self, request: PutRequest) -> Pending:
         command: Put | Transaction
+        # Only a transaction's `PutKey` can keep the key's present value or lease.
         if request.ignore_value or request.ignore_lease:
             command = Transaction(success=(put_key(request),))
         else:
@@ -327,10 +355,10 @@ class KV:
             command = Put(request.key, request.value, lease=lease)
         return Pending(
             partial(self.backend.database.write_for, command),
-            partial(self._written, request),
+            partial(self._put_response, request),
         )
 
-    def _written(self, request: PutRequest, outcome: Outcome) -> bytes:
+    def _put_response(self, request: PutRequest, outcome: Outcome) -> bytes:
         if outcome.status:
             if outcome.reason is Reason.NO_KEY and self._lacks_lease(request):
                 raise errors.lease_not_found()
@@ -346,7 +374,10 @@ class KV:
         return response
 
     def _lacks_lease(self, request: PutRequest) -> bool:
-        """Whether the lease is missing, for which etcd looks before the key."""
+        """
+        Whether a put names a lease that does not exist.  If the key is missing too,
+        etcd reports the lease, so kvdb must do so as well.
+        """
         leases = self.backend.database.store.leases.by_id
         return bool(request.lease) and unsigned(request.lease) not in leases
 
@@ -356,7 +387,9 @@ class KV:
     def delete_range(
         self, request: DeleteRangeRequest, caller: Caller
     ) -> Steps[DeleteRangeResponse]:
-        """Delete keys."""
+        """
+        Serve `DeleteRange`: delete keys, and return their records if `prev_kv` is set.
+        """
         if not request.key:
             raise errors.empty_key()
         backend = self.backend
@@ -370,6 +403,8 @@ class KV:
                 header=backend.header(deletion.revision), deleted=deletion.deleted
             )
         store = backend.database.store
+        # The deleted records are read after the commit, when it is too late to refuse
+        # the request.  So a member with too many open reads refuses it now.
         store.admit_range()
         command = Transaction(success=(DeleteKeys(keys),))
         outcome = yield backend.database.write(command)
@@ -379,7 +414,8 @@ class KV:
             header=backend.header(outcome.revision), deleted=deleted
         )
         if deleted:
-            # In the turn of the outcome: later the history may be discarded.
+            # The view is opened in the turn of the outcome, because a compaction could
+            # discard the deleted records before a later turn.
             changes = TransactionReads(store, command, outcome)
             view: Any = changes.view()
             turns, memory = backend.turns, backend.sorting
@@ -401,12 +437,13 @@ class KV:
     def compact(
         self, request: CompactionRequest, caller: Caller
     ) -> Steps[CompactionResponse]:
-        """Discard history."""
+        """Serve `Compact`: discard the history before the revision of the request."""
         backend = self.backend
         if not backend.permissions.is_open:
             yield backend.linearize(caller, [ADMIN])
         if request.revision < 0:
             raise errors.compacted()
+        # As in etcd, compacting to revision 0 succeeds until the first real compaction.
         if not request.revision and not backend.database.store.compacted_revision:
             return CompactionResponse(header=backend.header())
         outcome = yield backend.database.write(Compact(request.revision))

@@ -1,6 +1,4 @@
-"""
-`etcdserverpb.Lease`: leases.
-"""
+"""etcd's service `Lease`: granting, renewing, inspecting and revoking leases."""
 
 from __future__ import annotations
 
@@ -41,12 +39,15 @@ from kvdb.store.commands import (
 )
 
 MIN_TTL: Final = 2
-"""Shorter times are extended to this, in seconds: a lease must survive an election."""
+"""
+The shortest time to live of a lease, in seconds.  A shorter one is extended to this
+value, because a lease must survive the election of a leader.
+"""
 
 
 @define(slots=True, eq=False)
 class Leases:
-    """See the head of this module."""
+    """etcd's service `Lease`, which grants, renews, lists and revokes leases."""
 
     backend: Backend
     _renewals: Renewals = field(init=False)
@@ -55,7 +56,9 @@ class Leases:
         self._renewals = Renewals(self.backend.database, self.backend.clock)
 
     def services(self) -> Services:
-        """Its methods."""
+        """
+        Return the handlers of the service `Lease`, by the full name of the method.
+        """
         prefix = "etcdserverpb.Lease/"
         return {
             prefix + "LeaseGrant": self.grant,
@@ -69,7 +72,9 @@ class Leases:
     def grant(
         self, request: LeaseGrantRequest, caller: Caller
     ) -> Steps[LeaseGrantResponse]:
-        """Create a lease."""
+        """
+        Serve `LeaseGrant`: create a lease, with the client's id if it has chosen one.
+        """
         if request.TTL > MAX_TTL:
             raise errors.lease_ttl_too_large()
         if not self.backend.permissions.is_open:
@@ -86,7 +91,7 @@ class Leases:
     def revoke(
         self, request: LeaseRevokeRequest, caller: Caller
     ) -> Steps[LeaseRevokeResponse]:
-        """End a lease, and delete its keys."""
+        """Serve `LeaseRevoke`: end a lease, and delete the keys attached to it."""
         database = self.backend.database
         lease = unsigned(request.ID)
         if not self.backend.permissions.is_open:
@@ -97,14 +102,17 @@ class Leases:
         return LeaseRevokeResponse(header=self.backend.header(outcome.revision))
 
     def keep_alive(self, responses: Responses, caller: Caller) -> KeepAlive:
-        """Renew leases."""
+        """Serve `LeaseKeepAlive`: start a stream on which the client renews leases."""
         return KeepAlive(self.backend, self._renewals, responses, caller)
 
     @inlineCallbacks
     def time_to_live(
         self, request: LeaseTimeToLiveRequest, caller: Caller
     ) -> Steps[LeaseTimeToLiveResponse]:
-        """How long a lease lasts, and its keys."""
+        """
+        Serve `LeaseTimeToLive`: return a lease's remaining seconds and, if requested,
+        its keys.
+        """
         database = self.backend.database
         yield self.backend.linearize(caller, [ANY_ROLE])
         number = unsigned(request.ID)
@@ -112,6 +120,7 @@ class Leases:
         response = LeaseTimeToLiveResponse(
             header=self.backend.header(), ID=request.ID, TTL=-1
         )
+        # As in etcd, a missing lease is not an error: clients look for a TTL of -1.
         if lease is None or lease.is_ending:
             return response
         response.TTL = int(database.seconds_left(number) or 0)
@@ -124,8 +133,8 @@ class Leases:
     @inlineCallbacks
     def leases(self, request: LeaseLeasesRequest, caller: Caller) -> Steps[bytes]:
         """
-        The leases, in the order in which they were granted.  A user sees those without
-        keys, and those of keys that it may read.
+        Serve `LeaseLeases`: list the leases in the order in which they were granted.  A
+        user sees leases without keys, and leases with a key that the user may read.
         """
         yield self.backend.linearize(caller, [ANY_ROLE])
         guard, turns = self.backend.permissions.guard, self.backend.turns
@@ -139,7 +148,7 @@ class Leases:
         for start in range(0, len(numbers), LEASE_SLICE):
             some = []
             for number in numbers[start : start + LEASE_SLICE]:
-                if sees_all or self._is_seen(number, principal):
+                if sees_all or self._is_visible_to(number, principal):
                     some.append(number)
                 if turns.is_over():
                     yield turns.turn()
@@ -147,7 +156,7 @@ class Leases:
             parts.append(LeaseLeasesResponse(leases=leases).SerializeToString())
         return b"".join(parts)
 
-    def _is_seen(self, lease: int, principal: Principal) -> bool:
+    def _is_visible_to(self, lease: int, principal: Principal) -> bool:
         keys = self.backend.database.store.keys_of_lease(lease, b"", LEASE_SLICE)
         return not keys or any(reads(one_key(key)).is_met_by(principal) for key in keys)
 
@@ -155,23 +164,24 @@ class Leases:
 @define(slots=True, eq=False)
 class KeepAlive:
     """
-    The `Requests` of one stream, answered in the order in which they are carried out.
+    The `Requests` of one `LeaseKeepAlive` stream.  Responses are sent in the order in
+    which the renewals complete.
     """
 
     _backend: Backend
     _renewals: Renewals
     _responses: Responses
     _caller: Caller
-    _waiting: int = 0
-    _is_closed: bool = False
+    _renewals_in_flight: int = 0
+    _is_half_closed: bool = False
 
     @property
     def has_writes_in_flight(self) -> bool:
-        """Whether a renewal has no outcome yet."""
-        return bool(self._waiting)
+        """Whether a renewal that was requested on this stream has no outcome yet."""
+        return bool(self._renewals_in_flight)
 
     def received(self, message: LeaseKeepAliveRequest) -> None:
-        self._waiting += 1
+        self._renewals_in_flight += 1
         lease = unsigned(message.ID)
         if self._backend.permissions.is_open:
             self._renewals.renew(lease, self)
@@ -184,18 +194,19 @@ class KeepAlive:
         header = self._backend.encoded_header(self._backend.database.store.revision)
         response = LeaseKeepAliveResponse(ID=signed(lease_id), TTL=ttl)
         self._responses.send(header + response.SerializeToString())
-        self._waiting -= 1
-        self._finish()
+        self._renewals_in_flight -= 1
+        self._finish_if_done()
 
     def failed(self, failure: Failure) -> None:
         self._responses.fail(error_of(failure))
 
     def half_closed(self) -> None:
-        self._is_closed = True
-        self._finish()
+        self._is_half_closed = True
+        self._finish_if_done()
 
-    def _finish(self) -> None:
-        if self._is_closed and not self._waiting:
+    def _finish_if_done(self) -> None:
+        # A client that has sent its last request still waits for the responses.
+        if self._is_half_closed and not self._renewals_in_flight:
             self._responses.finish()
 
     def stopped(self) -> None: ...

@@ -13,19 +13,21 @@ from kvdb.telemetry.limits import Limit
 
 
 def too_large(limit: Limit, detail: str) -> EtcdError:
-    """The request, or what it reads or changes, is too large."""
-    return _naming(errors.request_too_large(), limit, detail)
+    """Build the error for a request that is too large, or reads or changes too much."""
+    return _with_detail(errors.request_too_large(), limit, detail)
 
 
 def too_many_operations(limit: Limit, detail: str) -> EtcdError:
-    """A transaction has too many parts."""
-    return _naming(errors.too_many_operations(), limit, detail)
+    """Build the error for a transaction with too many operations or nested levels."""
+    return _with_detail(errors.too_many_operations(), limit, detail)
 
 
 def exhausted(limit: Limit | None, detail: str) -> EtcdError:
-    """The member or the cluster has no room for the request now."""
-    return _naming(errors.too_many_requests(), limit, detail)
+    """
+    Build the error for a request that the member or cluster lacks capacity for now.
+    """
+    return _with_detail(errors.too_many_requests(), limit, detail)
 
 
-def _naming(nearest: EtcdError, limit: Limit | None, detail: str) -> EtcdError:
+def _with_detail(nearest: EtcdError, limit: Limit | None, detail: str) -> EtcdError:
     return EtcdError(nearest.code, f"{nearest.text}: {detail}", limit=limit)

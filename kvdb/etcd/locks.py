@@ -22,19 +22,19 @@ from kvdb.store.transaction import DeleteKeys, Transaction
 
 @define(slots=True, eq=False)
 class Locks:
-    """See the head of this module."""
+    """etcd's service `Lock`, which gives clients mutual exclusion on a name."""
 
     backend: Backend
 
     def services(self) -> Services:
-        """Its methods."""
+        """Return the handlers of the service `Lock`, by the full name of the method."""
         return {"v3lockpb.Lock/Lock": self.lock, "v3lockpb.Lock/Unlock": self.unlock}
 
     @inlineCallbacks
     def lock(self, request: LockRequest, caller: Caller) -> Steps[Any]:
         """
-        Wait for a lock.  The key in the response exists as long as it is held; its
-        create revision is a fencing token.
+        Serve `Lock`: wait until the client holds the lock.  The key in the response
+        exists as long as the lock is held, and its create revision is a fencing token.
         """
         queue = Queue(self.backend, request.name)
         needs = [reads(queue.keys), writes(queue.keys)]
@@ -45,7 +45,7 @@ class Locks:
 
     @inlineCallbacks
     def unlock(self, request: UnlockRequest, caller: Caller) -> Steps[Any]:
-        """Release a lock."""
+        """Serve `Unlock`: release a lock by deleting the key that `Lock` returned."""
         if not request.key:
             raise EtcdError(Code.UNKNOWN, "etcdserver: key is not provided")
         keys = one_key(request.key)

@@ -4,8 +4,8 @@
 Responses of `Defragment` and `MoveLeader` have no header, as in etcd.
 `Downgrade` is not supported.
 
-Rule: what reads this member alone needs no majority; like a stale read it is allowed by
-the rights that were applied with that data.
+Rule: a method that reads only this member needs no majority.  Like a stale read, it is
+checked against the permissions that this member has applied so far.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from kvdb.queries.checksum import checksum
 from kvdb.store.commands import OutcomeStatus, SetAlarm
 
 NEVER_COMPACTED: Final = -1
-"""Stands for the compacted revision before the first compaction."""
+"""The `compact_revision` that `HashKV` reports before the first compaction."""
 
 _ETCD_ALARMS: Final = (Condition.NO_SPACE, Condition.DISK_FULL, Condition.STORE_DAMAGED)
 """The conditions that clients of etcd see as the alarms NOSPACE and CORRUPT."""
@@ -58,7 +58,7 @@ _ETCD_ALARMS: Final = (Condition.NO_SPACE, Condition.DISK_FULL, Condition.STORE_
 @define(slots=True, eq=False)
 class Maintenance:
     """
-    The methods of the service `Maintenance`.
+    etcd's service `Maintenance`: status, alarms, checksums, backups and leadership.
 
     @ivar version: the release of etcd that `Status` reports.
     """
@@ -67,7 +67,7 @@ class Maintenance:
     version: str = VERSION
 
     def services(self) -> Services:
-        """Its methods."""
+        """Return the handlers of the service `Maintenance`, by the full method name."""
         prefix = "etcdserverpb.Maintenance/"
         return {
             prefix + "Alarm": self.alarm,
@@ -81,12 +81,12 @@ class Maintenance:
 
     @inlineCallbacks
     def status(self, request: StatusRequest, caller: Caller) -> Steps[StatusResponse]:
-        """The state of this member."""
+        """Serve `Status`: report this member's version, size, Raft state and faults."""
         yield self.backend.permissions.check_here(caller, [ANY_ROLE])
         status = self.backend.database.status()
         faults = [] if status.leader else ["etcdserver: no leader"]
         health = self.backend.database.health
-        # Conditions that have no counterpart in etcd.
+        # Conditions for which etcd has no alarm are reported in kvdb's own words.
         faults += [
             f"kvdb: {text}"
             for condition, text in health.conditions.items()
@@ -94,6 +94,7 @@ class Maintenance:
         ]
         for alarm in self._alarms():
             name = AlarmType(alarm.alarm).name
+            # etcd prints the alarm in protobuf's text format, with this trailing space.
             faults.append(f"memberID:{alarm.memberID} alarm:{name} ")
         return StatusResponse(
             header=self.backend.header(),
@@ -115,8 +116,10 @@ class Maintenance:
     @inlineCallbacks
     def alarm(self, request: AlarmRequest, caller: Caller) -> Steps[AlarmResponse]:
         """
-        The alarms that follow this member's conditions, and those that clients
-        have activated, which stop all members from setting keys.
+        Serve `Alarm`: list, activate or deactivate alarms.
+
+        The list has the alarms that reflect this member's health, and those that
+        clients have activated.  An activated alarm stops all members from setting keys.
         """
         backend = self.backend
         if request.action == AlarmRequest.GET:
@@ -131,12 +134,14 @@ class Maintenance:
         is_active = request.action == AlarmRequest.ACTIVATE
         if is_active and request.alarm == AlarmType.CORRUPT:
             raise EtcdError(Code.UNIMPLEMENTED, "the alarm CORRUPT cannot be activated")
-        if request.alarm != AlarmType.NOSPACE:  # no client can have activated it
+        # Clients can activate only NOSPACE, so there is no other alarm to deactivate.
+        if request.alarm != AlarmType.NOSPACE:
             return AlarmResponse(header=backend.header())
         outcome = yield backend.database.write(SetAlarm(request.memberID, is_active))
         check_outcome(outcome)
         changed = AlarmMember(memberID=request.memberID, alarm=AlarmType.NOSPACE)
-        # One that is already active is part of the response; a missing one is not.
+        # As in etcd, the response lists an alarm that was already active, but not one
+        # that was to be deactivated and did not exist.
         is_known = is_active or outcome.status is OutcomeStatus.DONE
         alarms = [changed] if is_known else []
         return AlarmResponse(header=backend.header(), alarms=alarms)
@@ -158,7 +163,7 @@ class Maintenance:
     def defragment(
         self, request: DefragmentRequest, caller: Caller
     ) -> Steps[DefragmentResponse]:
-        """Nothing to do: the engine reclaims space by itself."""
+        """Serve `Defragment` by doing nothing: the engine reclaims space by itself."""
         yield self.backend.permissions.check_here(caller, [ADMIN])
         return DefragmentResponse()
 
@@ -166,7 +171,7 @@ class Maintenance:
 
     @inlineCallbacks
     def hash(self, request: HashRequest, caller: Caller) -> Steps[HashResponse]:
-        """A checksum of all keys now."""
+        """Serve `Hash`: return a checksum of all keys that this member has now."""
         yield self.backend.allow_stale(caller, [ADMIN])
         header = self.backend.header()
         view = self.backend.database.store.open_range()
@@ -175,7 +180,7 @@ class Maintenance:
 
     @inlineCallbacks
     def hash_kv(self, request: HashKVRequest, caller: Caller) -> Steps[HashKVResponse]:
-        """A checksum of all keys as they are now or were at a revision."""
+        """Serve `HashKV`: return a checksum of all keys, now or at a past revision."""
         yield self.backend.allow_stale(caller, [ADMIN])
         database, header = self.backend.database, self.backend.header()
         compacted = database.store.compacted_revision
@@ -198,7 +203,10 @@ class Maintenance:
     def move_leader(
         self, request: MoveLeaderRequest, caller: Caller
     ) -> Steps[MoveLeaderResponse]:
-        """Transfer leadership; only the leader can be asked."""
+        """
+        Serve `MoveLeader`: transfer leadership to a voter.  As in etcd, only the leader
+        accepts the request.
+        """
         yield self.backend.permissions.check(caller, [ADMIN])
         database = self.backend.database
         if database.status().leader != database.position().member_id:
@@ -210,7 +218,9 @@ class Maintenance:
         return MoveLeaderResponse()
 
     def snapshot(self, responses: Responses, caller: Caller) -> PacedCall:
-        """This member's keys and leases, as a file of etcd."""
+        """
+        Serve `Snapshot`: stream a backup of keys and leases in etcd's file format.
+        """
         allow = partial(self.backend.allow_stale, caller, [ADMIN])
         return PacedCall(self.backend, responses, lambda _: allow(), self._snapshot)
 

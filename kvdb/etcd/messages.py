@@ -25,9 +25,11 @@ from google.protobuf.message_factory import GetMessageClass
 @frozen(slots=True)
 class Method:
     """
-    @ivar name: as in the path of a gRPC call: `etcdserverpb.KV/Range`.
-    @ivar client_streaming: whether it takes any number of requests, not exactly one.
-    @ivar server_streaming: the same of its responses.
+    The description of one gRPC method of etcd's API.
+
+    @ivar name: the name in the path of a gRPC call, such as `etcdserverpb.KV/Range`.
+    @ivar client_streaming: whether a call has any number of requests, not exactly one.
+    @ivar server_streaming: whether a call has any number of responses, not exactly one.
     """
 
     name: str
@@ -38,7 +40,7 @@ class Method:
 
 
 METHODS: dict[str, Method] = {}
-"""All methods, by name."""
+"""All gRPC methods of etcd's API, by full name, such as `etcdserverpb.KV/Range`."""
 
 
 def _load() -> None:

@@ -1,7 +1,8 @@
 """
-Calls with one request and many responses, which are made as the client reads them.
+Calls with one request and many responses, which are produced as the client reads them.
 
-Rules: one response is made in a turn; however the call ends, its generator is closed.
+Rules: each turn produces at most one response of a call, and the generator of the
+responses is closed however the call ends.
 """
 
 from __future__ import annotations
@@ -24,16 +25,21 @@ from kvdb.telemetry.limits import Limit
 log = Logger(namespace="kvdb.etcd")
 
 Messages: TypeAlias = Generator[Message | bytes | None, None, None]
-"""Responses; None stands for a turn's work that has made none."""
+"""
+A generator of a call's responses.  It yields None after a slice of work that has
+produced no response.
+"""
 
 
 @define(slots=True, eq=False)
 class PacedCall:
     """
-    The `Requests` of such a call.
+    The `Requests` of a call with one request and many responses, which are produced
+    only as fast as the client reads them.
 
-    @param allow: refuses a request, or returns or fires once it can be served.
-    @param respond: makes its responses.
+    @param allow: validates the request.  It raises to refuse the request, and may
+        return a Deferred that fires once the request can be served.
+    @param respond: returns the generator of the responses to the request.
     """
 
     _backend: Backend
@@ -41,7 +47,7 @@ class PacedCall:
     _allow: Callable[[Any], Any]
     _respond: Callable[[Any], Messages]
     _messages: Messages | None = None
-    _stall: IDelayedCall | None = None
+    _unread_timeout: IDelayedCall | None = None
     _has_ended: bool = False
 
     def received(self, message: Any) -> None:
@@ -55,8 +61,8 @@ class PacedCall:
             self.next_turn()
 
     def next_turn(self) -> None:
-        """Send the next response."""
-        if self._stall is not None or self._messages is None:
+        """Produce and send the call's next response, unless the call is paused."""
+        if self._unread_timeout is not None or self._messages is None:
             return  # `resume` continues
         try:
             message = next(self._messages)
@@ -75,30 +81,34 @@ class PacedCall:
     def half_closed(self) -> None: ...
 
     def pause(self) -> None:
-        if self._stall is None and not self._has_ended:
-            self._stall = self._backend.clock.callLater(UNREAD_SECONDS, self._abort)
+        # The generator holds a view of the store, which keeps old files on disk.
+        # Without a timeout, a client that never reads again would keep them for ever.
+        if self._unread_timeout is None and not self._has_ended:
+            self._unread_timeout = self._backend.clock.callLater(
+                UNREAD_SECONDS, self._abort
+            )
 
     def resume(self) -> None:
-        self._cancel_stall()
+        self._cancel_unread_timeout()
         if self._messages is not None:
             self._backend.turns.wait(self)
 
     def _abort(self) -> None:
-        self._stall = None
+        self._unread_timeout = None
         log.info(
             "a snapshot or range was aborted: its client read nothing for {s:g} s",
             s=UNREAD_SECONDS,
         )
         self._responses.fail(deadline_exceeded(limit=Limit.UNREAD_TIME))
 
-    def _cancel_stall(self) -> None:
-        if self._stall is not None:
-            self._stall.cancel()
-            self._stall = None
+    def _cancel_unread_timeout(self) -> None:
+        if self._unread_timeout is not None:
+            self._unread_timeout.cancel()
+            self._unread_timeout = None
 
     def stopped(self) -> None:
         self._has_ended = True
-        self._cancel_stall()
+        self._cancel_unread_timeout()
         self._backend.turns.forget(self)
         if self._messages is not None:
             self._messages.close()

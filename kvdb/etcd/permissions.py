@@ -1,13 +1,13 @@
 """
-Rights of the callers of etcd's API.
+Authentication and permission checks for the callers of etcd's API.
 
 The credentials are a token from `Auth/Authenticate`, in the metadata `token` or the
 header `Authorization`, which may also be one of HTTP's schemes, as in the HTTP API.
 Without either, the common name in the client's certificate is the user, unless there is
 an access file.
 
-Rules: rights are checked after a read barrier, so that a member which lags behind does
-not grant what was revoked; only stale reads are checked by the rules as they are here.
+Rules: permissions are checked after a read barrier, so that a member which lags behind
+does not grant what was revoked.  Only stale reads are checked without a barrier.
 """
 
 from __future__ import annotations
@@ -34,8 +34,11 @@ from kvdb.queries.watch_rights import selection_for
 @define(slots=True, eq=False)
 class Permissions:
     """
+    Identifies the callers of etcd's API, and checks their permissions.
+
     @ivar guard: checks credentials; None without access control.
-    @ivar health: of this member, whose accounts are out of date during a replay.
+    @ivar health: this member's health, which shows when its users and roles are out of
+        date because it is replaying its log.
     """
 
     guard: Guard | None
@@ -43,15 +46,16 @@ class Permissions:
 
     @property
     def is_open(self) -> bool:
-        """Whether every client may do everything now."""
+        """Whether access is unrestricted now, so that permissions need no check."""
         return self.guard is None or self.guard.is_open
 
     def check(self, caller: Caller, needs: Sequence[Need]) -> Deferred[None] | None:
         """
-        Check that a caller has all of these rights.
+        Check that `caller` has all permissions in `needs`, after a read barrier if this
+        member's users and roles could be out of date.
 
-        @return: None if they are not restricted, or a Deferred that fires if it has.
-        @raise EtcdError: through the Deferred.
+        @return: None if access is unrestricted, or else a Deferred that fires if the
+            caller has the permissions, and fails with `EtcdError` if not.
         """
         guard = self.guard
         if guard is None or guard.confirm is None:
@@ -61,42 +65,63 @@ class Permissions:
     def check_here(
         self, caller: Caller, needs: Sequence[Need]
     ) -> Deferred[None] | None:
-        """The same by the rules that this member has: after a barrier, or without."""
+        """
+        Check that `caller` has all permissions in `needs`, by the users and roles that
+        this member has now.  Use it after a read barrier, or for a stale read.
+
+        @return: None if access is unrestricted, or else a Deferred that fires if the
+            caller has the permissions, and fails with `EtcdError` if not.
+        """
         if self.guard is None or self.guard.access is None:
             return None
+        # While the member replays its log, its users and roles are those of the past,
+        # and could grant a permission that has since been revoked.
         if self.health.ruled_out and self.guard.uses_accounts:
             self.health.require(Ability.CHECK_RIGHTS)
         return self.identify(self.guard, caller).addCallback(check_all, needs)
 
     def identify(self, guard: Guard, caller: Caller) -> Deferred[Principal]:
         """
-        Who calls.
+        Find the user whose credentials `caller` has sent.
 
-        @raise EtcdError: through the Deferred: the credentials are invalid.
+        @raise EtcdError: through the Deferred, if the credentials are invalid.
         """
         by_header = partial(guard.identify, address=caller.address)
-        done: Deferred[Principal] = maybeDeferred(self._find, guard, caller, by_header)
-        return done.addErrback(_denied)
+        done: Deferred[Principal] = maybeDeferred(
+            self._find_principal, guard, caller, by_header
+        )
+        return done.addErrback(_convert_denial)
 
     def selection(
         self, caller: Caller, keys: KeyRange, replaced: bool = False
     ) -> Selection:
-        """For a watch that lasts while the caller may read these keys."""
-        return selection_for(partial(self._known, caller), keys, replaced)
+        """
+        Build the `Selection` for a watch of `keys` that ends when `caller` may no
+        longer read them.
 
-    def _known(self, caller: Caller) -> Principal | None:
+        @param replaced: whether the watch also needs the records that changes replace.
+        """
+        return selection_for(partial(self._current_principal, caller), keys, replaced)
+
+    def _current_principal(self, caller: Caller) -> Principal | None:
         if self.guard is None:
             return UNRESTRICTED
         try:
-            found: Principal | None = self._find(self.guard, caller, self.guard.known)
+            found: Principal | None = self._find_principal(
+                self.guard, caller, self.guard.known
+            )
         except errors.EtcdError:
             return None
         return found
 
     @staticmethod
-    def _find(guard: Guard, caller: Caller, by_header: Callable[[bytes], Any]) -> Any:
+    def _find_principal(
+        guard: Guard, caller: Caller, by_header: Callable[[bytes], Any]
+    ) -> Any:
         metadata = caller.metadata
         token = metadata.get("token") or metadata.get("authorization")
+        # A space marks an HTTP scheme such as `Basic`. etcd's clients send a bare
+        # token.
         if token is not None and " " in token.strip():
             return by_header(token.encode("latin-1"))
         if token is not None:
@@ -113,7 +138,7 @@ class Permissions:
         return user.principal
 
 
-def _denied(failure: Failure) -> Failure:
+def _convert_denial(failure: Failure) -> Failure:
     if isinstance(error := failure.value, TooBusy | TooManyFailures):
         raise limit_errors.exhausted(error.limit, str(error))
     if failure.check(AccessDenied):
@@ -122,11 +147,14 @@ def _denied(failure: Failure) -> Failure:
 
 
 def check_all(principal: Principal, needs: Sequence[Need]) -> None:
-    """@raise EtcdError: the principal lacks one of these rights."""
+    """Raise `EtcdError` unless `principal` has all permissions in `needs`."""
     if not all(need.is_met_by(principal) for need in needs):
         raise denial_for(principal)
 
 
 def denial_for(principal: Principal) -> errors.EtcdError:
-    """The error for a client that lacks a right."""
+    """
+    Build the error for a client that lacks a permission.  As in etcd, a client without
+    a user gets "user name is empty", and any other "permission denied".
+    """
     return errors.user_empty() if principal.name is None else errors.permission_denied()

@@ -1,14 +1,16 @@
 """
-Queues of keys: who created the oldest key under a prefix has a lock, or leads.
+Queues of keys: the creator of the oldest key under a prefix holds a lock, or leads.
 
 Each contender creates a key with its lease's id under the prefix, and waits until no
 older key is left.  It watches only the newest of the older keys, so the end of one
-contender wakes one other.  The keys are those of etcd's client library, which does the
-same from outside: its locks and elections and these exclude each other.
+contender wakes one other.  etcd's client library implements the same algorithm with the
+same keys, so a lock or election of that library and one of this module exclude each
+other.
 
 Rules: a contender that gives up deletes its key; one whose lease ended while it waited
 has lost its place.  Once its key exists, no error says that nothing was done: deleting
-the key can fail too.  It waits through an outage, unless its call requires a leader.
+the key can fail too.  A contender waits through an outage, unless its call requires a
+leader.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, frozen
 from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.logger import Logger
 
@@ -50,22 +52,25 @@ from kvdb.store.transaction import (
 log = Logger(namespace="kvdb.etcd")
 
 OWN_TTL: Final = 60
-"""Seconds that the lease of a contender lasts which has none: nobody renews it."""
+"""
+The time to live, in seconds, of the lease that is created for a contender for a lock or
+election that names none.  Nobody renews that lease.
+"""
 
 
-@define(slots=True, eq=False)
-class _Deletion:
-    """Waits for the deletion of a key: a `WatchListener`."""
+class _DeletionWaiter:
+    """
+    A `WatchListener` that fires `done` when the watched key is deleted after the
+    revision `since`.  Cancelling `done` cancels the watch.
+    """
 
-    done: Deferred[None] = field(init=False)
-    watch: Watch = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self.done = Deferred(lambda _: self.watch.cancel())
+    def __init__(self, database: Database, key: Selection, since: int) -> None:
+        self.done: Deferred[None] = Deferred(lambda _: self._watch.cancel())
+        self._watch: Watch = database.watch(key, since, self)
 
     def changed(self, changes: Sequence[Change]) -> None:
         if any(change.record is None for change in changes):
-            self.watch.cancel()
+            self._watch.cancel()
             self.done.callback(None)
 
     def progress(self, revision: int) -> None: ...
@@ -75,26 +80,28 @@ class _Deletion:
 
 
 def deletion_of(database: Database, key: Selection, since: int) -> Deferred[None]:
-    """Fires when a key that existed at revision `since` is deleted."""
-    waiting = _Deletion()
-    waiting.watch = database.watch(key, since, waiting)
-    return waiting.done
+    """Return a Deferred that fires when `key` is deleted after revision `since`."""
+    return _DeletionWaiter(database, key, since).done
 
 
 def created_at(key: bytes, revision: int) -> Compare:
-    """Whether a key exists and was created at `revision`; 0: whether it is missing."""
+    """
+    Build the compare that holds if `key` exists and was created at `revision`.  With a
+    `revision` of 0, the compare holds if the key is missing.
+    """
     return Compare(one_key(key), Target.CREATE, Relation.EQUAL, revision)
 
 
 @frozen(slots=True)
 class Place:
     """
-    A place in a queue.
+    A contender's place in the queue for a lock or an election.
 
-    @ivar created: the revision at which its key was created: the fencing token.
-    @ivar revision: of the change that created it.
-    @ivar lease: the lease, as clients see it.
-    @ivar value: the value of its key when the contender joined.
+    @ivar created: the revision at which the contender's key was created, which is the
+        fencing token.
+    @ivar revision: the store's revision when the contender joined.
+    @ivar lease: the id of the contender's lease, in etcd's signed form.
+    @ivar value: the value of the key when the contender joined.
     """
 
     key: bytes
@@ -106,26 +113,32 @@ class Place:
 
 @define(slots=True, eq=False)
 class Queue:
-    """@ivar name: the prefix without its slash."""
+    """
+    The contenders for one lock or election, ordered by the age of their keys.
+
+    @ivar name: the name of the lock or election: the keys' prefix without its slash.
+    """
 
     backend: Backend
     name: bytes
 
     @property
     def keys(self) -> KeyRange:
-        """The keys of all contenders."""
+        """The range that holds the keys of all contenders in this queue."""
         return with_prefix(self.name + b"/")
 
     @inlineCallbacks
     def join(self, lease: int, value: bytes = b"") -> Steps[Place]:
         """
-        Create a contender's key, or find the one that it has.
+        Enter a contender in the queue: create its key, or find the one that it has.
 
-        @param lease: as clients see it; 0 for a new one.
+        @param lease: the contender's lease id in etcd's signed form; 0 creates a lease.
         """
         self.backend.check_key(b"%s/%016x" % (self.name, 0))
         database = self.backend.database
-        database.store.admit_range()  # for `wait`
+        # `wait` reads the queue after the key is committed.  If too many reads are
+        # open, the call is refused now, while it has changed nothing.
+        database.store.admit_range()
         if not lease:
             lease = database.new_lease_id()
             outcome = yield database.write(GrantLease(unsigned(lease), OWN_TTL))
@@ -133,19 +146,22 @@ class Queue:
         key = b"%s/%x" % (self.name, lease)
         put = PutKey(key, value, unsigned(lease))
         command = Transaction((created_at(key, 0),), (put,))
-        outcome = yield self._created(key, database.write(command))
+        outcome = yield self._creation_outcome(key, database.write(command))
         check_outcome(outcome)
         if outcome.results[0]:
             return Place(key, outcome.revision, outcome.revision, lease, value)
         record = database.store.get(key)
-        if record is None:  # deleted in the meantime
+        if record is None:  # The existing key was deleted since the transaction.
             return (yield self.join(lease, value))  # type: ignore[no-any-return]
         return Place(key, record.create_revision, outcome.revision, lease, record.value)
 
-    def _created(self, key: bytes, writing: Deferred[Outcome]) -> Deferred[Outcome]:
+    def _creation_outcome(
+        self, key: bytes, writing: Deferred[Outcome]
+    ) -> Deferred[Outcome]:
         """
-        The outcome of the creation of a contender's key.  If the call is cancelled
-        before, the key is deleted once it is there: its lease may last for long.
+        Return the outcome of `writing`, which creates a contender's `key`.  If the call
+        is cancelled first, the key is deleted once it exists; otherwise it would block
+        the queue until its lease ends.
         """
         waiting: Deferred[Outcome] = Deferred()
 
@@ -153,7 +169,7 @@ class Queue:
             if not waiting.called:
                 waiting.callback(outcome)
             elif isinstance(outcome, Outcome) and any(outcome.results):
-                self.leave(key, outcome.revision).addErrback(_not_left)
+                self.leave(key, outcome.revision).addErrback(_log_failure_to_leave)
 
         writing.addBoth(written)
         return waiting
@@ -161,20 +177,21 @@ class Queue:
     @inlineCallbacks
     def wait(self, place: Place, caller: Caller) -> Steps[None]:
         """
-        Wait until `place` is the first one.  If that fails or is cancelled, it is given
-        up.
+        Wait until `place` is the first in the queue.  If the wait fails or is
+        cancelled, the contender's key is deleted.
         """
         try:
             with after_commit(done="the contender's key was created"):
                 yield from self._wait(place, caller)
         except BaseException:
-            self.leave(place.key, place.created).addErrback(_not_left)
+            self.leave(place.key, place.created).addErrback(_log_failure_to_leave)
             raise
 
     def _wait(self, place: Place, caller: Caller) -> Steps[None]:
         backend = self.backend
         while True:
-            # What is deleted while the queue is read is in the watch.
+            # The watch starts at the revision from before the queue is read, so that it
+            # cannot miss a deletion that happens during the read.
             revision = backend.database.store.revision
             before = yield self.newest(place.created - 1)
             if before is None:
@@ -184,18 +201,24 @@ class Queue:
             try:
                 yield deletion_of(backend.database, key, revision)
             except CompactedRevision:
-                pass  # look again
+                pass  # The deletion may be in the discarded history: read again.
+        # The contender's lease may have ended while it waited.  Without this check it
+        # would be granted a lock that the next contender gets as well.
         record = backend.database.store.get(place.key)
         if record is None or record.create_revision != place.created:
             raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
+        # The permission may have been revoked during the wait.
         yield backend.permissions.check_here(caller, [writes(self.keys)])
 
     def newest(self, most_create: int) -> Deferred[Found | None]:
-        """The newest key that was created up to a revision, with its record."""
+        """
+        Find the queue's newest key, with its record, among those created at or before
+        the revision `most_create`.
+        """
         return self._first(descending=True, most_create=most_create)
 
     def oldest(self) -> Deferred[Found | None]:
-        """The key of the contender whose turn it is, with its record."""
+        """Find the key and record of the contender that holds the lock or leads."""
         admitted = maybeDeferred(self.backend.database.store.admit_range)
         return admitted.addCallback(lambda _: self._first(descending=False))
 
@@ -209,7 +232,8 @@ class Queue:
             view = store.open_range_before(store.revision + 1)
             return run_query(query, view, turns)
 
-        done: Deferred[Any] = turns.turn().addCallback(read)  # many may begin together
+        # Many contenders may start at once, so each read waits for its share of time.
+        done: Deferred[Any] = turns.turn().addCallback(read)
         return done.addCallback(lambda result: next(iter(result.records), None))
 
     def leave(self, key: bytes, created: int) -> Deferred[Any]:
@@ -218,7 +242,7 @@ class Queue:
         return self.backend.database.write(command)
 
 
-def _not_left(failure: Any) -> None:
+def _log_failure_to_leave(failure: Any) -> None:
     log.info(
         "a key of a cancelled lock stays until its lease ends: {reason}",
         reason=failure.getErrorMessage(),

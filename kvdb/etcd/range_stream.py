@@ -2,7 +2,7 @@
 `KV/RangeStream` of etcd 3.7: a range in chunks, which merge to the response of `Range`.
 
 Rules: all chunks are of one revision; only the last has `header`, `more` and `count`;
-one chunk is held, whatever the size of the range.
+only one chunk is in memory, whatever the size of the range.
 """
 
 from __future__ import annotations
@@ -23,25 +23,34 @@ from kvdb.etcd.wire import encode_kvs, first_field
 from kvdb.queries.range_query import next_slice
 
 CHUNK_KEYS: Final = 256
+"""The limit on the number of records in one response of `RangeStream`."""
 CHUNK_RECORD_BYTES: Final = 64 << 10
-"""In a chunk, not counting its last record."""
+"""
+The limit on the bytes of records in one response of `RangeStream`, not counting the
+response's last record.
+"""
 
 SLOW_SECONDS: Final = 5.0
-"""A stream that has lasted this long counts as a slow reader (`RangeView.hold`)."""
+"""
+Seconds after which a `RangeStream` call counts as a slow reader.  Slow readers may hold
+only a limited number of views of the store (see `RangeView.hold`).
+"""
 
 
 @frozen(slots=True)
 class RangeStream:
-    """See the head of this module."""
+    """etcd's method `KV/RangeStream`, which sends a range of keys in chunks."""
 
     kv: KV
 
     def services(self) -> Services:
-        """Its method."""
+        """Return the handler of `RangeStream`, under the full name of the method."""
         return {"etcdserverpb.KV/RangeStream": self.range_stream}
 
     def range_stream(self, responses: Responses, caller: Caller) -> PacedCall:
-        """Read keys."""
+        """
+        Serve `RangeStream`: send a range's records as fast as the client reads them.
+        """
         allow = partial(self._allow, caller)
         return PacedCall(self.kv.backend, responses, allow, self._chunks)
 
@@ -71,7 +80,9 @@ class RangeStream:
                     if backend.clock.seconds() >= slow_at:
                         view.hold()
                     chunk = first_field(encode_kvs(found[:wanted], request.keys_only))
-                del found  # thousands of streams may be waiting for a turn
+                # Free the records before yielding: thousands of streams may be waiting
+                # for a turn, and each would keep its slice in memory.
+                del found
                 yield chunk
         last.more = not query.count_only and 0 < query.limit < last.count
         yield RangeStreamResponse(range_response=last)

@@ -27,7 +27,7 @@ from kvdb.etcd.messages import METHODS
 from kvdb.health import Condition
 
 OUTAGE_POLL_SECONDS: Final = 0.25
-"""How often the member is checked for an outage while such streams are open."""
+"""Seconds between checks for an outage while streams that require a leader are open."""
 
 
 @runtime_checkable
@@ -36,12 +36,15 @@ class WritingRequests(Protocol):
 
     @property
     def has_writes_in_flight(self) -> bool:
-        """Whether a write has no outcome yet."""
+        """Whether a write that the stream has proposed has no outcome yet."""
 
 
 @define(slots=True, eq=False)
 class RequiredLeader:
-    """Applies the rules of this module to services."""
+    """
+    Refuses calls with the metadata `hasleader: true` while this member knows no leader,
+    and ends streams with that metadata in an outage.
+    """
 
     _database: Database
     _clock: IReactorTime
@@ -49,7 +52,7 @@ class RequiredLeader:
     _poll: IDelayedCall | None = field(default=None, init=False)
 
     def wrap(self, services: Services) -> Services:
-        """The same services, with the rules applied to each."""
+        """Return `services` with each handler wrapped to honor `hasleader: true`."""
         return {name: self._wrap(name, call) for name, call in services.items()}
 
     def _wrap(self, name: str, service: Any) -> Unary | Streaming:
@@ -85,7 +88,7 @@ class RequiredLeader:
         return stream
 
     def remove(self, stream: _Stream) -> None:
-        """Forget a stream that has ended."""
+        """Forget a stream that has ended, and stop polling if it was the last one."""
         del self._streams[stream]
         if not self._streams and self._poll is not None:
             self._poll.cancel()
@@ -100,7 +103,10 @@ class RequiredLeader:
 
 @define(slots=True, eq=False)
 class _Stream:
-    """A stream that requires a leader.  Passes everything on to its service."""
+    """
+    Wraps the `Requests` of a stream that requires a leader, so that the stream can be
+    ended in an outage.
+    """
 
     _owner: RequiredLeader
     _requests: Requests
@@ -109,6 +115,8 @@ class _Stream:
     def end(self) -> None:
         """End the stream because there is no leader."""
         requests = self._requests
+        # A plain "no leader" would claim that nothing was changed, but a write in
+        # flight may still commit.
         if isinstance(requests, WritingRequests) and requests.has_writes_in_flight:
             self._responses.fail(errors.after_changes("no leader"))
         else:

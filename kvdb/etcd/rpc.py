@@ -9,8 +9,8 @@ gRPC: calls of services over the streams of HTTP/2 (grpc/doc/PROTOCOL-HTTP2.md).
 Rules:
 
 * Each call ends once, and is counted then, by its method and status.
-* A method that has one response costs one call on its stream; the header blocks are
-  constants.
+* For speed, a unary response is written with one call to its stream, and its header
+  blocks are constants.
 * A call says how much of a message is missing (`Stream.expect`), so that the stream can
   bound what clients make the server hold.
 * The Deferred of a call that was cancelled, or whose deadline has passed, is cancelled.
@@ -65,10 +65,13 @@ from kvdb.telemetry.limits import Limit, LimitHits
 log = Logger(namespace="kvdb.etcd")
 
 DEADLINE_POLL_SECONDS: Final = 0.1
-"""How often deadlines are checked: clients end calls at their deadlines themselves."""
+"""
+Seconds between checks of the calls' deadlines.  The check can be coarse, because
+clients end calls at their deadlines themselves.
+"""
 
 UNKNOWN_METHOD: Final = "unknown"
-"""Stands for methods that do not exist in metrics."""
+"""The method name under which metrics count calls of methods that do not exist."""
 
 WAITING_METHODS: Final = frozenset(
     {"v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"}
@@ -77,35 +80,45 @@ WAITING_METHODS: Final = frozenset(
 etcd's alert on slow requests covers every unary method."""
 
 WHOLE_BYTES: Final = 1 << 20
-"""Responses up to this length are written at once.  Several longer ones together would
-exceed what may be unsent on a connection, so they are written as the client reads."""
+"""
+The size in bytes up to which a gRPC response is written at once.  A longer one is
+written as the client reads, because several of them would exceed the limit on a
+connection's unsent data.
+"""
 
 RESPONSE_PIECE_BYTES: Final = 64 << 10
-"""How much of them is written at once."""
+"""Bytes that are written in one turn of a gRPC response larger than `WHOLE_BYTES`."""
 
 MAX_HELD_RESPONSE_BYTES: Final = 128 << 20
-"""How much of them is held for all clients.  Further ones are written at once, and
-count as unsent; a connection that is full already gets an error instead."""
+"""
+The limit on the memory of all gRPC responses that wait to be written in pieces.
 
-_TYPE: Final = b"application/grpc"
+Beyond the limit, a response is written at once and counts as its connection's unsent
+data.  If the connection is already full, the call fails instead.
+"""
+
+_CONTENT_TYPE: Final = b"application/grpc"
 _HEADERS: Final[Headers] = [
     (b":status", b"200"),
-    (b"content-type", _TYPE),
+    (b"content-type", _CONTENT_TYPE),
     (b"grpc-accept-encoding", b"identity,gzip"),
 ]
-_NOTHING, _MISSING, _COMPLETE = "nothing", "missing", "complete"
-"""What a call has told its stream about a message that did not arrive whole."""
+_NONE_EXPECTED, _AWAITING_REST, _REST_ARRIVED = "nothing", "missing", "complete"
+"""
+The states of a request message that arrives in pieces.  The call announces the missing
+bytes with `Stream.expect`, and withdraws them once the message is used.
+"""
 
-_OK: Final[Headers] = [(b"grpc-status", b"0")]
+_OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
 
 
 @lru_cache(maxsize=256)
-def _status(code: int, text: str) -> Headers:
+def _status_trailers(code: int, text: str) -> Headers:
     return [(b"grpc-status", b"%d" % code), (b"grpc-message", encode_text(text))]
 
 
 class Metadata(Mapping[str, str]):
-    """The headers of a call, decoded when they are read."""
+    """The headers of a gRPC call as a mapping of strings, decoded only when read."""
 
     __slots__ = ("_raw",)
 
@@ -124,7 +137,7 @@ class Metadata(Mapping[str, str]):
 
 @frozen(slots=True, eq=False)
 class _Service:
-    """A method, and the function that serves it."""
+    """A gRPC method, with its handler and the histogram of its calls' durations."""
 
     method: Method
     call: Any
@@ -133,14 +146,14 @@ class _Service:
 
 class GrpcService:
     """
-    Serves calls; `begin` is a `StreamService`.
+    Serves gRPC calls on HTTP/2 streams.  The method `begin` is a `StreamService`.
 
-    @ivar counts: calls that have ended, by method and status.
-    @ivar started: calls by method.
-    @ivar received_bytes, sent_bytes: of all messages.
+    @ivar counts: the number of calls that have ended, by method and status.
+    @ivar started: the number of calls that have started, by method.
+    @ivar received_bytes, sent_bytes: the total sizes of request and response messages.
     @param turns: shares the time for long responses between calls.
     @param limit_hits: counts the calls that a limit ends; by default, a new counter.
-    @param max_message_bytes: the longest accepted message, inflated.
+    @param max_message_bytes: the longest accepted message, after decompression.
     """
 
     def __init__(
@@ -163,14 +176,20 @@ class GrpcService:
         self.started: Counter[str] = Counter()
         self.received_bytes = self.sent_bytes = 0
         self._held_bytes = 0
-        self._timed: dict[_Call, None] = {}
+        self._timed_calls: dict[_Call, None] = {}
         self._expiring: IDelayedCall | None = None
 
     def begin(self, stream: Stream) -> StreamHandler:
-        """Begin the call of a new stream."""
+        """
+        Start the gRPC call on a new HTTP/2 stream, and return the stream's handler.
+        """
         head = dict(stream.headers)
         kind = head.get(b"content-type", b"")
-        if kind != _TYPE and not kind.startswith((_TYPE + b"+", _TYPE + b";")):
+        # gRPC reports errors with the HTTP status 200, which a client that does not
+        # speak gRPC would take for success.  So the protocol asks for 415 here.
+        if kind != _CONTENT_TYPE and not kind.startswith(
+            (_CONTENT_TYPE + b"+", _CONTENT_TYPE + b";")
+        ):
             stream.end([(b":status", b"415")])
             return _ENDED
         if head.get(b":method") != b"POST":
@@ -190,7 +209,7 @@ class GrpcService:
             now = self.clock.seconds()
             deadline = None if timeout is None else now + timeout_of(timeout)
         except EtcdError as error:
-            stream.end([*_HEADERS, *_status(error.code, error.text)])
+            stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
             self.counts[name, error.code] += 1
             return _ENDED
         caller = Caller(
@@ -205,7 +224,10 @@ class GrpcService:
         return UnaryCall(self, stream, service, caller, reader, now)
 
     def hold(self, body: bytes) -> LongResponse | None:
-        """A response that is written as the client reads; None if too much is held."""
+        """
+        Wrap a serialized response so that it is written as the client reads.  Return
+        None if holding it would exceed `MAX_HELD_RESPONSE_BYTES`.
+        """
         length = len(body)
         if self._held_bytes + length > MAX_HELD_RESPONSE_BYTES:
             return None
@@ -219,33 +241,37 @@ class GrpcService:
         return LongResponse(length, pieces, release)
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Durations of calls by method, except for streams and `WAITING_METHODS`."""
+        """
+        Yield the name and the histogram of durations of each unary method that has been
+        called, except for the `WAITING_METHODS`.
+        """
         for service in self._services.values():
             if service.durations.total and service.method.name not in WAITING_METHODS:
                 yield service.method.name, service.durations
 
     def add_timed(self, call: _Call) -> None:
-        """End `call` at its deadline."""
-        self._timed[call] = None
+        """Register `call` to be cancelled when its deadline or unread time is over."""
+        self._timed_calls[call] = None
         if self._expiring is None:
             self._expiring = self.clock.callLater(DEADLINE_POLL_SECONDS, self._expire)
 
     def forget_timed(self, call: _Call) -> None:
-        """`call` has ended."""
-        self._timed.pop(call, None)  # the timer goes on: to cancel it costs more
+        """Stop checking the deadline of `call`, which has ended."""
+        # The timer keeps running, because cancelling it for each call would cost more.
+        self._timed_calls.pop(call, None)
 
     def _expire(self) -> None:
         self._expiring = None
         now = self.clock.seconds()
-        late = [call for call in self._timed if call.is_late(now)]
+        late = [call for call in self._timed_calls if call.is_late(now)]
         for call in late:
             call.cancel(deadline_exceeded())
-        if self._timed:
+        if self._timed_calls:
             self._expiring = self.clock.callLater(DEADLINE_POLL_SECONDS, self._expire)
 
 
 class _Ended:
-    """Handles the streams of calls that were refused: what still arrives is ignored."""
+    """The handler of a stream whose call was refused; it ignores what still arrives."""
 
     def received(self, data: bytes) -> None: ...
 
@@ -264,9 +290,9 @@ _ENDED: Final = _Ended()
 @define(slots=True, eq=False)
 class _Call:
     """
-    What all calls have in common.
+    The base class of unary and streaming gRPC calls: parses requests, ends the call.
 
-    @ivar begun: when, in seconds of the clock.
+    @ivar _started_at: when the call started, in seconds of the clock.
     """
 
     _grpc: GrpcService
@@ -274,26 +300,27 @@ class _Call:
     _service: _Service
     _caller: Caller
     _reader: MessageReader
-    _begun: float
+    _started_at: float
     _ended: bool = field(default=False, init=False)
     _responded: bool = field(default=False, init=False)
-    _expected: object = field(default=_NOTHING, init=False)
+    _partial_message: object = field(default=_NONE_EXPECTED, init=False)
 
-    def _next(self) -> Any:
-        """The next request; None if it has not fully arrived."""
+    def _next_request(self) -> Any:
+        """Parse the call's next request; return None if it has not fully arrived."""
         reader = self._reader
         data = reader.next()
         if data is None:
             missing = reader.missing_bytes
-            if missing and self._expected is not _MISSING:
-                self._expected = _MISSING
+            if missing and self._partial_message is not _AWAITING_REST:
+                self._partial_message = _AWAITING_REST
                 self._stream.expect(missing)
-            elif not missing and self._expected is _COMPLETE:
-                self._expected = _NOTHING
+            elif not missing and self._partial_message is _REST_ARRIVED:
+                self._partial_message = _NONE_EXPECTED
                 self._stream.expect(0)
             return None
-        if self._expected is _MISSING:
-            self._expected = _COMPLETE  # it counts until the service has used it
+        if self._partial_message is _AWAITING_REST:
+            # The message's memory stays counted until the service has used it.
+            self._partial_message = _REST_ARRIVED
         return self._parse(data)
 
     def _parse(self, data: bytes) -> Any:
@@ -305,15 +332,17 @@ class _Call:
             raise EtcdError(Code.INTERNAL, f"the message is no {name}") from None
 
     def is_late(self, now: float) -> bool:
-        """Whether the deadline has passed."""
+        """Whether the call's deadline has passed at the time `now`."""
         deadline = self._caller.deadline
         return deadline is not None and now >= deadline
 
     def fail(self, error: EtcdError) -> None:
-        """End the call with an error."""
+        """
+        End the call with the status of `error`, unless the call has already ended.
+        """
         if not self._ended:
-            status = _status(error.code, error.text)
-            # Without a response, status and headers are one block.
+            status = _status_trailers(error.code, error.text)
+            # If no response was sent, gRPC puts headers and status into one block.
             self._stream.end(status if self._responded else [*_HEADERS, *status])
             self._grpc.limit_hits.hit(error.limit)
             self._end(error.code)
@@ -325,36 +354,43 @@ class _Call:
             self._grpc.forget_timed(self)
 
     def cancel(self, error: EtcdError) -> None:
-        """End the call, and what the service does for it."""
+        """
+        End the call with `error`, and cancel the work that the service does for it.
+        """
         raise NotImplementedError
 
 
 @define(slots=True, eq=False)
 class UnaryCall(_Call):
-    """A call with one request and one response."""
+    """
+    A gRPC call with one request and one response.
 
-    _called: bool = False
-    _respond: Any = None  # see `Pending`
+    @ivar _respond: the `respond` of the `Pending` for which the call waits.
+    @ivar _full_since: when the client stopped reading a long response.
+    """
+
+    _has_called_service: bool = False
+    _respond: Any = None
     _waiting: Deferred[Any] | None = None
-    _long: LongResponse | None = None
-    _left: int = 0
-    _full_since: float | None = None  # the client reads no more of the long response
+    _long_response: LongResponse | None = None
+    _unsent_bytes: int = 0
+    _full_since: float | None = None
 
     # StreamHandler.
 
     def received(self, data: bytes) -> None:
-        if self._called or self._ended:
+        if self._has_called_service or self._ended:
             return
         try:
             message = self._reader.whole(data)
             if message is None:
                 self._reader.feed(data)
-                request = self._next()
+                request = self._next_request()
                 if request is None:
                     return
             else:
                 request = self._parse(message)
-            self._called = True
+            self._has_called_service = True
             response = self._service.call(request, self._caller)
         except Exception:
             self.fail(error_of(Failure()))
@@ -364,6 +400,7 @@ class UnaryCall(_Call):
             self._grpc.add_timed(self)
 
     def _dispatch(self, response: UnaryResponse | Pending | Deferred[Any]) -> None:
+        # Serialized responses are tested first, with the cheapest check, for speed.
         if type(response) is bytes:
             self._send(response)
         elif isinstance(response, Pending):
@@ -376,7 +413,7 @@ class UnaryCall(_Call):
             response.addCallbacks(self._send, self._failed)
 
     def half_closed(self) -> None:
-        if not self._called:
+        if not self._has_called_service:
             self.fail(EtcdError(Code.INTERNAL, "the request has no complete message"))
 
     def gone(self) -> None:
@@ -384,7 +421,7 @@ class UnaryCall(_Call):
 
     def writable(self) -> None:
         self._full_since = None
-        if self._long is not None:
+        if self._long_response is not None:
             self._grpc.turns.wait(self)
 
     # Completion, for `Pending`.
@@ -432,7 +469,7 @@ class UnaryCall(_Call):
                     return
             self._responded = True
             self._grpc.sent_bytes += len(body)
-            stream.respond_whole(_HEADERS, frame(body), _OK)
+            stream.respond_whole(_HEADERS, frame(body), _OK_TRAILERS)
             self._end(Code.OK)
 
     def _failed(self, failure: Failure) -> None:
@@ -441,9 +478,9 @@ class UnaryCall(_Call):
             self.fail(error_of(failure))
 
     def _end(self, code: Code) -> None:
-        # No super(), which costs as much as the rest of this.
+        # Calling `super()` would cost as much CPU time as the rest of this method.
         _Call._end(self, code)
-        self._service.durations.observe(self._grpc.clock.seconds() - self._begun)
+        self._service.durations.observe(self._grpc.clock.seconds() - self._started_at)
 
     def is_late(self, now: float) -> bool:
         return _Call.is_late(self, now) or self._is_unread(now)
@@ -453,9 +490,11 @@ class UnaryCall(_Call):
         return since is not None and now - since >= UNREAD_SECONDS
 
     def cancel(self, error: EtcdError) -> None:
-        if self._long is not None:
+        if self._long_response is not None:
             if self._is_unread(self._grpc.clock.seconds()):
                 self._grpc.limit_hits.hit(Limit.UNREAD_TIME)
+            # The message's length has been announced, so a status cannot follow until
+            # all of it is sent.  Only a reset can end the stream now.
             self._abort(CANCEL, error.code)
             return
         self.fail(error)
@@ -467,61 +506,65 @@ class UnaryCall(_Call):
         if self._ended:
             response.close()
             return
-        self._long, self._left = response, response.length
+        self._long_response, self._unsent_bytes = response, response.length
         self._responded = True
         self._stream.respond(_HEADERS)
         self._stream.send(PREFIX.pack(0, response.length))
         self._grpc.turns.wait(self)
 
     def next_turn(self) -> None:
-        """Send the next piece of a long response."""
-        if self._long is None:
+        """
+        Send the next piece of a long response, or wait if the client does not read.
+        """
+        if self._long_response is None:
             return
         if self._stream.is_full:  # `writable` continues
             self._full_since = self._grpc.clock.seconds()
             self._grpc.add_timed(self)
             return
         try:
-            piece = next(self._long.pieces, None)
+            piece = next(self._long_response.pieces, None)
         except Exception:
             log.failure("a long response was aborted")
             self._abort(INTERNAL_ERROR, Code.INTERNAL)
             return
         if piece is None:
-            assert self._left == 0, "a long response has another length than announced"
-            self._stream.end(_OK)
+            assert self._unsent_bytes == 0, (
+                "a long response has another length than announced"
+            )
+            self._stream.end(_OK_TRAILERS)
             self._end(Code.OK)
             self._close_long()
             return
-        self._left -= len(piece)
+        self._unsent_bytes -= len(piece)
         self._grpc.sent_bytes += len(piece)
         self._stream.send(piece)
         self._grpc.turns.wait(self)
 
     def _abort(self, reason: int, code: Code) -> None:
-        """The announced message cannot be completed."""
+        """Reset the stream, because a partly sent response cannot be completed."""
         self._stream.reset(reason)
         self._end(code)
         self._close_long()
 
     def _close_long(self) -> None:
-        if self._long is not None:
-            self._long.close()
-            self._long = None
+        if self._long_response is not None:
+            self._long_response.close()
+            self._long_response = None
             self._grpc.turns.forget(self)
             self._grpc.forget_timed(self)
 
 
 @define(slots=True, eq=False)
 class StreamingCall(_Call):
-    """A call with several requests or responses: its service's `Responses`."""
+    """A gRPC call with several requests or responses; its service's `Responses`."""
 
     _requests: Requests | None = None
     _paused: bool = False
-    _count: int = 0
+    _request_count: int = 0
 
     def begin(self) -> None:
-        """Have the service begin."""
+        """Start the method's handler, which returns the receiver of the requests."""
         if self._caller.deadline is not None:
             self._grpc.add_timed(self)
         try:
@@ -544,9 +587,12 @@ class StreamingCall(_Call):
         requests = self._requests
         assert requests is not None, "received before it began"
         try:
-            while not self._ended and (request := self._next()) is not None:
-                self._count += 1
-                if self._count > 1 and not self._service.method.client_streaming:
+            while not self._ended and (request := self._next_request()) is not None:
+                self._request_count += 1
+                if (
+                    self._request_count > 1
+                    and not self._service.method.client_streaming
+                ):
                     raise EtcdError(Code.INTERNAL, "the method takes one request")
                 requests.received(request)
         except Exception:
@@ -557,7 +603,7 @@ class StreamingCall(_Call):
             return
         try:
             if not self._reader.is_empty or not (
-                self._count or self._service.method.client_streaming
+                self._request_count or self._service.method.client_streaming
             ):
                 raise EtcdError(Code.INTERNAL, "the request has no complete message")
             assert self._requests is not None, "half-closed before it began"
@@ -569,14 +615,17 @@ class StreamingCall(_Call):
         self.cancel(cancelled())
 
     def writable(self) -> None:
-        # Also if it was not paused: the service may have asked whether it is full.
+        # The service is resumed even if it was never paused: it may have read `is_full`
+        # and stopped sending by itself, and would otherwise wait for ever.
         if not self._ended and not self._stream.is_full:
             self._paused = False
             assert self._requests is not None, "full before it began"
             self._requests.resume()
 
     def stopping(self) -> None:
-        self.fail(stopped())  # its client continues with another member
+        # A stream may never end by itself, and would delay the member's stop.  After
+        # this error, the client continues with another member.
+        self.fail(stopped())
 
     # Responses.
 
@@ -597,7 +646,9 @@ class StreamingCall(_Call):
 
     def finish(self) -> None:
         if not self._ended:
-            self._stream.end(_OK if self._responded else [*_HEADERS, *_OK])
+            self._stream.end(
+                _OK_TRAILERS if self._responded else [*_HEADERS, *_OK_TRAILERS]
+            )
             self._end(Code.OK)
 
     def _pause_if_full(self) -> None:

@@ -1,6 +1,4 @@
-"""
-The services of etcd's API on one node.
-"""
+"""Assembles the services of etcd's API for one member."""
 
 from __future__ import annotations
 
@@ -40,13 +38,14 @@ def make_services(
     limit_hits: LimitHits | None = None,
 ) -> Services:
     """
-    All methods that this node serves, by gRPC and JSON.
+    Create the handlers of all methods of etcd's API, for both gRPC and JSON.
 
     @param guard: checks credentials; None without access control.
-    @param max_key_bytes: the longest new key.
-    @param max_request_bytes: keys and values in one request.
-    @param version: the release of etcd that is reported.
-    @param limit_hits: counts the watches that a limit refuses; by default, a new one.
+    @param max_key_bytes: the limit on the length of a key that is written.
+    @param max_request_bytes: the limit on the bytes of keys and values in one request.
+    @param version: the release of etcd that the member reports to clients.
+    @param limit_hits: counts the watches that a limit refuses; by default, a new
+        counter.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(

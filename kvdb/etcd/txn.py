@@ -81,13 +81,19 @@ from kvdb.store.transaction import (
 from kvdb.telemetry.limits import Limit
 
 MAX_OPERATIONS: Final = 128
-"""Compares or operations in a branch, less those of the transactions around it."""
+"""
+The limit on a transaction's compares, and on the operations in each branch.  As in
+etcd, a nested transaction gets only what the transactions around it leave unused.
+"""
 
 MAX_ALL_OPERATIONS: Final = 4096
-"""Compares and operations of a transaction with all that are nested in it."""
+"""The limit on all compares and operations of a transaction, with nested ones."""
 
 MAX_RESPONSE_BYTES: Final = 32 << 20
-"""Records in a response, not counting the last read."""
+"""
+The limit on the bytes of records in a transaction's response, not counting the records
+of its last read.
+"""
 
 _TARGETS: Final = {int(target): target for target in Target}
 _RELATIONS: Final = {int(relation): relation for relation in Relation}
@@ -105,9 +111,11 @@ _OPERANDS: Final = {
 
 def check_transaction(request: TxnRequest, left: int = MAX_OPERATIONS) -> int:
     """
+    Validate a transaction and those nested in it, and count their parts.
+
     @param left: the number of operations that are allowed at this level.
     @return: how many compares and operations there are, with nested ones.
-    @raise EtcdError: the request is invalid.
+    @raise EtcdError: the request is invalid, or has too many parts.
     """
     longest = max(len(request.compare), len(request.success), len(request.failure))
     if longest > left:
@@ -132,19 +140,24 @@ def check_transaction(request: TxnRequest, left: int = MAX_OPERATIONS) -> int:
                         f"the limit is {MAX_ALL_OPERATIONS}, with nested ones",
                     )
             case _:
+                # etcd reports an operation without a request with this error.
                 raise errors.key_not_found()
     return count
 
 
 @define(slots=True)
-class _Changed:
-    """What a branch may change, with the transactions in it."""
+class _ChangedKeys:
+    """The keys that a transaction's branch may set or delete, with nested ones."""
 
     puts: set[bytes] = field(factory=set)
     deleted: list[KeyRange] = field(factory=list)
 
     def put(self, keys: set[bytes]) -> None:
-        """@raise EtcdError: one of `keys` is changed twice."""
+        """
+        Record that the branch sets `keys`.
+
+        @raise EtcdError: the branch also sets or deletes one of `keys` elsewhere.
+        """
         if not self.puts.isdisjoint(keys):
             raise errors.duplicate_key()
         if any(key in deleted for deleted in self.deleted for key in keys):
@@ -152,17 +165,17 @@ class _Changed:
         self.puts |= keys
 
 
-def changed_by(operations: Sequence[Any], depth: int = MAX_DEPTH) -> _Changed:
+def changed_by(operations: Sequence[Any], depth: int = MAX_DEPTH) -> _ChangedKeys:
     """
-    What the operations of a branch may change.
+    Collect the keys that the `operations` of one branch of a transaction may change.
 
-    @raise EtcdError: a key is changed twice.
+    @raise EtcdError: a key is changed twice, or transactions are nested too deeply.
     """
     if not depth:
         raise limit_errors.too_many_operations(
             Limit.TRANSACTION_DEPTH, f"it is nested more than {MAX_DEPTH} deep"
         )
-    changed = _Changed()
+    changed = _ChangedKeys()
     nested: list[KeyRange] = []
     for operation in operations:
         if operation.HasField("request_delete_range"):
@@ -173,7 +186,8 @@ def changed_by(operations: Sequence[Any], depth: int = MAX_DEPTH) -> _Changed:
             inner = operation.request_txn
             held = changed_by(inner.success, depth - 1)
             failed = changed_by(inner.failure, depth - 1)
-            changed.put(held.puts | failed.puts)  # only one of them is carried out
+            # Only one of the two branches is executed, so both may set the same key.
+            changed.put(held.puts | failed.puts)
             nested += held.deleted + failed.deleted
     changed.deleted += nested
     for operation in operations:
@@ -183,7 +197,7 @@ def changed_by(operations: Sequence[Any], depth: int = MAX_DEPTH) -> _Changed:
 
 
 def needs_of(request: TxnRequest) -> Iterator[Need]:
-    """The rights that a transaction requires, whichever branches are taken."""
+    """Yield the permissions that a transaction requires, in all of its branches."""
     for compare in request.compare:
         yield reads(range_of(compare.key, compare.range_end))
     for operation in (*request.success, *request.failure):
@@ -210,7 +224,7 @@ def needs_of(request: TxnRequest) -> Iterator[Need]:
 
 
 def command_of(request: TxnRequest) -> Transaction:
-    """The command for a transaction."""
+    """Convert etcd's `TxnRequest` into the `Transaction` command for the log."""
     return Transaction(
         tuple(_compare_of(one) for one in request.compare),
         tuple(_operations_of(request.success)),
@@ -236,6 +250,9 @@ def _operations_of(operations: Sequence[Any]) -> Iterator[Operation]:
                 request = operation.request_delete_range
                 yield DeleteKeys(range_of(request.key, request.range_end))
             case _:
+                # Reads are not in the log.  Only a read's revision is, so that the
+                # whole transaction is refused if that revision is compacted or in the
+                # future.
                 if operation.request_range.revision:
                     yield ReadAt(operation.request_range.revision)
 
@@ -250,7 +267,7 @@ def is_read_only(request: TxnRequest) -> bool:
 
 
 def reads_ranges(request: TxnRequest) -> bool:
-    """Whether the response to a transaction may need a view of the store."""
+    """Whether responding to a transaction may require reading a range of keys."""
     return any(
         operation.request_range.range_end
         or operation.request_delete_range.prev_kv
@@ -260,7 +277,7 @@ def reads_ranges(request: TxnRequest) -> bool:
 
 
 def is_serializable(request: TxnRequest) -> bool:
-    """Whether a transaction may read old data."""
+    """Whether all operations of a transaction are reads that allow stale data."""
     operations = (*request.success, *request.failure)
     # Without an operation the client has not asked for old data, and its compares must
     # see every earlier write.  etcd treats such a transaction as serializable.
@@ -275,11 +292,12 @@ def is_serializable(request: TxnRequest) -> bool:
 @define(slots=True, eq=False)
 class _Responder:
     """
-    Makes the response to a transaction that was carried out.
+    Builds the response to a transaction from the outcome of its command.
 
-    @ivar branches: which branches were taken.
-    @ivar waiting: reads to carry out in slices, with the responses that they fill.
-    @ivar size: of the records in the response, in bytes.
+    @ivar branches: for each transaction in order, whether its compares held.
+    @ivar waiting: the range reads still to be executed in slices, each with the part of
+        the response that it fills.
+    @ivar size: the bytes of records in the response so far.
     @ivar has_committed: whether changes have been applied, and not just predicted.
     """
 
@@ -290,12 +308,13 @@ class _Responder:
     size: int = 0
 
     def respond(self, request: TxnRequest, response: TxnResponse) -> None:
-        """Fill the responses; reads of ranges are only prepared."""
+        """Fill `response` for the branch taken; range reads are queued in `waiting`."""
         response.succeeded = bool(next(self.branches))
         for operation in request.success if response.succeeded else request.failure:
             part = response.responses.add()
             match operation.WhichOneof("request"):
                 case "request_txn":
+                    # As in etcd, a nested response has a header, but an empty one.
                     part.response_txn.header.SetInParent()
                     self.respond(operation.request_txn, part.response_txn)
                 case "request_range":
@@ -338,9 +357,9 @@ class _Responder:
 
     def fill(self, part: ResponseOp, result: RangeResult, keys_only: bool) -> None:
         """
-        Complete the response to a read.
+        Put the `result` of a read into its `part` of the transaction's response.
 
-        @raise EtcdError: the responses to all reads are too large.
+        @raise EtcdError: the earlier reads already exceed `MAX_RESPONSE_BYTES`.
         """
         if self.size > MAX_RESPONSE_BYTES:
             raise self.too_large()
@@ -354,55 +373,70 @@ class _Responder:
             part.response_range.MergeFromString(encode_kvs(records, keys_only) + counts)
 
     def too_large(self) -> EtcdError:
-        """The error for a response that is too large."""
+        """
+        Build the error for a transaction's oversized response, which says whether
+        changes were made.
+        """
         if not self.has_committed:
             detail = f"the response would exceed {MAX_RESPONSE_BYTES} bytes"
             return limit_errors.too_large(Limit.RESPONSE_SIZE, detail)
-        # The keys have grown since the preview.
+        # The records have grown since the preview, and it is too late to refuse.
         return errors.response_too_large()
 
 
 @define(slots=True, eq=False)
 class Txn:
-    """See the head of this module."""
+    """
+    etcd's method `KV/Txn`, which executes transactions.
+
+    @ivar _success: the response to a successful conditional put, without its header.
+        It is reused for speed, since only the revision differs.
+    @ivar _put_header: the header of the put's response within `_success`.
+    """
 
     kv: KV
-    _success: TxnResponse = field(init=False)  # of any update, without its header
-    _put_header: ResponseHeader = field(init=False)  # within that
+    _success: TxnResponse = field(init=False)
+    _put_header: ResponseHeader = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._success = TxnResponse(succeeded=True)
         self._put_header = self._success.responses.add().response_put.header
 
     def services(self) -> Services:
-        """Its method."""
+        """Return the handler of `Txn`, under the full name of the method."""
         return {"etcdserverpb.KV/Txn": self.txn}
 
     def txn(self, request: TxnRequest, caller: Caller) -> Any:
-        """Carry out a transaction."""
+        """
+        Serve `Txn`: execute a transaction.  One that only compares and sets one key
+        takes the fast path of `kvdb.etcd.update`.
+        """
         put, backend = update_of(request), self.kv.backend
         if put is None or request.ByteSize() > backend.max_request_bytes:
-            return self._general(request, caller)
+            return self._execute_general(request, caller)
         backend.check_key(put.key)
         if request.failure and request.failure[0].request_range.range_end:
             backend.database.store.admit_range()
         write = Pending(
-            partial(backend.database.write_for, put), partial(self._updated, request)
+            partial(backend.database.write_for, put),
+            partial(self._respond_to_update, request),
         )
         if backend.permissions.is_open:
             return write
         allowed = backend.linearize(caller, list(needs_of(request)), put.lease)
         return allowed.addCallback(lambda _: write.as_deferred())
 
-    def _updated(self, request: TxnRequest, outcome: Outcome) -> Any:
+    def _respond_to_update(self, request: TxnRequest, outcome: Outcome) -> Any:
         backend = self.kv.backend
         if not outcome.status:
             self._put_header.revision = outcome.revision
             rest = self._success.SerializeToString()
             return backend.encoded_header(outcome.revision) + rest
         check_outcome(outcome)
-        # Nothing was done, and later commands may be applied.  The transaction takes
-        # effect now, or if its compare holds by now, as a whole in the log.
+        # The condition failed, so nothing was changed, but later commands may have been
+        # applied since.  The failure branch reads the present state, so the compare is
+        # evaluated again on that state.  If it holds by now, reporting a failure would
+        # contradict the read, so the whole transaction is proposed instead.
         command = command_of(request)
         respond = partial(self._respond, request, command)
         now = backend.database.store.evaluate(Transaction(command.compares))
@@ -410,7 +444,7 @@ class Txn:
             return backend.database.write(command).addCallback(respond)
         return respond(now)
 
-    def _general(self, request: TxnRequest, caller: Caller) -> Any:
+    def _execute_general(self, request: TxnRequest, caller: Caller) -> Any:
         check_transaction(request)
         backend = self.kv.backend
         for branch in (request.success, request.failure):
@@ -431,6 +465,8 @@ class Txn:
                 partial(database.write_for, command),
                 partial(self._respond, request, command),
             )
+            # A response that cannot exceed the limit needs no preview, which would cost
+            # a read barrier and a second execution of the reads.
             if most_records(request) * backend.max_request_bytes <= MAX_RESPONSE_BYTES:
                 return pending
             checked = self._check_response_size(request, command)
@@ -439,6 +475,7 @@ class Txn:
         def needs() -> list[Need]:
             return list(needs_of(request))
 
+        # A transaction that changes nothing is served like a read, without the log.
         if is_read_only(request):
             return backend.read(caller, needs, read, is_serializable(request))
         if backend.permissions.is_open:
@@ -452,7 +489,11 @@ class Txn:
     def _check_response_size(
         self, request: TxnRequest, command: Transaction
     ) -> Steps[None]:
-        """@raise EtcdError: the response would be too large."""
+        """
+        Preview a transaction on the present state, before it is proposed.
+
+        @raise EtcdError: the response would exceed `MAX_RESPONSE_BYTES`.
+        """
         backend = self.kv.backend
         if backend.permissions.is_open:  # otherwise a barrier has just been passed
             yield backend.barrier()
@@ -469,7 +510,10 @@ class Txn:
         outcome: Outcome,
         is_preview: bool = False,
     ) -> TxnResponse | Deferred[Any]:
-        """The response, made in the turn of the outcome except for what is read."""
+        """
+        Build a transaction's response from its `outcome`.  Must be called in the turn
+        of the outcome; only range reads continue in later turns.
+        """
         check_outcome(outcome)
         response = TxnResponse(header=self.kv.backend.header(outcome.revision))
         reads = TransactionReads(self.kv.backend.database.store, command, outcome)
@@ -481,10 +525,12 @@ class Txn:
         except BaseException:
             responder.reads.close()
             raise
-        return self._read(responder, response) if responder.waiting else response
+        return self._read_ranges(responder, response) if responder.waiting else response
 
     @inlineCallbacks
-    def _read(self, responder: _Responder, response: TxnResponse) -> Steps[TxnResponse]:
+    def _read_ranges(
+        self, responder: _Responder, response: TxnResponse
+    ) -> Steps[TxnResponse]:
         turns, memory = self.kv.backend.turns, self.kv.backend.sorting
         slot = Slot(memory)
         try:

@@ -3,7 +3,7 @@ Predicts the outcome of a transaction whose response could be too large.
 
 The response to a transaction is limited, but it is read after the commit, when it is
 too late to refuse the request.  So a transaction that might exceed the limit is first
-answered from the member's present state, without being proposed (`kvdb.etcd.txn`).
+evaluated on the member's present state, without being proposed (`kvdb.etcd.txn`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvdb.store.transaction import (
 
 
 def most_records(request: TxnRequest) -> float:
-    """An upper bound of the records that the reads of a transaction return."""
+    """Return an upper bound on the number of records that a transaction returns."""
     most = 0.0
     for branch in (request.success, request.failure):
         records = 0.0
@@ -46,7 +46,7 @@ def most_records(request: TxnRequest) -> float:
 
 def predict(store: StoreReads, command: Transaction) -> Outcome | None:
     """
-    The outcome that `command` would have now; None if it would be refused.
+    Return the outcome that `command` would have now, or None if it would be refused.
 
     Every deletion is assumed to delete a key, since only its range matters to reads.
     """

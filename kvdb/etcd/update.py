@@ -2,10 +2,11 @@
 The transaction with which Kubernetes writes, and most programs take a lock: if a key
 has a revision, exists or is missing, set it; otherwise perhaps read it.
 
-That is the conditional `Put` of the log, which costs each member a third.
+Such a transaction is proposed as the log's conditional `Put`, which costs each member
+about a third as much as a general transaction.
 
-Rule: clients cannot tell it from the way of `kvdb.etcd.txn`, which takes all other
-requests, also invalid ones (tests/etcd/test_wire.py).
+Rule: clients cannot distinguish this fast path from the general one in `kvdb.etcd.txn`,
+which takes all other requests, including invalid ones (tests/etcd/test_wire.py).
 """
 
 from __future__ import annotations
@@ -21,16 +22,23 @@ _OPERANDS: Final = {
     Compare.CREATE: "create_revision",
     Compare.MOD: "mod_revision",
 }
-_WITH_ZERO: Final = {
+_CONDITIONS_AGAINST_ZERO: Final = {
     Compare.EQUAL: Condition(ConditionKind.ABSENT),
     Compare.GREATER: Condition(ConditionKind.EXISTS),
     Compare.NOT_EQUAL: Condition(ConditionKind.EXISTS),
 }
+"""
+The meaning of comparing a key's version or revision with 0, which is the value that
+they have for a missing key.
+"""
 _SAME_REVISION: Final = Compare.MOD, Compare.EQUAL
 
 
 def update_of(request: TxnRequest) -> Put | None:
-    """The command for a transaction of this form; None for any other."""
+    """
+    Convert a transaction that compares one key and then sets it into a conditional
+    `Put`.  Return None for a transaction of any other form.
+    """
     compares, success, failure = request.compare, request.success, request.failure
     if len(compares) != 1 or len(success) != 1:
         return None
@@ -49,10 +57,10 @@ def update_of(request: TxnRequest) -> Put | None:
         condition = Condition(ConditionKind.REVISION, revision)
     elif (
         target in _OPERANDS
-        and relation in _WITH_ZERO
+        and relation in _CONDITIONS_AGAINST_ZERO
         and not getattr(compare, _OPERANDS[target])
     ):
-        condition = _WITH_ZERO[relation]
+        condition = _CONDITIONS_AGAINST_ZERO[relation]
     else:
         return None
     return Put(key, put.value, condition, b"", put.lease and unsigned(put.lease))

@@ -11,10 +11,11 @@ Rules:
 * Past revisions that are read in one turn are sent together: clients expect to receive
   a short history in one response.
 * A client that does not read has its watches paused: they continue from the history.
-* A progress response is sent only when all watches of the stream have everything up to
-  its revision, and none begins later: its client would resume it from there.
+* A progress response is sent only when all watches of the stream have received all
+  events up to its revision, and no watch starts later.  Clients resume their watches
+  from that revision, and would otherwise miss events or get unwanted ones.
 * Requests take effect in the order in which they arrived.
-* A watch beyond a limit is refused alone.
+* A watch beyond a limit is refused, and the other watches of its stream continue.
 * An outage ends no stream, because many clients do not watch again (but see
   `kvdb.etcd.required_leader`).  A watch that is created during one begins at this
   member's revision, like a stale read.
@@ -40,6 +41,7 @@ from kvdb.database import (
     DatabaseError,
     NoLeader,
     Revoked,
+    Selection,
     TimedOut,
 )
 from kvdb.database import Watch as DatabaseWatch
@@ -60,35 +62,56 @@ from kvdb.key_range import KeyRange
 from kvdb.telemetry.limits import Limit, LimitHits
 
 FRAGMENT_BYTES: Final = 3 << 19
-"""Events in one response, if the client accepts fragments."""
+"""
+Bytes of events after which a watch response is split, if the client accepts fragments.
+Past events are also sent as soon as this many bytes have been collected.
+"""
 
 MAX_STREAM_WATCHES: Final = 10_000
-"""Watches on one stream."""
+"""The limit on the number of watches on one stream."""
 
 MAX_QUEUED_REQUESTS: Final = 20_000
-"""Requests of one stream that wait for a read barrier, or behind one that does.  One
-more ends the stream, since even a refusal would have to wait for its turn."""
+"""
+The limit on the requests of one watch stream that wait for a read barrier, or behind a
+request that does.  One more ends the stream, since even a refusal would have to wait in
+the queue.
+"""
 
 RETRY_SECONDS: Final = 0.1
-"""The pause before a new watch repeats a read barrier that has timed out."""
+"""
+Seconds that a new watch waits before it repeats a read barrier that has timed out or
+found no leader.
+"""
 
 PROGRESS_POLL_SECONDS: Final = 0.05
-"""How often it is checked whether a requested progress response can be sent."""
+"""Seconds between checks whether a requested progress response can be sent."""
 
 NO_ID: Final = -1
-"""The id in responses that belong to no watch."""
+"""
+The `watch_id` of responses that belong to no watch: refusals, and the progress of a
+whole stream.
+"""
 
-Kept = tuple[bool, bool, bool]
-"""Which events a watch gets, and how: puts, deletions, with previous values."""
+EventOptions = tuple[bool, bool, bool]
+"""
+Whether a watch gets puts, whether it gets deletions, and whether its events include the
+previous records.
+"""
+
+Kept = EventOptions
+"""An earlier name of `EventOptions`."""
 
 
 def keys_of(request: WatchCreateRequest) -> KeyRange:
-    """The keys that a request selects; an empty key stands for the lowest one."""
+    """Return the range of keys that a watch requests; an empty key means the lowest."""
     return range_of(request.key or b"\0", request.range_end)
 
 
-def encode_events(changes: Sequence[Change], kept: Kept) -> list[bytes]:
-    """Each event as a serialized response that contains only it."""
+def encode_events(changes: Sequence[Change], kept: EventOptions) -> list[bytes]:
+    """
+    Serialize each of the `changes` that the options `kept` select as a `WatchResponse`
+    with that one event.
+    """
     puts, deletions, previous = kept
     encoded = []
     for change in changes:
@@ -111,11 +134,12 @@ def encode_events(changes: Sequence[Change], kept: Kept) -> list[bytes]:
 @frozen(slots=True, eq=False)
 class Encoded:
     """
-    The events of one revision, for all watches that get the same ones.
+    The serialized events of one revision, shared by all watches that get the same ones.
 
-    Serialized messages one after the other are one message.
+    Concatenated protobuf messages parse as one, so a response is built by joining
+    bytes.
 
-    @ivar events: see `encode_events`.
+    @ivar events: for each event, a serialized response that contains only that event.
     @ivar whole: a serialized response with a header and all events.
     """
 
@@ -126,40 +150,48 @@ class Encoded:
 
 @define(slots=True, eq=False)
 class Watches:
-    """See the head of this module."""
+    """
+    etcd's service `Watch`, with the cache of encoded events that its streams share.
+    """
 
     backend: Backend
     limit_hits: LimitHits = Factory(
         lambda self: LimitHits(self.backend.clock), takes_self=True
     )
-    _last: dict[Kept, Encoded] = field(factory=dict)
+    _last_encoded: dict[EventOptions, Encoded] = field(factory=dict)
 
     def services(self) -> Services:
-        """Its method."""
+        """Return the handler of `Watch`, under the full name of the method."""
         return {"etcdserverpb.Watch/Watch": self.watch}
 
     def watch(self, responses: Responses, caller: Caller) -> WatchStream:
-        """Begin a stream."""
+        """
+        Serve `Watch`: start a stream on which the client creates and cancels watches.
+        """
         return WatchStream(self, responses, caller)
 
-    def encoded(self, changes: Sequence[Change], kept: Kept) -> Encoded:
-        """The events of `changes`; the last result is kept for other watches."""
-        last = self._last.get(kept)
+    def encoded(self, changes: Sequence[Change], kept: EventOptions) -> Encoded:
+        """
+        Serialize `changes` as events with the options `kept`.  The last result is
+        cached, because the same changes are often delivered to many watches in a row.
+        """
+        last = self._last_encoded.get(kept)
         if last is None or last.changes is not changes:
             events = encode_events(changes, kept)
             response = WatchResponse(header=self.backend.header(changes[0].revision))
             whole = b"".join([response.SerializeToString(), *events])
-            last = self._last[kept] = Encoded(changes, events, whole)
+            last = self._last_encoded[kept] = Encoded(changes, events, whole)
         return last
 
 
 @define(slots=True, eq=False)
 class PastEvents:
     """
-    What a watch that reads history has got in this turn.
+    The events that one watch has read from the history in this turn, and that will be
+    sent in one response.
 
-    @ivar revision: of the last event.
-    @ivar size: of the events, in bytes.
+    @ivar revision: the revision of the last event.
+    @ivar size: the total size of the events, in bytes.
     """
 
     revision: int = 0
@@ -167,7 +199,9 @@ class PastEvents:
     events: list[bytes] = field(factory=list)
 
     def add(self, revision: int, events: Sequence[bytes]) -> None:
-        """Add the events of the next revision."""
+        """
+        Append the serialized `events` of `revision` to those that wait to be sent.
+        """
         self.revision = revision
         self.size += sum(map(len, events))
         self.events += events
@@ -176,10 +210,10 @@ class PastEvents:
 @define(slots=True, eq=False)
 class QueuedRequest:
     """
-    A request that has not taken effect yet.
+    A request on a watch stream that has not taken effect yet.
 
-    @ivar is_ready: it waits only for the requests before it.
-    @ivar refusal: why the watch that it asks for cannot be created.
+    @ivar is_ready: whether the request waits only for the requests before it.
+    @ivar refusal: why the requested watch cannot be created, if it cannot.
     """
 
     message: WatchRequest
@@ -189,71 +223,72 @@ class QueuedRequest:
 
 @define(slots=True, eq=False)
 class WatchStream:
-    """The `Requests` of one stream."""
+    """One stream of `Watch`: handles the client's requests, and sends the events."""
 
     _watches: Watches
     _responses: Responses
     _caller: Caller
     _by_id: dict[int, OneWatch] = field(factory=dict)
     _next_id: int = 0
-    _progress: IDelayedCall | None = None
-    _queue: deque[QueuedRequest] = field(factory=deque)
-    _past: dict[OneWatch, PastEvents] = field(factory=dict)  # of this turn
-    _sending: IDelayedCall | None = None
+    _progress_timer: IDelayedCall | None = None
+    _queued_requests: deque[QueuedRequest] = field(factory=deque)
+    _unsent_past: dict[OneWatch, PastEvents] = field(factory=dict)
+    _send_past_timer: IDelayedCall | None = None
     _has_ended: bool = False
 
     @property
     def backend(self) -> Backend:
-        """What the services share."""
+        """The database, limits and permission checks that etcd's services share."""
         return self._watches.backend
 
     # Requests.
 
     def received(self, message: WatchRequest) -> None:
-        if len(self._queue) >= MAX_QUEUED_REQUESTS:
+        if len(self._queued_requests) >= MAX_QUEUED_REQUESTS:
             raise errors.too_many_requests(limit=Limit.STREAM_WATCHES)
         queued = QueuedRequest(message)
-        self._queue.append(queued)
+        self._queued_requests.append(queued)
         if message.HasField("create_request"):
             self._prepare(queued)
         else:
             self._prepared(None, queued)
 
     def _prepared(self, result: Failure | None, queued: QueuedRequest) -> None:
-        """Carry out the requests that are ready, in the order of their arrival."""
+        """Mark `queued` as ready, and execute the ready requests in arrival order."""
         if isinstance(result, Failure):
+            # Many clients do not watch again after an error, so the request waits.
             if result.check(NoLeader, TimedOut):
                 self.backend.clock.callLater(RETRY_SECONDS, self._prepare, queued)
                 return
             queued.refusal = error_of(result)
         queued.is_ready = True
-        while self._queue and self._queue[0].is_ready:
-            first = self._queue.popleft()
+        while self._queued_requests and self._queued_requests[0].is_ready:
+            first = self._queued_requests.popleft()
             if first.refusal is not None:
                 self._refuse(first.refusal)
             elif first.message.HasField("create_request"):
-                self._begin(first.message.create_request)
+                self._create_watch(first.message.create_request)
             else:
-                self._control(first.message)
+                self._cancel_or_report_progress(first.message)
 
-    def _control(self, message: WatchRequest) -> None:
+    def _cancel_or_report_progress(self, message: WatchRequest) -> None:
         if message.HasField("cancel_request"):
             self._cancel(message.cancel_request.watch_id)
-        elif message.HasField("progress_request") and self._progress is None:
-            self._tell_progress()
+        elif message.HasField("progress_request") and self._progress_timer is None:
+            self._send_stream_progress()
 
     def half_closed(self) -> None: ...
 
     def stopped(self) -> None:
         self._has_ended = True
-        if self._progress is not None:
-            self._progress.cancel()
-            self._progress = None
-        if self._sending is not None:
-            self._sending.cancel()
-            self._sending = None
-        self._queue.clear()
-        self._past.clear()
+        if self._progress_timer is not None:
+            self._progress_timer.cancel()
+            self._progress_timer = None
+        if self._send_past_timer is not None:
+            self._send_past_timer.cancel()
+            self._send_past_timer = None
+        self._queued_requests.clear()
+        self._unsent_past.clear()
         for watch in self._by_id.values():
             watch.cancel()
         self._by_id.clear()
@@ -269,7 +304,7 @@ class WatchStream:
     # Creating and cancelling.
 
     def _prepare(self, queued: QueuedRequest) -> None:
-        """Wait until a watch can begin, and check the client's right to it."""
+        """Wait until a watch can start, and check that the client may read its keys."""
         if self._has_ended:
             return
         backend, database = self.backend, self.backend.database
@@ -280,9 +315,12 @@ class WatchStream:
             and database.health.allows(Ability.STALE_READ)
             and database.members()  # a member that has yet to join has no accounts
         ):
+            # No read barrier can complete in an outage, so the watch starts at this
+            # member's revision, like a stale read.
             ready = maybeDeferred(backend.allow_stale, self._caller, needs)
         else:
-            # The barrier lets a watch begin after everything that the client knows of.
+            # After the barrier, this member has every revision that the client can have
+            # seen, so the watch does not start in the client's past.
             ready = backend.linearize(self._caller, needs)
         ready.addBoth(self._prepared, queued)
 
@@ -292,7 +330,8 @@ class WatchStream:
             self._responses.fail(error)
             return
         self._watches.limit_hits.hit(error.limit)
-        # Go's client compares the whole, and begins anew if a token is invalid.
+        # Go's client compares the reason with the whole status, including the code, to
+        # recognize an invalid token and watch again with a new one.
         self._send_refusal(error.status)
 
     def _send_refusal(self, reason: str) -> None:
@@ -306,7 +345,9 @@ class WatchStream:
             )
         )
 
-    def _begin(self, request: WatchCreateRequest) -> None:
+    def _create_watch(self, request: WatchCreateRequest) -> None:
+        # Clients recognize errors by their text, so the first three refusals use
+        # etcd's.
         if request.start_revision < 0:
             self._send_refusal(errors.compacted().text)
             return
@@ -314,6 +355,7 @@ class WatchStream:
         if keys.high is not None and keys.high <= keys.low:
             self._send_refusal("mvcc: watcher range is empty")
             return
+        # An id of 0 asks the server to choose one, so it is never a duplicate.
         if request.watch_id in self._by_id and request.watch_id:
             self._send_refusal("mvcc: duplicate watch ID provided on the WatchStream")
             return
@@ -329,21 +371,23 @@ class WatchStream:
             WatchCreateRequest.NODELETE not in request.filters,
             request.prev_kv,
         )
-        watch = OneWatch(self, number, kept, request.progress_notify, request.fragment)
-        database = self.backend.database
         header = self.backend.header()
         created = WatchResponse(header=header, watch_id=number, created=True)
         since = request.start_revision - 1 if request.start_revision > 0 else None
-        watch.since = since or 0
+        watch = OneWatch(
+            self, number, kept, request.progress_notify, request.fragment, since or 0
+        )
         selection = self.backend.permissions.selection(
             self._caller, keys, request.prev_kv
         )
         selection = evolve(selection, ends_in_outage=False)
         try:
-            watch.watch = database.watch(selection, since, watch)
+            watch.start(selection, since)
         except CompactedRevision:
+            # As in etcd, the watch is first created and then cancelled.  Clients
+            # expect `compact_revision` in a response for a watch that they know.
             self._responses.send(created)
-            self._responses.send(self._compacted(number))
+            self._responses.send(self._compacted_response(number))
             return
         except DatabaseError as error:
             self._refuse(error_of(Failure(error)))
@@ -359,7 +403,7 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    def _compacted(self, number: int) -> WatchResponse:
+    def _compacted_response(self, number: int) -> WatchResponse:
         return WatchResponse(
             header=self.backend.header(),
             watch_id=number,
@@ -381,23 +425,30 @@ class WatchStream:
 
     # Progress.
 
-    def _tell_progress(self) -> None:
-        self._progress = None
+    def _send_stream_progress(self) -> None:
+        self._progress_timer = None
         self._send_past()
-        if not self._queue and all(
+        # The response promises that every watch of the stream has all events up to its
+        # revision.  If one were still behind, or yet to be created, its client would
+        # resume from that revision and miss events.
+        if not self._queued_requests and all(
             watch.watch.is_current for watch in self._by_id.values()
         ):
             header = self.backend.header()
+            # A watch that starts at a future revision would be resumed too early, so
+            # the request then gets no response.
             if all(one.since <= header.revision for one in self._by_id.values()):
                 self._responses.send(WatchResponse(header=header, watch_id=NO_ID))
         else:
             clock = self.backend.clock
-            self._progress = clock.callLater(PROGRESS_POLL_SECONDS, self._tell_progress)
+            self._progress_timer = clock.callLater(
+                PROGRESS_POLL_SECONDS, self._send_stream_progress
+            )
 
     # Calls by watches.
 
-    def tell(self, watch: OneWatch, changes: Sequence[Change]) -> None:
-        """Send the events of one revision."""
+    def deliver(self, watch: OneWatch, changes: Sequence[Change]) -> None:
+        """Send the `changes` of one revision to the client, as events of `watch`."""
         revision = changes[-1].revision
         if self._responses.is_full:
             # Other streams have filled the connection.  If each of thousands sent one
@@ -405,29 +456,33 @@ class WatchStream:
             watch.pause()
             watch.watch.position = revision - 1
             return
-        encoded = self._watches.encoded(changes, self._kept(watch, revision))
+        encoded = self._watches.encoded(changes, self._options_at(watch, revision))
         events = encoded.events
         if not events:
             return
         if watch.watch.is_current:
-            if self._past:
+            if self._unsent_past:
                 self._send_past()
             if not watch.fragments or len(encoded.whole) <= FRAGMENT_BYTES:
                 self._responses.send(watch.encoded_id + encoded.whole)
             else:
                 self._send_events(watch, revision, events)
             return
-        past = self._past.setdefault(watch, PastEvents())
+        # The watch is reading history.  Its events are collected until the end of the
+        # turn, because clients expect a short history in one response.
+        past = self._unsent_past.setdefault(watch, PastEvents())
         past.add(revision, events)
         if past.size >= FRAGMENT_BYTES:
             self._send_past()
-        elif self._sending is None:
-            self._sending = self.backend.clock.callLater(0, self._send_past)
+        elif self._send_past_timer is None:
+            self._send_past_timer = self.backend.clock.callLater(0, self._send_past)
 
-    def _kept(self, watch: OneWatch, revision: int) -> Kept:
+    def _options_at(self, watch: OneWatch, revision: int) -> EventOptions:
         """
-        Past events at the compacted revision have no previous values, as in etcd, which
-        reads them from the revision before.
+        Return the options with which the events of `watch` at `revision` are encoded.
+
+        Past events at the compacted revision have no previous records, as in etcd,
+        which reads those from the revision before.
         """
         if (
             watch.watch.is_current
@@ -438,11 +493,11 @@ class WatchStream:
         return puts, deletions, False
 
     def _send_past(self) -> None:
-        if self._sending is not None:
-            if self._sending.active():
-                self._sending.cancel()
-            self._sending = None
-        past, self._past = self._past, {}
+        if self._send_past_timer is not None:
+            if self._send_past_timer.active():
+                self._send_past_timer.cancel()
+            self._send_past_timer = None
+        past, self._unsent_past = self._unsent_past, {}
         for watch, found in past.items():
             self._send_events(watch, found.revision, found.events)
 
@@ -464,21 +519,24 @@ class WatchStream:
         self._send(response, events)
 
     def _send(self, response: WatchResponse, events: Sequence[bytes]) -> None:
-        # Serialized messages one after the other are one message.
+        # Concatenated protobuf messages parse as one message.
         self._responses.send(b"".join([response.SerializeToString(), *events]))
 
-    def tell_one_progress(self, watch: OneWatch, revision: int) -> None:
-        """Send that a watch has everything up to `revision`."""
+    def send_watch_progress(self, watch: OneWatch, revision: int) -> None:
+        """Notify the client that `watch` has received all events up to `revision`."""
         self._send_past()
         header = self.backend.header(revision)
         self._responses.send(WatchResponse(header=header, watch_id=watch.id))
 
     def ended(self, watch: OneWatch, error: DatabaseError) -> None:
-        """This member has ended a watch."""
+        """
+        Notify the client that the database has ended `watch`.  Compaction or a lost
+        permission cancels only that watch; any other `error` ends the stream.
+        """
         self._send_past()
         if isinstance(error, CompactedRevision):
             del self._by_id[watch.id]
-            self._responses.send(self._compacted(watch.id))
+            self._responses.send(self._compacted_response(watch.id))
         elif isinstance(error, Revoked):
             self._cancel(watch.id, errors.permission_denied().status)
         elif not self._has_ended:
@@ -488,17 +546,18 @@ class WatchStream:
 @define(slots=True, eq=False)
 class OneWatch:
     """
-    One watch: the `WatchListener` of the database.
+    One watch of a stream, and the `WatchListener` to which the database delivers.
 
+    @ivar kept: which events the watch gets, and whether with previous records.
     @ivar has_progress: whether the client wants progress responses.
-    @ivar fragments: whether it accepts the events of a revision in several responses.
-    @ivar since: the revision after which it begins, if the client named one.
-    @ivar encoded_id: a serialized response with nothing but the id.
+    @ivar fragments: whether the client accepts one revision in several responses.
+    @ivar since: the revision after which the watch starts, or 0 if none was named.
+    @ivar encoded_id: a serialized response with nothing but the watch's id.
     """
 
     _stream: WatchStream
     id: int
-    kept: Kept
+    kept: EventOptions
     has_progress: bool
     fragments: bool
     since: int = 0
@@ -508,24 +567,34 @@ class OneWatch:
     def __attrs_post_init__(self) -> None:
         self.encoded_id = WatchResponse(watch_id=self.id).SerializeToString()
 
+    def start(self, selection: Selection, since: int | None) -> None:
+        """
+        Subscribe to the changes of `selection` after the revision `since`, or from now
+        on if `since` is None.
+
+        @raise DatabaseError: the database refuses the watch.
+        """
+        self.watch = self._stream.backend.database.watch(selection, since, self)
+
     def pause(self) -> None:
-        """The client reads too slowly."""
+        """Stop delivering the watch's events, because the client reads too slowly."""
         self.watch.pause()
 
     def resume(self) -> None:
-        """It reads again."""
+        """Deliver the watch's events again, starting with those missed while paused."""
         self.watch.resume()
 
     def cancel(self) -> None:
-        """Deliver nothing more."""
+        """End the watch in the database, so that no more events are delivered."""
         self.watch.cancel()
 
     def changed(self, changes: Sequence[Change]) -> None:
-        self._stream.tell(self, changes)
+        self._stream.deliver(self, changes)
 
     def progress(self, revision: int) -> None:
+        # A client would resume from `revision`, which must not be before the start.
         if self.has_progress and self.since <= revision:
-            self._stream.tell_one_progress(self, revision)
+            self._stream.send_watch_progress(self, revision)
 
     def ended(self, error: DatabaseError) -> None:
         self._stream.ended(self, error)

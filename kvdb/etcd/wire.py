@@ -1,8 +1,8 @@
 """
-The most frequent parts of responses as bytes, made without a message object for each
+Serializes the most frequent parts of responses without message objects, for speed
 (protobuf.dev/programming-guides/encoding).
 
-Rule: they are the bytes that protobuf makes (tests/etcd/test_wire.py).
+Rule: the bytes are exactly those that protobuf would produce (tests/etcd/test_wire.py).
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from kvdb.queries.range_query import Found
 from kvdb.store.record_codec import RECORD
 
 MAX_VARINTS: Final = 1 << 14
-"""Numbers in each table below, at about 110 bytes each."""
+"""The limit on entries in each cache of encoded varints, at about 110 bytes each."""
 
 
 def varint(number: int) -> bytes:
-    """Seven bits in each byte, the lowest first; the eighth says that more follow."""
+    """
+    Encode `number` as a protobuf varint: seven bits in each byte, the lowest first,
+    with the top bit set if more bytes follow.
+    """
     encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
@@ -26,8 +29,8 @@ def varint(number: int) -> bytes:
     return bytes([*encoded, number])
 
 
-class _Table(dict[int, bytes]):
-    """Remembers what a function gives: looking it up costs a tenth."""
+class _EncodingCache(dict[int, bytes]):
+    """Caches the encodings of numbers: a lookup costs a tenth of encoding one."""
 
     def __init__(self, encode: Callable[[int], bytes]) -> None:
         self._encode = encode
@@ -39,19 +42,22 @@ class _Table(dict[int, bytes]):
         return encoded
 
 
-VARINT: Final = _Table(varint)
+VARINT: Final = _EncodingCache(varint)
+"""A cache of protobuf varints: `VARINT[number]` is the encoding of `number`."""
 
-# Revisions are too many to remember, so each is put together from two parts.
+# There are too many revisions to cache, so each is assembled from two cached parts: two
+# bytes for its lowest 14 bits, and the varint of the rest.
 _LOW_BITS: Final = 0x3FFF
-_LOW: Final = _Table(lambda number: varint(number | 1 << 14)[:2])
+_LOW_BYTES: Final = _EncodingCache(lambda number: varint(number | 1 << 14)[:2])
 
 
 def encode_kvs(found: Sequence[Found], keys_only: bool = False) -> bytes:
-    """A `RangeResponse` with nothing but these records."""
+    """Serialize the records `found` as a `RangeResponse` that has only `kvs`."""
     parts: list[bytes] = []
+    # The loop runs for every record, and local names are faster than global ones.
     whole, low, mask, unpack, start = (
         VARINT,
-        _LOW,
+        _LOW_BYTES,
         _LOW_BITS,
         RECORD.unpack_from,
         RECORD.size,
@@ -83,10 +89,14 @@ def encode_kvs(found: Sequence[Found], keys_only: bool = False) -> bytes:
 
 
 def encode_counts(count: int, more: bool) -> bytes:
-    """What follows the records in a `RangeResponse`."""
-    return b"\x18\x01" * more + (b"\x20" + VARINT[count] if count else b"")
+    """Serialize the fields `more` and `count`, which end a `RangeResponse`."""
+    more_field = b"\x18\x01" if more else b""
+    count_field = b"\x20" + VARINT[count] if count else b""
+    return more_field + count_field
 
 
 def first_field(message: bytes) -> bytes:
-    """A message that has this one as its field 1, such as its header."""
+    """
+    Wrap the serialized `message` as field 1 of another, as a response's header is.
+    """
     return b"\x0a" + VARINT[len(message)] + message
