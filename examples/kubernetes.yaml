@@ -1,7 +1,7 @@
 # Three members.  Before you apply it, build the image from Containerfile, push it to a
 # registry, and set its name below.  See docs/operating/containers.md.
 
-# The options of each pod, by its name.
+# One configuration file for each pod, named after the pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -26,7 +26,7 @@ data:
     2 = "http://kvdb-1.kvdb:12379"
     3 = "http://kvdb-2.kvdb:12379"
 ---
-# Gives each pod a name for the other members, also before it is ready.
+# Gives each pod a DNS name at which the other members reach it, even before it is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,7 +40,7 @@ spec:
     - {name: peers, port: 12379}
     - {name: clients, port: 12380}
 ---
-# For clients: the members that are ready.
+# The address for clients, which leads only to members that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -51,7 +51,7 @@ spec:
   ports:
     - {name: clients, port: 12380}
 ---
-# Maintenance of the nodes stops one member at a time.
+# Lets maintenance of Kubernetes nodes evict only one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -69,7 +69,7 @@ metadata:
 spec:
   serviceName: kvdb
   replicas: 3
-  # A member is ready once there is a leader, which requires a second one.
+  # Start all pods together, because no member is ready until a majority elects a leader.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: kvdb}
@@ -79,7 +79,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 70  # with preStop
+      terminationGracePeriodSeconds: 70  # includes the preStop delay
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -108,7 +108,7 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "10"]}
-          # It listens once its data is open, which can take long after a crash.
+          # A member listens only once its data is open, which can be slow after a crash.
           startupProbe:
             httpGet: {path: /_/live, port: clients}
             periodSeconds: 2

@@ -9,8 +9,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "One member less is borne by three, two by five. Start it; is its machine up?"
+          summary: "{{ $labels.instance }} does not respond"
+          description: "Check the member's machine and start the member. A cluster of three tolerates one failed member, and a cluster of five tolerates two."
 
       # Uses up, because members that are down export no metrics.
       - alert: KvdbMajorityDown
@@ -20,16 +20,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "most members do not answer: nothing is written or read"
-          description: "Start them, or mend the network. Nothing that was acknowledged is lost."
+          summary: "a majority of the members does not respond, so writes and linearizable reads fail"
+          description: "Start the missing members or repair the network. No acknowledged write is lost."
 
       - alert: KvdbNoLeader
         expr: max by (job) (kvdb_server_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "no member knows a leader: nothing is written or read"
-          description: "Fewer than half of the members reach each other. See kvdb_network_peer_connected of all."
+          summary: "no member knows a leader, so writes and linearizable reads fail"
+          description: "No majority of the members can reach each other. Check kvdb_network_peer_connected on every member."
 
       - alert: KvdbMemberHasNoLeader
         expr: kvdb_server_has_leader == 0
@@ -37,21 +37,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} knows no leader"
-          description: "It is cut off from the others; its clients are served by other members."
+          description: "This member is cut off from the majority, so its clients must use other members."
 
       - alert: KvdbLeaderChanges
         expr: increase(kvdb_server_leader_changes_seen_total[1h]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} other leaders in an hour"
-          description: "Look at syncs of the log, processor time and the network; a longer --election-ticks bears more."
+          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} leader changes in an hour"
+          description: "Check the duration of log syncs, the CPU load and the network. A higher --election-ticks tolerates longer delays."
 
       - alert: KvdbAlarm
         expr: kvdb_server_alarms > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} raises alarms"
-          description: "GET /_/status of it tells them, and what to do."
+          description: "GET /_/status on this member lists the alarms and their remedies."
 
       - alert: KvdbNotReady
         expr: kvdb_server_ready == 0
@@ -67,14 +67,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses or loses writes"
-          description: "No leader, a full disk, or more load than the cluster bears."
+          description: "The cluster has no leader, a disk is full, or the load is too high."
 
       - alert: KvdbNoSpace
         expr: increase(kvdb_server_proposals_failed_total{reason="no-space"}[5m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full"
-          description: "Free space: it goes on by itself within a second. Reads are served."
+          description: "Free some disk space, and the member accepts writes again without a restart. Reads still work."
 
       - alert: KvdbSpaceRunsOut
         expr: kvdb_disk_free_bytes < 1e9 or kvdb_disk_free_bytes / kvdb_disk_size_bytes < 0.05
@@ -82,7 +82,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has little space left on its disk"
-          description: "Free some, or give it a larger disk, before it refuses writes."
+          description: "Free some space or enlarge the disk before the member starts to refuse writes."
 
       # 0.1 s is the heartbeat interval: adjust it if --tick is not 100 ms.
       - alert: KvdbSlowSync
@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "one in a hundred syncs of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          description: "Every write waits for a sync. A faster disk, or one that is not shared."
+          description: "Every write waits for a sync. Use a faster disk, or one that is not shared with other programs."
 
       - alert: KvdbMemberLags
         expr: kvdb_raft_peer_lag > 5000
@@ -101,7 +101,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "member {{ $labels.peer }} is {{ $value | humanize }} entries behind"
-          description: "It is down, cut off, or too slow; from --snapshot-count on it is sent a snapshot."
+          description: "The member is down, cut off or too slow. Once the leader has compacted the missing entries, the member needs a snapshot."
 
       - alert: KvdbAppliesLate
         expr: kvdb_raft_commit_index - kvdb_raft_applied_index > 5000
@@ -109,14 +109,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize }} committed entries yet to apply"
-          description: "It does not keep up: its processor or its disk is too slow for this load."
+          description: "The member's CPU or disk is too slow for this load."
 
       - alert: KvdbSnapshotsFail
         expr: increase(kvdb_snapshots_failed_total[30m]) > 2
         labels: {severity: warning}
         annotations:
           summary: "snapshots of {{ $labels.instance }} do not arrive"
-          description: "A member stays behind. The logs of both say why; a full disk there, or a connection that is lost again and again."
+          description: "A follower cannot catch up. The logs of the leader and the follower give the reason, such as a full disk on the follower or an unstable connection."
 
       - alert: KvdbPeerDisconnected
         expr: kvdb_network_peer_connected == 0
@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no connection to member {{ $labels.peer }}"
-          description: "Is it running, and is its peer port open to this one? The log says why."
+          description: "Check that the other member is running and that its peer port is reachable. The log gives the reason."
 
       - alert: KvdbErrors
         expr: >-
@@ -133,8 +133,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $value | humanizePercentage }} of requests with an error"
-          description: "503: no leader, or too much at once. 504: the outcome is not known. 507: a disk is full."
+          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of requests with an error"
+          description: "503 means no leader or too much load, 504 means that the outcome of a write is unknown, and 507 means a full disk."
 
       - alert: KvdbOpenFiles
         expr: process_open_fds{job="kvdb"} / process_max_fds{job="kvdb"} > 0.8
@@ -142,19 +142,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has nearly as many files open as it may"
-          description: "Raise LimitNOFILE, or have clients keep their connections."
+          description: "Raise LimitNOFILE, or have clients reuse their connections."
 
       - alert: KvdbCertificateExpires
         expr: kvdb_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace it, or the CA that is named with it: members load the files again by themselves."
+          description: "Replace the expiring certificate, which may be the member's own or that of a CA. Members reload the files without a restart."
 
       - alert: KvdbReleasesDiffer
         expr: count by (job) (count by (job, version) (kvdb_build_info)) > 1
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: "members are of different releases"
+          summary: "members run different releases"
           description: "Finish the upgrade."

@@ -58,8 +58,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: c}
             exp_annotations:
-              summary: "c does not answer"
-              description: "One member less is borne by three, two by five. Start it; is its machine up?"
+              summary: "c does not respond"
+              description: "Check the member's machine and start the member. A cluster of three tolerates one failed member, and a cluster of five tolerates two."
       - {eval_time: 5m, alertname: KvdbMajorityDown, exp_alerts: []}
 
   - name: all are down, and say nothing
@@ -73,8 +73,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kvdb}
             exp_annotations:
-              summary: "most members do not answer: nothing is written or read"
-              description: "Start them, or mend the network. Nothing that was acknowledged is lost."
+              summary: "a majority of the members does not respond, so writes and linearizable reads fail"
+              description: "Start the missing members or repair the network. No acknowledged write is lost."
 
   - name: slow, full, failing and behind
     interval: 1m
@@ -96,42 +96,42 @@ tests:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
               summary: "one in a hundred syncs of a takes 194.6ms"
-              description: "Every write waits for a sync. A faster disk, or one that is not shared."
+              description: "Every write waits for a sync. Use a faster disk, or one that is not shared with other programs."
       - eval_time: 20m
         alertname: KvdbErrors
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
-              summary: "a answers 50% of requests with an error"
-              description: "503: no leader, or too much at once. 504: the outcome is not known. 507: a disk is full."
+              summary: "a fails 50% of requests with an error"
+              description: "503 means no leader or too much load, 504 means that the outcome of a write is unknown, and 507 means a full disk."
       - eval_time: 20m
         alertname: KvdbNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: kvdb}
             exp_annotations:
-              summary: "no member knows a leader: nothing is written or read"
-              description: "Fewer than half of the members reach each other. See kvdb_network_peer_connected of all."
+              summary: "no member knows a leader, so writes and linearizable reads fail"
+              description: "No majority of the members can reach each other. Check kvdb_network_peer_connected on every member."
       - eval_time: 20m
         alertname: KvdbNoSpace
         exp_alerts:
           - exp_labels: {severity: critical, job: kvdb, instance: a, reason: no-space}
             exp_annotations:
               summary: "a refuses writes: its disk is full"
-              description: "Free space: it goes on by itself within a second. Reads are served."
+              description: "Free some disk space, and the member accepts writes again without a restart. Reads still work."
       - eval_time: 20m
         alertname: KvdbAppliesLate
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
               summary: "a has 6k committed entries yet to apply"
-              description: "It does not keep up: its processor or its disk is too slow for this load."
+              description: "The member's CPU or disk is too slow for this load."
       - eval_time: 40m
         alertname: KvdbSnapshotsFail
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
               summary: "snapshots of a do not arrive"
-              description: "A member stays behind. The logs of both say why; a full disk there, or a connection that is lost again and again."
+              description: "A follower cannot catch up. The logs of the leader and the follower give the reason, such as a full disk on the follower or an unstable connection."
 
   - name: one is cut off, and its leader knows
     interval: 1m
@@ -152,35 +152,35 @@ tests:
           - exp_labels: {severity: warning, job: kvdb, instance: c}
             exp_annotations:
               summary: "c knows no leader"
-              description: "It is cut off from the others; its clients are served by other members."
+              description: "This member is cut off from the majority, so its clients must use other members."
       - eval_time: 10m
         alertname: KvdbAlarm
         exp_alerts:
           - exp_labels: {severity: critical, job: kvdb, instance: c}
             exp_annotations:
               summary: "c raises alarms"
-              description: "GET /_/status of it tells them, and what to do."
+              description: "GET /_/status on this member lists the alarms and their remedies."
       - eval_time: 20m
         alertname: KvdbPeerDisconnected
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a, peer: "3"}
             exp_annotations:
               summary: "a has no connection to member 3"
-              description: "Is it running, and is its peer port open to this one? The log says why."
+              description: "Check that the other member is running and that its peer port is reachable. The log gives the reason."
       - eval_time: 20m
         alertname: KvdbMemberLags
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a, peer: "3"}
             exp_annotations:
               summary: "member 3 is 6k entries behind"
-              description: "It is down, cut off, or too slow; from --snapshot-count on it is sent a snapshot."
+              description: "The member is down, cut off or too slow. Once the leader has compacted the missing entries, the member needs a snapshot."
       - eval_time: 20m
         alertname: KvdbProposalsFail
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: c}
             exp_annotations:
               summary: "c refuses or loses writes"
-              description: "No leader, a full disk, or more load than the cluster bears."
+              description: "The cluster has no leader, a disk is full, or the load is too high."
 
   - name: leaders change, files run out, an upgrade was left half done
     interval: 1m
@@ -198,27 +198,27 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
-              summary: "a has seen 60 other leaders in an hour"
-              description: "Look at syncs of the log, processor time and the network; a longer --election-ticks bears more."
+              summary: "a has seen 60 leader changes in an hour"
+              description: "Check the duration of log syncs, the CPU load and the network. A higher --election-ticks tolerates longer delays."
       - eval_time: 2h
         alertname: KvdbOpenFiles
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a}
             exp_annotations:
               summary: "a has nearly as many files open as it may"
-              description: "Raise LimitNOFILE, or have clients keep their connections."
+              description: "Raise LimitNOFILE, or have clients reuse their connections."
       - eval_time: 2h
         alertname: KvdbCertificateExpires
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a, port: client}
             exp_annotations:
               summary: "a certificate of a expires in 11d 11h 46m 40s"
-              description: "Replace it, or the CA that is named with it: members load the files again by themselves."
+              description: "Replace the expiring certificate, which may be the member's own or that of a CA. Members reload the files without a restart."
       - {eval_time: 5h, alertname: KvdbReleasesDiffer, exp_alerts: []}
       - eval_time: 7h
         alertname: KvdbReleasesDiffer
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb}
             exp_annotations:
-              summary: "members are of different releases"
+              summary: "members run different releases"
               description: "Finish the upgrade."

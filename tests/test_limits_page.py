@@ -1,4 +1,4 @@
-"""The figures in docs/operating/limits.md are those of the constants beside them."""
+"""The figures on the pages of limits and bounds equal the constants beside them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ import pytest
 
 from tests.support import ROOT
 
+PAGES = ("docs/operating/limits.md", "docs/internals/bounds.md")
 ROWS = [
     line.strip("| ").split(" | ")
-    for line in (ROOT / "docs/operating/limits.md").read_text().splitlines()
+    for page in PAGES
+    for line in (ROOT / page).read_text().splitlines()
     if line.startswith("|") and not line.startswith(("| what |", "| --- |"))
 ]
 UNITS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " ms": 0.001, "%": 0.01}
@@ -28,7 +30,7 @@ def names_in(cell: str) -> list[str]:
 
 
 def values_of(name: str) -> tuple[float, ...]:
-    """Of a constant, or the default of a field."""
+    """The value or values of a constant, or the default of an attrs field."""
     path, _, last = name.rpartition(".")
     owner = resolve_name(path if path.startswith("twisted.") else f"kvdb.{path}")
     if isinstance(owner, type) and attrs.has(owner):

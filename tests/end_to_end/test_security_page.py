@@ -1,25 +1,10 @@
-"""The commands of docs/operating/security.md, from start to end."""
+"""The commands of docs/operating/security.md work when typed in order."""
 
 from __future__ import annotations
 
-from tests.support import ROOT
-from tests.support.console_docs import Shell, steps_of
-
-PAGE = "docs/operating/security.md"
-SECTIONS = (
-    "Certificates",
-    "Users and roles",
-    "A secured node",
-    "Reloading certificates and users",
-)
+from tests.end_to_end.typed_pages import type_page
+from tests.support.console_docs import Shell
 
 
-def test_each_section_does_what_the_page_says(shell: Shell) -> None:
-    for section in SECTIONS:
-        shell.type(steps_of(PAGE, section))
-
-
-def test_every_section_is_tested() -> None:
-    sections = (ROOT / PAGE).read_text().split("\n## ")[1:]
-    typed = [text.split("\n", 1)[0] for text in sections if "```console" in text]
-    assert tuple(typed) == SECTIONS
+def test_the_tutorial_and_the_rotation_of_a_ca(shell: Shell) -> None:
+    type_page(shell, "docs/operating/security.md")

@@ -14,7 +14,7 @@ from tests.test_limits_page import ROWS, names_in
 REFUSES = re.compile(
     r"`[45]\d\d`|status \d|too large|too many|\b(refused|closed|reset|ends)\b"
 )
-"""Matches the cell "beyond it" of a row that does more than delay something."""
+"""Matches the cell "beyond the limit" of a row that does more than delay something."""
 
 CLIENT_SIDE = ("cli.", "client.", "saved_text.")
 
