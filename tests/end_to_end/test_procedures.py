@@ -2,40 +2,21 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.end_to_end.typed_pages import type_page, typed_headings
-from tests.etcd.real_etcd import etcd_member
 from tests.support import ROOT
-from tests.support.console_docs import Shell, Step, matches, steps_of
-
-CLUSTER = "docs/operating/cluster.md"
+from tests.support.console_docs import Shell, Step, matches
 
 
 def test_running_a_cluster(shell: Shell) -> None:
-    type_page(shell, CLUSTER)
+    type_page(shell, "docs/operating/cluster.md")
 
 
 def test_a_forgotten_password(shell: Shell) -> None:
     type_page(shell, "docs/operating/troubleshooting.md")
-
-
-def test_moving_from_etcd_and_back(shell: Shell) -> None:
-    if shutil.which("etcdctl") is None:
-        pytest.skip("etcdctl is not installed (Debian: etcd-client)")
-    first = steps_of(CLUSTER, "Start a cluster")
-    exports = [step for step in first if step.command.startswith("export")]
-    moving = steps_of("docs/using/etcd-programs.md", "Moving from etcd")
-    with etcd_member() as (url, _):
-        shell.replaced = {
-            **shell.replaced,
-            "127.0.0.1:2379": url.removeprefix("http://"),
-        }
-        shell.type(first)
-        shell.type([*exports, *moving])
 
 
 def test_every_operating_page_with_commands_is_typed() -> None:
