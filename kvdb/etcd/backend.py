@@ -51,7 +51,7 @@ class Backend:
     @ivar max_key_bytes: the limit on the length of a key that is written.  HTTP clients
         could neither read a longer key nor continue a list from it.
     @ivar sorting: the memory shared by range reads that are not sorted by key.
-    @ivar _encoded: the term, revision and result of the last `encoded_header`.
+    @ivar _cached_header: the term, revision and result of the last `encoded_header`.
     """
 
     database: Database
@@ -62,8 +62,8 @@ class Backend:
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
     sorting: SortMemory = field(factory=SortMemory)
     _header: ResponseHeader = field(factory=ResponseHeader)
-    _encoded: tuple[int, int, bytes] = (-1, -1, b"")
-    _encoded_rotation: int = 0
+    _cached_header: tuple[int, int, bytes] = (-1, -1, b"")
+    _cached_rotation: int = 0
 
     def header(self, revision: int | None = None) -> ResponseHeader:
         """
@@ -84,22 +84,22 @@ class Backend:
         """
         term = self.database.term()
         rotation = self.database.store.id_rotation
-        if rotation != self._encoded_rotation:
+        if rotation != self._cached_rotation:
             # The founding members agree on the rotation of member ids without a change
             # of term, so the cached header would keep the old id.
-            self._encoded_rotation, self._encoded = rotation, (-1, -1, b"")
-        if self._encoded[:2] != (term, revision):
+            self._cached_rotation, self._cached_header = rotation, (-1, -1, b"")
+        if self._cached_header[:2] != (term, revision):
             # A member that joins learns its cluster's id without a change of term, so a
             # header that lacks the id must not be reused.
-            if term != self._encoded[0] or not self._header.cluster_id:
+            if term != self._cached_header[0] or not self._header.cluster_id:
                 self._header = self.header()
             self._header.revision = revision
-            self._encoded = (
+            self._cached_header = (
                 term,
                 revision,
                 first_field(self._header.SerializeToString()),
             )
-        return self._encoded[2]
+        return self._cached_header[2]
 
     def shown_id(self, node_id: int) -> int:
         """Convert kvdb's id of a member into the id that clients of etcd see."""

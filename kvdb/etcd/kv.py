@@ -271,14 +271,14 @@ class KV:
         # This is the fast path for a short range in key order at the newest revision.
         # The header in the cache's key holds the revision, so any write invalidates it.
         if query.is_plain and not revision:
-            asked = header, query, request.keys_only
-            if self._last_range[0] == asked:
+            cache_key = header, query, request.keys_only
+            if self._last_range[0] == cache_key:
                 return self._last_range[1]
             found = store.few(query.keys, FEW, FEW_BYTES)
             if found is not None:
                 kvs = encode_kvs(found[: query.limit or None], request.keys_only)
                 counts = encode_counts(len(found), 0 < query.limit < len(found))
-                self._last_range = asked, header + kvs + counts
+                self._last_range = cache_key, header + kvs + counts
                 return self._last_range[1]
         return self.run(request, store.open_range(revision), header)
 

@@ -695,8 +695,8 @@ MUTANTS: Final = (
     Mutant(
         "a range is shared across revisions",
         "etcd/kv.py",
-        "asked = header, query",
-        "asked = query",
+        "cache_key = header, query",
+        "cache_key = query",
         tests="tests/etcd/test_wire.py",
     ),
     Mutant(
@@ -1398,8 +1398,8 @@ MUTANTS: Final = (
     Mutant(
         "progress is told while a watch of the stream is behind",
         "etcd/watch.py",
-        "        if not self._creating and all(\n",
-        "        if not self._creating and any(\n",
+        "        if not self._queued_requests and all(\n",
+        "        if not self._queued_requests and any(\n",
         tests="tests/etcd/test_watch.py",
     ),
     Mutant(
@@ -1554,7 +1554,7 @@ MUTANTS: Final = (
     Mutant(
         "shortcut: the cached header keeps an old term",
         "etcd/backend.py",
-        "if term != self._encoded[0] or not self._header.cluster_id:",
+        "if term != self._cached_header[0] or not self._header.cluster_id:",
         "if not self._header.cluster_id:",
         tests="tests/contract -k current_term",
     ),
