@@ -118,7 +118,7 @@ class RealHost:
     def __init__(
         self,
         reactor: Any,
-        log_observer: ILogObserver | None = None,
+        log_observer: ILogObserver | None,
         *,
         logs_json: bool = False,
         namespaces: str | None = None,

@@ -108,9 +108,13 @@ class Security(Service):
     @ivar guard: authenticates requests; it exists even without an access file.
     @ivar listeners, peer_address: where the member listens for clients and for peers:
         as configured at first, and as bound once the ports are open.
+    @param revoked: called with the reason when clients may have lost permissions.
     """
 
-    def __init__(self, host: Host, settings: Settings) -> None:
+    def __init__(
+        self, host: Host, settings: Settings, revoked: Callable[[str], None]
+    ) -> None:
+        self._revoked = revoked
         self._host = host
         self._settings = settings
         self._warnings = RateLimitedLog(host.reactor, log)
@@ -118,7 +122,7 @@ class Security(Service):
         self.tls: Reloadable[Any] | None = None
         self.peer_tls: Reloadable[Any] | None = None
         self.access: Reloadable[Access] | None = None
-        self.guard = Guard(None, host.reactor, host.in_thread, host.entropy)
+        self.guard = self._create_guard(None)
         self.peer_url = settings.peer_url
         self.listeners = settings.client_listeners
         self.peer_address = parse_peer_url(settings.peer_url)[0]
@@ -154,10 +158,7 @@ class Security(Service):
                 run=self._host.in_thread,
             )
             reloadables.append(self.access)
-            host = self._host
-            self.guard = Guard(
-                self.access.value, host.reactor, host.in_thread, host.entropy
-            )
+            self.guard = self._create_guard(self.access.value)
         if reloadables:
             self._reload = ReloadService(self._host.reactor, reloadables)
             self._reload.startService()
@@ -168,6 +169,12 @@ class Security(Service):
         super().stopService()
         if self._reload is not None:
             self._reload.stopService()
+
+    def _create_guard(self, access: Access | None) -> Guard:
+        host = self._host
+        return Guard(
+            access, host.reactor, host.in_thread, host.entropy, revoked=self._revoked
+        )
 
     def _access_changed(self, access: Access) -> None:
         self.guard.replace(access)
@@ -313,7 +320,7 @@ class Security(Service):
 
     # Warnings.
 
-    def warnings(self, other_urls: Iterable[str] = ()) -> Iterator[str]:
+    def warnings(self, other_urls: Iterable[str]) -> Iterator[str]:
         """
         Yield warnings about missing protection, unusable or expiring certificates,
         unreachable peer URLs, and an invalid access file.

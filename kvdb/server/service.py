@@ -301,7 +301,6 @@ class HTTPService(Service):
         )
         metrics.add_site(self.site)
         rates.start(self.site)
-        security.guard.revoked = node.watches.end_refused
         self._servers.append((clients, self.site))
         secured = security.for_clients(self.site)
         for listener in settings.client_listeners:
@@ -309,7 +308,7 @@ class HTTPService(Service):
         self.port = clients.ports[0]
         security.note_client_listeners(clients.bound)
         found = advertised_url(clients.bound, clients.own_host)
-        node.reports.client_url = settings.advertise_client_url or found
+        node.set_client_url(settings.advertise_client_url or found)
         if settings.metrics_listeners:
             probes = listeners("probes and metrics", lambda one: one.is_on_loopback)
             monitoring = Monitoring(
@@ -359,7 +358,7 @@ class Kvdb(MultiService):
         super().__init__()
         self._host = host
         self._process_log = process_log
-        security = Security(host, settings)
+        security = Security(host, settings, self._end_refused_watches)
         log_service = LogService(host, settings)
         store_service = StoreService(host, settings, log_service)
         self.node_service = NodeService(host, settings, security, store_service)
@@ -418,6 +417,12 @@ class Kvdb(MultiService):
         node = self.node_service.node
         assert node is not None, "the node is not started"
         return node.status()
+
+    def _end_refused_watches(self, why: str) -> None:
+        """End the watches of clients that have lost permission to read their keys."""
+        node = self.node_service.node
+        if node is not None:  # there are no watches before the node has started
+            node.watches.end_refused(why)
 
     def _stop_if_not_a_member(self) -> bool:
         """
@@ -497,7 +502,7 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
     )
     host = RealHost(
         reactor,
-        log_observer=None if process_log is None else process_log.observer,
+        None if process_log is None else process_log.observer,
         logs_json=options["log-format"] == logs.JSON,
         namespaces=options["log-namespaces"],
     )

@@ -47,7 +47,7 @@ class Machine(RealHost):
     """A host with files and a clock controlled by the test."""
 
     def __init__(self) -> None:
-        super().__init__(Clock())
+        super().__init__(Clock(), None)
         self.files = self.held = Files()
         self.now = NOW.timestamp()
 
@@ -61,8 +61,13 @@ class Machine(RealHost):
         self.hang_up = work
 
 
-def security(machine: Machine, *words: str, **more: Any) -> Security:
-    found = Security(machine, evolve(settings(*words), **more))
+def security(
+    machine: Machine,
+    *words: str,
+    revoked: Callable[[str], None] = lambda why: None,
+    **more: Any,
+) -> Security:
+    found = Security(machine, evolve(settings(*words), **more), revoked)
     found.startService()
     return found
 
@@ -242,9 +247,8 @@ def test_problems_with_files_are_warnings(machine: Machine, tmp_path: Path) -> N
     authority = Authority(tmp_path)
     machine.held.put("access", b"")
     tls = put(machine, authority, ends=20 * DAY)
-    found = security(machine, tls=tls, access_file="access")
     told: list[str] = []
-    found.guard.revoked = told.append
+    found = security(machine, tls=tls, access_file="access", revoked=told.append)
     assert list(found.warnings(())) == []
     machine.now += (6 * DAY).total_seconds() + 60
     [warning] = found.warnings(())
@@ -386,7 +390,7 @@ def test_the_limit_of_open_files_is_raised(monkeypatch: pytest.MonkeyPatch) -> N
 async def test_sighup_and_threads() -> None:
     reactor: Any = default_reactor
     before = signal.getsignal(signal.SIGHUP)
-    host = RealHost(reactor)
+    host = RealHost(reactor, None)
     told: Deferred[None] = Deferred()
     host.on_hangup(lambda: told.callback(None))
     signal.raise_signal(signal.SIGHUP)
@@ -462,7 +466,9 @@ async def test_fewer_connections_than_configured(nodes: Nodes) -> None:
     await nodes.stop(1)
     told = nodes.options(1, "--max-connections", "100").settings()
     for limit, warned in ((100, False), (99, True)):
-        kvdb = Kvdb(evolve(told, room_for_connections=limit), RealHost(nodes.loops[1]))
+        kvdb = Kvdb(
+            evolve(told, room_for_connections=limit), RealHost(nodes.loops[1], None)
+        )
         nodes.running[1] = kvdb
         kvdb.startService()
         status = kvdb.status()

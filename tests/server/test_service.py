@@ -475,8 +475,8 @@ def test_the_reason_and_status_are_set_at_exit(
             self.stopped += 1
 
     loop = Stopping()
-    RealHost(loop).stop("it is enough", 0)
-    RealHost(loop).stop("it has failed", 3)
+    RealHost(loop, None).stop("it is enough", 0)
+    RealHost(loop, None).stop("it has failed", 3)
     assert loop.stopped == 2
     left: list[int] = []
     monkeypatch.setattr("os._exit", left.append)

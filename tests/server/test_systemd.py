@@ -259,7 +259,7 @@ class TellingTests(SynchronousTestCase):
             def callWhenRunning(self, work: Any) -> None:
                 """It never calls `work`."""
 
-        host = RealHost(Reactor())
+        host = RealHost(Reactor(), None)
         self.patch(host, "notify", self.told.append)
         host.stop("it was removed", 0)
         self.assertEqual(self.told, ["READY=1\nSTOPPING=1\nSTATUS=it was removed"])

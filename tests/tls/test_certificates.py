@@ -90,18 +90,18 @@ def test_other_spellings_of_a_host(ca):
 def test_a_renewal_that_members_will_refuse(machine, ca, tmp_path, renewal, reason):
     pair = ca.issue("127.0.0.1")
     found = member(machine, pair, ca)
-    assert list(found.warnings()) == []
+    assert list(found.warnings(())) == []
     issuer = ca if renewal else ca.delegate(tmp_path / "left out", "intermediate")
     pair.take(issuer.issue("127.0.0.1", **renewal))
     with capturedLogs() as events:
         machine.hang_up()
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert warning.startswith("--peer-cert-file: members will refuse")
     assert reason in warning
     assert warning in map(formatEvent, events)
     pair.take(ca.issue("127.0.0.1"))
     machine.hang_up()
-    assert list(found.warnings()) == []
+    assert list(found.warnings(())) == []
 
 
 @pytest.mark.parametrize(("usage", "count"), [(SERVER, 0), (CLIENT, 1)])
@@ -110,7 +110,7 @@ def test_the_client_port_needs_server_auth_only(machine, ca, tmp_path, usage, co
     files = TLSFiles(
         prefix="", cert=pair.cert, key=pair.key, ca=ca.path, client_cert_auth=True
     )
-    assert len(list(security(machine, tls=files).warnings())) == count
+    assert len(list(security(machine, tls=files).warnings(()))) == count
 
 
 def test_an_intermediate_ca_expires_first(machine, ca, tmp_path):
@@ -120,12 +120,12 @@ def test_an_intermediate_ca_expires_first(machine, ca, tmp_path):
         file.write(Path(middle.path).read_text())
     found = member(machine, pair, ca)
     assert dict(found.expiries()) == {"peer": int((NOW + 2 * DAY).timestamp())}
-    [warning] = found.warnings()
+    [warning] = found.warnings(())
     assert "expires on" in warning
 
 
 def test_peer_options_with_a_plain_url_on_the_loopback(machine, ca):
-    [warning] = member(machine, ca.issue("127.0.0.1"), ca, "http").warnings()
+    [warning] = member(machine, ca.issue("127.0.0.1"), ca, "http").warnings(())
     assert "do not protect http://127.0.0.1:1" in warning
 
 

@@ -70,8 +70,8 @@ class Member(Node):
             node=NodeSettings(),
             peer_tls=named,
         )
-        self.host = RealHost(reactor)
-        self.security = security = Security(self.host, settings)
+        self.host = RealHost(reactor, None)
+        self.security = security = Security(self.host, settings, lambda why: None)
         security.startService()
         self.logged: list[str] = []
         security._warnings.log = type(
