@@ -55,23 +55,37 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 log = Logger(namespace="kvdb.access")
 
 MAX_REMEMBERED: Final = 4096
-"""Accepted secrets that are remembered, and as many wrong ones."""
+"""
+How many accepted secrets the guard remembers, to avoid checking them again.  It
+remembers the same number of wrong secrets.
+"""
 
 MAX_CHECKS: Final = 64
-"""Secrets waiting to be checked, and as many to be hashed."""
+"""
+The most secrets that may wait to be checked.  The same limit applies separately to new
+secrets that wait to be hashed.
+"""
 
 ADDRESS_CHECKS: Final = MAX_CHECKS // 2
-"""Secrets from one address that wait to be checked: the rest is for others."""
+"""
+The most secrets from one client address that may wait to be checked, so that one
+address cannot fill the queue.
+"""
 
 MAX_ADDRESSES: Final = 4096
-"""Addresses whose failures are counted, and as many names at an address."""
+"""
+The most client addresses whose failed logins are counted.  The same limit applies
+separately to combinations of an address and a user name.
+"""
 
 FAILURES: Final = 10
+"""The failed logins that one client address may have in a burst for one user name."""
+
 ADDRESS_FAILURES: Final = 100
-"""Failures that an address may have in a burst: for one name, and for all together."""
+"""The failed logins that one client address may have in a burst, for all names."""
 
 FAILURE_SECONDS: Final = 6.0
-"""Seconds after which one failure is forgotten."""
+"""The seconds after which one failed login of a client address is forgotten."""
 
 _MAC_BYTES: Final = 32
 _BUSY_ADDRESS: Final = "too many secrets from this address wait to be checked"
@@ -80,14 +94,15 @@ InThread = Callable[[Callable[[], Any]], Deferred[Any]]
 
 
 class AccessDenied(Exception):
-    """The credentials are invalid."""
+    """The credentials of a request are invalid."""
 
 
 class TooManyFailures(AccessDenied):
     """
-    This address must wait.
+    A client address has sent too many wrong secrets, and must wait before it tries
+    again.
 
-    @ivar seconds: for how long.
+    @ivar seconds: how long the client must wait.
     """
 
     limit = Limit.WRONG_SECRETS
@@ -98,7 +113,10 @@ class TooManyFailures(AccessDenied):
 
 
 class TooBusy(Exception):
-    """Too many secrets are waiting to be checked."""
+    """
+    A secret cannot be checked or hashed now, usually because too many are waiting.  The
+    client should retry.
+    """
 
     def __init__(self, detail: str, limit: Limit | None = Limit.SECRET_CHECKS) -> None:
         super().__init__(detail)
@@ -108,11 +126,11 @@ class TooBusy(Exception):
 @frozen(slots=True, eq=False)
 class _Check:
     """
-    A secret that is being checked.
+    A check of one secret that is in flight, and the requests that wait for it.
 
     @ivar user: None if the name is unknown.
-    @ivar place: the address that sent it first, see `_place`.
-    @ivar waiting: notified of the result.
+    @ivar place: the client address that sent the secret first, see `_source_of`.
+    @ivar waiting: the Deferreds that get the result.
     """
 
     name: str
@@ -123,7 +141,7 @@ class _Check:
 
 @frozen(slots=True)
 class _Accepted:
-    """A user who has shown the right secret, and the hash that it matched."""
+    """A user whose secret was accepted, and the stored hash that the secret matched."""
 
     name: str
     hashed: Hashed | None
@@ -132,15 +150,23 @@ class _Accepted:
 @define(slots=True, eq=False)
 class _Failures:
     """
-    @ivar burst: how many one source may have.
-    @ivar until: by source, when its last one will be forgotten.
+    A rate limit on failed logins, counted by source.
+
+    @ivar burst: how many failures one source may have in a burst.
+    @ivar until: by source, the time at which its last failure will be forgotten.
     """
 
     burst: int
     until: OrderedDict[str | bytes, float] = field(factory=OrderedDict)
 
     def check(self, source: str | bytes, now: float, checking: int) -> None:
-        """@param checking: how many secrets of this source are being checked."""
+        """
+        Check that `source` may try another secret now.
+
+        @param checking: how many secrets of this source are being checked.
+        @raise TooManyFailures: the source has used up its burst of failures.
+        @raise TooBusy: the source would do so if its checks in flight all failed.
+        """
         wait = max(0.0, self.until.get(source, 0.0) - now)
         over = wait - (self.burst - 1) * FAILURE_SECONDS
         if over > 0:
@@ -149,7 +175,7 @@ class _Failures:
             raise TooBusy(_BUSY_ADDRESS)
 
     def count(self, source: str | bytes, now: float) -> None:
-        """One more."""
+        """Count one failed login of `source` at the time `now`."""
         self.until[source] = max(now, self.until.pop(source, now)) + FAILURE_SECONDS
         if len(self.until) > MAX_ADDRESSES:
             self.until.popitem(last=False)
@@ -158,18 +184,20 @@ class _Failures:
 @define(slots=True, eq=False)
 class Guard:
     """
-    See the head of this module.
+    Authenticates requests: turns a secret or a token into a principal with its
+    permissions.  It remembers checked secrets, and limits the rate of wrong ones.
 
     @ivar access: the rules; None if nothing is restricted.
     @param in_thread: runs a function in a thread.
-    @param entropy: returns that many unpredictable bytes.
+    @param entropy: returns the given number of unpredictable bytes.
     @ivar has_file: whether the rules come from the access file.
-    @ivar confirm: waits until the rules are as new as the request, see
-        `kvdb.etcd.accounts`; None if they always are.
-    @ivar token_key: signs tokens; empty if there is none yet.
-    @ivar revocations: how often the accounts in the store have lost rights.
-    @ivar changed: called when rules, or the attributes above, have changed.
-    @ivar revoked: called with the reason when clients may have lost rights.
+    @ivar confirm: waits until the rules include every change committed before the
+        request, see `kvdb.etcd.accounts`; None if they always do.
+    @ivar token_key: the key that signs tokens; empty if there is none yet.
+    @ivar revocations: how often the accounts in the store have lost permissions.
+    @ivar changed: called when the rules, `confirm`, `token_key` or `revocations` have
+        changed; see `on_change`.
+    @ivar revoked: called with the reason when clients may have lost permissions.
     """
 
     access: Access | None
@@ -199,7 +227,10 @@ class Guard:
 
     @property
     def is_open(self) -> bool:
-        """Whether every client may do everything now."""
+        """
+        Whether access control is known to be off, so that every client may do
+        everything.
+        """
         return self.access is None and self.confirm is None
 
     @property
@@ -216,9 +247,17 @@ class Guard:
     def _users(self) -> Mapping[str, User]:
         return {} if self.access is None else self.access.users
 
+    def on_change(self, listener: Callable[[], None]) -> None:
+        """
+        Call `listener` after each change of the rules, in place of an earlier listener.
+        The listener is not a constructor argument, because it needs the guard itself.
+        """
+        self.changed = listener
+
     def replace(self, access: Access | None) -> None:
         """
-        The rules have changed.  Secrets that are still right need not be checked again.
+        Put the rules `access` in force; None lifts all restrictions.  Accepted secrets
+        that have not changed need not be checked again.
         """
         self.access = access
         self._generation += 1
@@ -227,11 +266,14 @@ class Guard:
 
     @property
     def generation(self) -> int:
-        """How often the rules have changed."""
+        """A counter that rises each time the access rules are replaced."""
         return self._generation
 
     def known(self, header: bytes | None) -> Principal | None:
-        """The principal of this `Authorization` header, if it was accepted before."""
+        """
+        Return the principal of the `Authorization` header `header` if that needs no
+        check of a secret; None if the header has not been accepted before.
+        """
         if header is None or self.access is None:
             return self.anonymous
         user = self._accepted(self._digest(header))
@@ -255,9 +297,11 @@ class Guard:
 
     def identify(self, header: bytes | None, address: str) -> Deferred[Principal]:
         """
-        The principal of a request.
+        Authenticate a request from the client `address`; the Deferred fires with the
+        request's principal.
 
-        @param header: the value of `Authorization`.
+        @param header: the value of the request's `Authorization` header; None without
+            one.
         @raise AccessDenied, TooManyFailures, TooBusy: directly or through the Deferred.
         """
         if header is None or self.access is None:
@@ -265,7 +309,12 @@ class Guard:
         return self._identify(self._digest(header), credentials_of(header), address)
 
     def authenticate(self, name: str, secret: str, address: str) -> Deferred[Principal]:
-        """The same for a name and a secret, which may contain any characters."""
+        """
+        Authenticate a user by name and secret, which may contain any characters.  The
+        Deferred fires with the user's principal.
+
+        @raise AccessDenied, TooManyFailures, TooBusy: directly or through the Deferred.
+        """
         shown = secret.encode()
         digest = self._digest(b"\0%d %b%b" % (len(shown), shown, name.encode()))
         is_short = len(shown) <= MAX_SECRET_BYTES
@@ -278,12 +327,12 @@ class Guard:
         if user is not None:
             self._right.move_to_end(digest)
             return succeed(user.principal)
-        place = _place(address)
+        place = _source_of(address)
         name = None if shown is None else shown[0]
         if digest in self._wrong:
-            raise self._refused(place, name)
-        # Only checks against the current access file: a secret that was right before
-        # may be wrong now.
+            raise self._log_refusal(place, name)
+        # Share only a check against the current rules, because a secret that was
+        # correct under earlier rules may be wrong now.
         checking = self._checking.get((self._generation, digest))
         if checking is not None:
             done: Deferred[Principal] = Deferred()
@@ -291,7 +340,7 @@ class Guard:
             return done
         self._check_failures(place, name)
         if shown is None:
-            raise self._failed(digest, place, name)
+            raise self._record_failure(digest, place, name)
         return self._check(digest, *shown, place)
 
     def _check(
@@ -302,15 +351,15 @@ class Guard:
         user = self._users.get(name)
         hashed = None if user is None else user.hashed
         if hashed is None:
-            user, hashed = None, self._decoy(name)  # no secret is right
+            user, hashed = None, self._decoy(name)  # no secret matches the decoy
         done: Deferred[Principal] = Deferred()
         key = self._generation, digest
         self._checking[key] = _Check(name, user, place, [done])
         checking = self.in_thread(lambda: hashed.matches(secret))
-        checking.addBoth(self._checked, key)
+        checking.addBoth(self._finish_check, key)
         return done
 
-    def _checked(self, matches: bool | Failure, key: tuple[int, bytes]) -> None:
+    def _finish_check(self, matches: bool | Failure, key: tuple[int, bytes]) -> None:
         generation, digest = key
         check = self._checking.pop(key)
         error: Exception | Failure
@@ -319,7 +368,7 @@ class Guard:
         elif generation != self._generation:
             error = TooBusy("users or roles have just changed", limit=None)
         elif check.user is None or not matches:
-            error = self._failed(digest, check.place, check.name)
+            error = self._record_failure(digest, check.place, check.name)
         else:
             _remember(self._right, digest, _Accepted(check.name, check.user.hashed))
             for done in check.waiting:
@@ -330,8 +379,9 @@ class Guard:
 
     def _decoy(self, name: str) -> Hashed:
         """
-        The hash against which the secret of an unknown user is checked: as expensive as
-        that of a real user, and always the same one for a given name.
+        Return the hash against which the secret of the unknown user `name` is checked.
+        It is as expensive as a real user's, and always the same for one name, so that
+        timing does not reveal which users exist.
         """
         users = self._users
         if not users:
@@ -345,18 +395,18 @@ class Guard:
 
     def hash(self, secret: bytes) -> Deferred[Hashed]:
         """
-        Hash a new secret.
+        Hash a user's new secret in a thread; the Deferred fires with the hash.
 
-        @raise TooBusy: too many are waiting.
+        @raise TooBusy: too many secrets are waiting to be hashed.
         """
         if self._hashing >= MAX_CHECKS:
             raise TooBusy("too many secrets wait to be hashed")
         self._hashing += 1
         salt = self.entropy(SALT_BYTES)
         done: Deferred[Hashed] = self.in_thread(lambda: hash_secret(secret, salt))
-        return done.addBoth(self._hashed)
+        return done.addBoth(self._finish_hashing)
 
-    def _hashed(self, result: Any) -> Any:
+    def _finish_hashing(self, result: Any) -> Any:
         self._hashing -= 1
         return result
 
@@ -364,7 +414,8 @@ class Guard:
 
     def token_of(self, name: str) -> str:
         """
-        A token for a user who has shown a secret.
+        Return a token for the user `name`, whom the caller has authenticated.  Every
+        member accepts the token until the user's secret or the signing key changes.
 
         @raise KeyError: there is no such user (any more).
         """
@@ -373,7 +424,9 @@ class Guard:
         return base64.urlsafe_b64encode(mac + name.encode()).decode()
 
     def by_token(self, token: str) -> Principal | None:
-        """The principal of a token, if that is valid."""
+        """
+        Return the principal that `token` was issued to; None if the token is invalid.
+        """
         if self.access is None:
             return UNRESTRICTED
         try:
@@ -383,12 +436,14 @@ class Guard:
             return None
         if not self.token_key:
             return None
-        user = self._users.get(name, _NO_USER)  # takes as long as another
+        # An unknown name takes as long as a known one, so timing reveals no names.
+        user = self._users.get(name, _NO_USER)
         is_valid = hmac.compare_digest(data[:_MAC_BYTES], self._mac(name, user))
         return user.principal if is_valid and user is not _NO_USER else None
 
     def _mac(self, name: str, user: User) -> bytes:
-        # With the hash of the secret, so that a new secret makes old tokens invalid.
+        # The MAC covers the hash of the secret, so that a new secret makes old tokens
+        # invalid.
         signed = f"{user.hashed}\n{name}".encode()
         return hmac.digest(self.token_key, signed, hashlib.sha256)
 
@@ -407,14 +462,16 @@ class Guard:
     def _name_at(self, place: str, name: str | None) -> bytes:
         return self._digest(f"{place} {name or ''}".encode())  # a name can be long
 
-    def _failed(self, digest: bytes, place: str, name: str | None) -> AccessDenied:
+    def _record_failure(
+        self, digest: bytes, place: str, name: str | None
+    ) -> AccessDenied:
         _remember(self._wrong, digest, None)
         now = self.clock.seconds()
         self._name_failures.count(self._name_at(place, name), now)
         self._failures.count(place, now)
-        return self._refused(place, name)
+        return self._log_refusal(place, name)
 
-    def _refused(self, place: str, name: str | None) -> AccessDenied:
+    def _log_refusal(self, place: str, name: str | None) -> AccessDenied:
         who = "a malformed name" if name is None else f"the name {name[:64]!r}"
         self._warnings.warn("failed", f"{place} has shown a wrong secret for {who}")
         return AccessDenied("the name or the secret is wrong")
@@ -451,10 +508,10 @@ def _remember(table: OrderedDict[bytes, Any], digest: bytes, value: Any) -> None
         table.popitem(last=False)
 
 
-def _place(address: str) -> str:
+def _source_of(address: str) -> str:
     """
-    The unit by which failures are counted: an IPv4 address, or the first 64 bits of an
-    IPv6 address, which belong to one customer.
+    Return the source under which failed logins from `address` are counted: an IPv4
+    address, or the first 64 bits of an IPv6 address, which belong to one customer.
     """
     try:
         parsed = ipaddress.ip_address(address)
@@ -469,6 +526,8 @@ def _place(address: str) -> str:
 
 
 _NOBODY: Final = Hashed(LOG_N, BLOCK, PARALLEL, bytes(SALT_BYTES), bytes(SCRYPT_BYTES))
-"""The hash for the secrets of unknown names if there are no users."""
+"""
+The hash that the secret of an unknown user is checked against if there are no users.
+"""
 
 _NO_USER: Final = User(_NOBODY, Principal(None))

@@ -1,6 +1,4 @@
-"""
-The rights that requests require, and the check whether a client has them.
-"""
+"""The permissions that requests require, and the check whether a client has them."""
 
 from __future__ import annotations
 
@@ -14,7 +12,10 @@ from kvdb.key_range import ALL_KEYS, KeyRange, covers, with_prefix
 
 
 class Right(enum.Enum):
-    """What a request requires; the values are those of the access file."""
+    """
+    A kind of permission that a request can require.  The values are the words used in
+    the access file and in messages.
+    """
 
     NOTHING = "nothing"
     ANY_ROLE = "any role"
@@ -27,13 +28,17 @@ class Right(enum.Enum):
 
 @frozen(slots=True)
 class Need:
-    """@ivar keys: those that are read or written, if the right is READ or WRITE."""
+    """
+    The permission that one request requires.
+
+    @ivar keys: the keys that the request reads or writes, if `right` is READ or WRITE.
+    """
 
     right: Right
     keys: KeyRange = ALL_KEYS
 
     def is_met_by(self, principal: Principal) -> bool:
-        """Whether `principal` has the right."""
+        """Whether `principal` has the required permission."""
         match self.right:
             case Right.NOTHING:
                 return True
@@ -69,10 +74,10 @@ ANY_ROLE: Final = Need(Right.ANY_ROLE)
 
 
 def reads(keys: KeyRange) -> Need:
-    """The right to read a range."""
+    """Return the permission that a request needs to read the range `keys`."""
     return Need(Right.READ, keys)
 
 
 def writes(keys: KeyRange) -> Need:
-    """The right to write a range."""
+    """Return the permission that a request needs to write the range `keys`."""
     return Need(Right.WRITE, keys)

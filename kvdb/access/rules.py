@@ -1,5 +1,5 @@
 """
-Users and their rights, and the access file, which defines them:
+Users and their permissions, and the access file, which defines them:
 
 ::
 
@@ -39,11 +39,16 @@ from kvdb.saved_text import decode_text, syntax_hint
 
 MAX_USERS: Final = 10_000
 MAX_PREFIXES: Final = 256
-"""Prefixes in all roles of one user, for reading and for writing each."""
+"""
+The most key prefixes that all roles of one user may grant, counted separately for
+reading and for writing.
+"""
 
 USER_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-"""A name of a user or role.  Dots and colons are excluded, since they end the name in a
-request's credentials."""
+"""
+Matches a valid name of a user or role.  Dots and colons are excluded, because they end
+the name in a request's credentials.
+"""
 
 _ROLE_FIELDS: Final = frozenset({"read", "write", "admin", "metrics"})
 
@@ -72,8 +77,9 @@ class Principal:
 
     def named(self, name: str | None) -> Principal:
         """
-        A principal with the same permissions.  The two share `readable` and `writable`,
-        which are therefore computed once for any number of users with the same roles.
+        Return a principal named `name` with this one's permissions.  The two share
+        `readable` and `writable`, which are therefore computed once for any number of
+        users with the same roles.
         """
         other = evolve(self, name=name)
         # Not an argument of the constructor, or `evolve` would copy it to a principal
@@ -83,21 +89,25 @@ class Principal:
 
     @cached_property
     def readable(self) -> Sequence[KeyRange]:
-        """All keys that it may read, `merged`."""
+        """
+        The keys that this principal may read, as sorted ranges that do not overlap.
+        """
         if self._origin is not None:
             return self._origin.readable
         return merged([*map(with_prefix, self.read), *self.read_ranges])
 
     @cached_property
     def writable(self) -> Sequence[KeyRange]:
-        """All keys that it may write, `merged`."""
+        """
+        The keys that this principal may write, as sorted ranges that do not overlap.
+        """
         if self._origin is not None:
             return self._origin.writable
         return merged([*map(with_prefix, self.write), *self.write_ranges])
 
     @property
     def is_known(self) -> bool:
-        """Whether it is a user, or has any permission."""
+        """Whether this principal is a named user, or has at least one permission."""
         keys = self.read or self.write or self.read_ranges or self.write_ranges
         return self.name is not None or bool(keys) or self.admin or self.metrics
 
@@ -106,12 +116,17 @@ class Principal:
 
 
 UNRESTRICTED: Final = Principal(None, (b"",), (b"",), admin=True, metrics=True)
-"""Any client, if access is not controlled."""
+"""The principal of every client when access control is off: it may do everything."""
 
 
 @frozen(slots=True)
 class User:
-    """@ivar hashed: the secret; None if the user has none, and so cannot show it."""
+    """
+    A user's stored secret and permissions.
+
+    @ivar hashed: the hash of the user's secret; None if the user has no secret, and so
+        cannot log in with one.
+    """
 
     hashed: Hashed | None
     principal: Principal
@@ -120,7 +135,7 @@ class User:
 @frozen(slots=True)
 class Access:
     """
-    Who may do what.
+    The access rules: all users, and the permissions of clients without credentials.
 
     @ivar users: by name.
     @ivar anonymous: the principal of clients without credentials.
@@ -144,12 +159,12 @@ class _Roles:
 
 def parse_access(data: bytes) -> Access:
     """
-    Parse TOML, or JSON of the same structure.
+    Parse the content of an access file, which is TOML or JSON of the same structure.
 
-    @raise ValueError: with the reason, in one line.
+    @raise ValueError: the file is invalid; the message has the reason, in one line.
     """
     whole = _parse(data)
-    _only(whole, ("roles", "users", "anonymous"), "the file")
+    _refuse_unknown_fields(whole, ("roles", "users", "anonymous"), "the file")
     roles = _Roles(
         {
             _name(name, "role"): _role(_table(body, f"roles.{name}"), f"roles.{name}")
@@ -166,7 +181,7 @@ def parse_access(data: bytes) -> Access:
         for name, body in raw_users.items()
     }
     anonymous = _table(whole.get("anonymous", {}), "anonymous")
-    _only(anonymous, ("roles",), "anonymous")
+    _refuse_unknown_fields(anonymous, ("roles",), "anonymous")
     return Access(users, _principal(None, anonymous, roles, "anonymous"))
 
 
@@ -185,7 +200,7 @@ def _parse(data: bytes) -> dict[str, Any]:
 
 
 def _role(body: dict[str, Any], where: str) -> Principal:
-    _only(body, _ROLE_FIELDS, where)
+    _refuse_unknown_fields(body, _ROLE_FIELDS, where)
     return Principal(
         None,
         _prefixes(body.get("read", []), f"{where}.read"),
@@ -197,7 +212,7 @@ def _role(body: dict[str, Any], where: str) -> Principal:
 
 def _user(name: str, body: dict[str, Any], roles: _Roles) -> User:
     where = f"users.{name}"
-    _only(body, ("secret", "roles"), where)
+    _refuse_unknown_fields(body, ("secret", "roles"), where)
     secret = body.get("secret")
     if not isinstance(secret, str):
         raise ValueError(f"{where} has no secret: create one with kvdbctl user hash")
@@ -223,7 +238,7 @@ def _principal(
 def _combine(
     names: Sequence[str], roles: Mapping[str, Principal], where: str
 ) -> Principal:
-    """The permissions of all these roles together."""
+    """Return an unnamed principal with the permissions of all the roles in `names`."""
     for one in names:
         if one not in roles:
             known = ", ".join(sorted(roles)) or "none"
@@ -265,7 +280,9 @@ def _name(name: str, what: str) -> str:
     return name
 
 
-def _only(body: dict[str, Any], known: Collection[str], where: str) -> None:
+def _refuse_unknown_fields(
+    body: dict[str, Any], known: Collection[str], where: str
+) -> None:
     for name in body:
         if name not in known:
             fields = ", ".join(sorted(known))

@@ -24,7 +24,7 @@ SALT_BYTES: Final = 16
 SCRYPT_BYTES: Final = 32
 
 MAX_SECRET_BYTES: Final = 256
-"""The longest secret."""
+"""The maximum length of a user's secret (password), in bytes."""
 
 _MAX_MEMORY: Final = 64 << 20
 _FORM: Final = re.compile(
@@ -34,7 +34,7 @@ _FORM: Final = re.compile(
 
 @frozen(slots=True)
 class Hashed:
-    """The hash of a secret, with its parameters."""
+    """The scrypt hash of a user's secret, with its salt and cost parameters."""
 
     log_n: int
     block: int
@@ -43,7 +43,10 @@ class Hashed:
     hash: bytes = field(repr=False)
 
     def matches(self, secret: bytes) -> bool:
-        """Whether it is the hash of `secret`; takes tens of milliseconds and 16 MiB."""
+        """
+        Whether this is the hash of `secret`.  The check takes tens of milliseconds and
+        16 MiB of memory.
+        """
         return hmac.compare_digest(self.hash, _scrypt(self, secret))
 
     def __str__(self) -> str:
@@ -52,13 +55,21 @@ class Hashed:
 
 
 def hash_secret(secret: bytes, salt: bytes) -> Hashed:
-    """@param salt: `SALT_BYTES` unpredictable bytes."""
+    """
+    Hash `secret` with scrypt and the default cost parameters.
+
+    @param salt: `SALT_BYTES` unpredictable bytes.
+    """
     empty = Hashed(LOG_N, BLOCK, PARALLEL, salt, bytes(SCRYPT_BYTES))
     return Hashed(LOG_N, BLOCK, PARALLEL, salt, _scrypt(empty, secret))
 
 
 def parse_hashed(text: str) -> Hashed:
-    """@raise ValueError: it is not a valid hash; with the reason."""
+    """
+    Parse a stored hash of the form `$scrypt$ln=14,r=8,p=1$SALT$HASH`.
+
+    @raise ValueError: the text is not a valid hash; the message has the reason.
+    """
     match = _FORM.fullmatch(text)
     if match is None:
         raise ValueError("is not of the form $scrypt$ln=14,r=8,p=1$SALT$HASH")

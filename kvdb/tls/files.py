@@ -25,7 +25,9 @@ from kvdb.tls.reload import Files, InvalidFile, read_file
 from kvdb.tls.settings import TLSFiles
 
 CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
-"""The ciphers of TLS 1.2; all those of TLS 1.3 are acceptable."""
+"""
+The cipher suites that are allowed with TLS 1.2.  All suites of TLS 1.3 are allowed.
+"""
 
 _OPTIONS: Final = (
     SSL.OP_NO_COMPRESSION
@@ -38,15 +40,16 @@ _OPTIONS: Final = (
 @frozen(slots=True, eq=False)
 class Material:
     """
-    Loaded certificates and keys.
+    The certificates and key of one port, loaded into OpenSSL contexts.
 
-    @ivar server: for accepted connections.
-    @ivar client: for outgoing connections.
+    @ivar server: the context for accepted connections.
+    @ivar client: the context for outgoing connections.
     @ivar expires: when the first certificate expires, among those presented and those
         trusted, in seconds since 1970.
-    @ivar certificate: the one presented to the other side.
+    @ivar certificate: the certificate that is presented to the other side.
     @ivar begins: when the last of the presented certificates becomes valid.
-    @ivar objections: why the other side will refuse it, apart from names and dates.
+    @ivar objections: why the other side will refuse the certificate, apart from its
+        names and dates.
     """
 
     server: SSL.Context
@@ -59,9 +62,9 @@ class Material:
 
 def load(files: Files, named: TLSFiles) -> Material:
     """
-    Load the files.
+    Read the certificate, key and CA files in `named`, and create the OpenSSL contexts.
 
-    @raise InvalidFile: with the reason.
+    @raise InvalidFile: a file is unusable; the message names its option.
     """
     option = f"--{named.prefix}cert-file"
     chain = _certificates(files, named.cert, option)
@@ -136,6 +139,6 @@ def _key(files: Files, path: str, option: str) -> Any:
 
 
 def day(seconds: float) -> str:
-    """Format a time for messages, in UTC."""
+    """Format `seconds` since 1970 as a date and time in UTC, for messages."""
     moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
     return moment.strftime("%Y-%m-%d %H:%M UTC")

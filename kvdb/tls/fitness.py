@@ -17,25 +17,30 @@ from kvdb.tls import reasons
 from kvdb.tls.settings import TLSFiles
 
 _ROUNDS: Final = 4
-"""Enough for a handshake of any version of TLS."""
+"""The round trips of the trial handshake in memory; enough for any version of TLS."""
 
 _FLIGHT_BYTES: Final = 1 << 20
 
 # OpenSSL's numbers (X509_V_ERR_*).
-_OF_TIME: Final = frozenset({9, 10})
-_OF_TRUST: Final = frozenset({2, 18, 19, 20, 21, 27})
+_DATE_ERRORS: Final = frozenset({9, 10})
+_TRUST_ERRORS: Final = frozenset({2, 18, 19, 20, 21, 27})
 _WRONG_PURPOSE: Final = 26
 
 
 def objections(server: SSL.Context, client: SSL.Context, named: TLSFiles) -> list[str]:
     """
-    Why the other side will refuse the certificate, apart from its names and dates.
+    Return the reasons why clients or other members will refuse this member's
+    certificate, apart from its names and dates.
 
     Members are assumed to have the same options as this one.  Which CAs clients trust
     is unknown.
     """
     is_peer = bool(named.prefix)
-    ignored = _OF_TIME if is_peer and named.ca is not None else _OF_TIME | _OF_TRUST
+    ignored = (
+        _DATE_ERRORS
+        if is_peer and named.ca is not None
+        else _DATE_ERRORS | _TRUST_ERRORS
+    )
     found: dict[str, None] = {}
 
     def verify_for(usage: str) -> Any:
@@ -45,7 +50,7 @@ def objections(server: SSL.Context, client: SSL.Context, named: TLSFiles) -> lis
             if number == _WRONG_PURPOSE:
                 whose = "the key usage of its CA" if depth else "its key usage"
                 found[f"{whose} does not allow {usage}"] = None
-            elif number in _OF_TRUST:
+            elif number in _TRUST_ERRORS:
                 option = f"--{named.prefix}trusted-ca-file"
                 found[f"its chain does not lead to a CA in {option}"] = None
             else:

@@ -1,8 +1,8 @@
 """
 Explanations of failed TLS connections.
 
-OpenSSL's own are like `[('SSL routines', '', 'sslv3 alert certificate expired')]`. This
-module does not import OpenSSL, as a node without TLS handles such errors too.
+OpenSSL's errors look like `[('SSL routines', '', 'sslv3 alert certificate expired')]`.
+This module does not import OpenSSL, as a member without TLS handles such errors too.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from twisted.python.failure import Failure
 
-_OF_A_CERTIFICATE: Final = {
+_VERIFICATION_ERRORS: Final = {
     2: "it is not signed by a trusted CA",
     9: "it is not valid yet: check the clocks",
     10: "it has expired",
@@ -24,9 +24,9 @@ _OF_A_CERTIFICATE: Final = {
     66: "its key is too small",
     68: "it is signed with a hash that is too weak",
 }
-"""The meaning of OpenSSL's numbers (X509_V_ERR_*)."""
+"""What is wrong with a certificate, by OpenSSL's error number (X509_V_ERR_*)."""
 
-_OF_OPENSSL: Final = (
+_HANDSHAKE_ERRORS: Final = (
     (
         "alert certificate expired",
         "the other side reports that this side's certificate has expired",
@@ -72,23 +72,28 @@ _OF_OPENSSL: Final = (
 
 
 def of_certificate(number: int) -> str:
-    """What is wrong with a certificate, by OpenSSL's number."""
-    return _OF_A_CERTIFICATE.get(number, f"OpenSSL's verification error {number}")
+    """
+    Explain what is wrong with a certificate that OpenSSL refused with error `number`.
+    """
+    return _VERIFICATION_ERRORS.get(number, f"OpenSSL's verification error {number}")
 
 
 def of_failure(reason: Failure) -> str:
-    """Why a connection ended, with TLS or without."""
+    """Explain why a connection ended, and put an error of OpenSSL into plain words."""
     error: Any = reason.value
     if not type(error).__module__.startswith("OpenSSL"):
         return reason.getErrorMessage()
     entries = error.args[0] if error.args and isinstance(error.args[0], list) else []
     text = "; ".join(str(entry[-1]) for entry in entries) or type(error).__name__
-    for sign, meaning in _OF_OPENSSL:
+    for sign, meaning in _HANDSHAKE_ERRORS:
         if sign in text:
             return f"TLS: {meaning} ({text})"
     return f"TLS: {text}"
 
 
 def of_lost(transport: object, reason: Failure) -> str:
-    """Like `of_failure`, but prefers the reason known to the transport."""
+    """
+    Explain why a connection ended: by the `fault` that its TLS transport has recorded,
+    or else by `reason`.
+    """
     return getattr(transport, "fault", "") or of_failure(reason)

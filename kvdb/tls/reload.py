@@ -1,6 +1,6 @@
 """
-Reloading of files that an operator changes while the node runs: certificates, keys, the
-access file.
+Reloading of files that an operator changes while the member runs: certificates, keys,
+the access file.
 
 Each `Reloadable` is loaded again when one of its files changes.  If a new file is
 invalid, that is logged once, and the previous value stays in effect.
@@ -26,36 +26,50 @@ from twisted.python.failure import Failure
 log = Logger(namespace="kvdb.tls")
 
 RELOAD_SECONDS: Final = 5.0
-"""Time between two checks for changed files."""
+"""The time between two checks whether certificates, keys or the access file changed."""
 
 MAX_FILE_BYTES: Final = 1 << 20
 """Maximum size of a file with certificates or a key."""
 
 MAX_ACCESS_FILE_BYTES: Final = 8 << 20
-"""Maximum size of the access file: more than 800 bytes for each of the most users that
-it may define."""
+"""
+The maximum size of the access file.  It allows more than 800 bytes for each user when
+the file has the maximum number of users.
+"""
 
 Read = TypeVar("Read")
 
 
 class InvalidFile(Exception):
-    """The content of a file is invalid; the message has the reason and the option."""
+    """
+    A certificate, key or access file is unusable; the message has the option and the
+    reason.
+    """
 
 
 class Files(Protocol):
-    """Access to such files, which are small, and on a disk that is rarely slow."""
+    """
+    Reads certificates, keys and the access file.  The calls block, which is acceptable
+    because these files are small, and on a disk that is rarely slow.
+    """
 
     def stamp(self, path: str) -> object:
         """
-        A value that differs once the file has changed.  @raise OSError: it is missing.
+        Return a value that changes whenever the file at `path` changes.
+
+        @raise OSError: it is missing.
         """
 
     def read(self, path: str) -> bytes:
-        """The file's content.  @raise OSError: it cannot be read."""
+        """
+        Return the content of the file at `path`.
+
+        @raise OSError: it cannot be read.
+        """
 
 
 class RealFiles:
-    """The files of this machine."""
+    """Reads certificates, keys and the access file from this machine's file system."""
 
     def stamp(self, path: str) -> object:
         found = os.stat(path)
@@ -70,9 +84,9 @@ def read_file(
     files: Files, path: str, option: str, limit: int = MAX_FILE_BYTES
 ) -> bytes:
     """
-    Read the file of an option.
+    Read the file at `path`, which the user has named in the option `option`.
 
-    @raise InvalidFile: it cannot be read, or is longer than `limit` bytes.
+    @raise InvalidFile: the file cannot be read, or is longer than `limit` bytes.
     """
     try:
         data = files.read(path)
@@ -114,7 +128,9 @@ class Reloadable(Generic[Read]):
         self.value = self.load()
 
     def check(self, even_if_unchanged: bool = False) -> None:
-        """Reload the files if they have changed."""
+        """
+        Reload the value if its files have changed, or if `even_if_unchanged` is set.
+        """
         if self._is_loading:
             if even_if_unchanged:
                 self._stamp = None  # makes the check after this load reload them
@@ -124,7 +140,7 @@ class Reloadable(Generic[Read]):
             return
         self._stamp = stamp
         self._is_loading = True
-        loading = self.run(self.load).addCallbacks(self._loaded, self._refused)
+        loading = self.run(self.load).addCallbacks(self._loaded, self._load_failed)
         loading.addBoth(self._finished)
 
     def _finished(self, failure: Failure | None) -> None:
@@ -134,7 +150,7 @@ class Reloadable(Generic[Read]):
         if self._stamp is None:
             self.check()
 
-    def _refused(self, failure: Failure) -> None:
+    def _load_failed(self, failure: Failure) -> None:
         failure.trap(InvalidFile)
         self.problem = f"{failure.value}; the previous version stays in effect"
         log.error("{problem}", problem=self.problem)
@@ -157,37 +173,42 @@ class Reloadable(Generic[Read]):
 
 
 class ReloadService(Service):
-    """Checks all files periodically."""
+    """
+    The service that reloads changed certificates, keys and access rules, by checking
+    their files every `RELOAD_SECONDS`.
+    """
 
     def __init__(
         self, clock: IReactorTime, things: Sequence[Reloadable[object]]
     ) -> None:
         self._clock = clock
-        self._things = things
+        self._reloadables = things
         self._call: IDelayedCall | None = None
 
     def startService(self) -> None:
-        """Start checking."""
+        """Start the periodic check for changed files."""
         super().startService()
-        self._later()
+        self._schedule_check()
 
     def stopService(self) -> None:
-        """Stop checking."""
+        """Stop the periodic check for changed files."""
         super().stopService()
         if self._call is not None:
             self._call.cancel()
             self._call = None
 
     def read_all(self) -> None:
-        """Reload all files now, because an operator requests it."""
+        """
+        Reload all files now, even unchanged ones, as an operator requests by SIGHUP.
+        """
         if self.running:
-            for thing in self._things:
+            for thing in self._reloadables:
                 thing.check(even_if_unchanged=True)
 
-    def _later(self) -> None:
-        self._call = self._clock.callLater(RELOAD_SECONDS, self._look)
+    def _schedule_check(self) -> None:
+        self._call = self._clock.callLater(RELOAD_SECONDS, self._check_all)
 
-    def _look(self) -> None:
-        for thing in self._things:
+    def _check_all(self) -> None:
+        for thing in self._reloadables:
             thing.check()
-        self._later()
+        self._schedule_check()

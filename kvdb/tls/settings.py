@@ -10,9 +10,12 @@ from attrs import frozen
 @frozen(slots=True, kw_only=True)
 class TLSFiles:
     """
-    @ivar prefix: of the options' names: empty for clients, `peer-` for peers.
+    The paths of the TLS files of one port, for clients or for peers.
+
+    @ivar prefix: the prefix of the options' names: empty for clients, `peer-` for
+        peers.
     @ivar cert: the certificate, with any intermediate ones up to its CA.
-    @ivar key: its private key.
+    @ivar key: the certificate's private key.
     @ivar ca: the trusted CAs; None if no certificate is requested.
     @ivar client_cert_auth: the connecting side must present a certificate.
     """
@@ -25,5 +28,5 @@ class TLSFiles:
 
     @property
     def paths(self) -> list[str]:
-        """The paths of all files."""
+        """The paths of the certificate, the key and, if there is one, the CA file."""
         return [p for p in (self.cert, self.key, self.ca) if p is not None]

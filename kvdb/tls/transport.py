@@ -45,17 +45,17 @@ from kvdb.tls.files import Material
 from kvdb.tls.reload import Reloadable
 
 HANDSHAKE_SECONDS: Final = 10.0
-"""Time limit for a handshake."""
+"""How long a client may take to complete the TLS handshake."""
 
 TLS_CLOSE_SECONDS: Final = 15.0
-"""Time limit for the other side to confirm that a connection is closed."""
+"""How long the other side may take to confirm the close of a TLS connection."""
 
 _TLS_RECORD: Final = b"\x16"
 """The first byte of a TLS connection: that of a handshake record (RFC 8446, 5.1)."""
 
 
 def names_of(certificate: crypto.X509) -> str:
-    """The names for which a certificate is valid, as text."""
+    """Return the host names and addresses in a certificate, escaped for a message."""
     try:
         names = shown_names(certificate)
     except ValueError:
@@ -66,12 +66,13 @@ def names_of(certificate: crypto.X509) -> str:
 
 class Secured(TLSMemoryBIOProtocol):
     """
-    One connection.
+    One TLS connection, on either side, which can explain why it failed.
 
     Unlike in Twisted's own wrapper, writes are not collected until the next turn: whole
     responses and frames are written here.
 
-    @ivar fault: why it failed, if that is known better than from OpenSSL's error.
+    @ivar fault: why the connection failed, if that is known better than from OpenSSL's
+        error.
     """
 
     factory: SecuredFactory
@@ -80,7 +81,7 @@ class Secured(TLSMemoryBIOProtocol):
 
     @property
     def established(self) -> bool:
-        """Whether the handshake is complete."""
+        """Whether the TLS handshake is complete."""
         connection = self.getHandle()
         return connection is not None and connection.get_peer_finished() is not None
 
@@ -104,13 +105,18 @@ class Secured(TLSMemoryBIOProtocol):
         super().loseConnection()
         if self._closing is None and self.connected:
             clock = self.factory.clock
-            self._closing = clock.callLater(TLS_CLOSE_SECONDS, self._cut)
+            self._closing = clock.callLater(
+                TLS_CLOSE_SECONDS, self._abort_unconfirmed_close
+            )
 
     def loseWriteConnection(self) -> None:
-        """Data received until the other side confirms goes to the wrapped protocol."""
+        """
+        Close the connection.  Data that arrives until the other side confirms the close
+        is still delivered to the wrapped protocol.
+        """
         self.loseConnection()
 
-    def _cut(self) -> None:
+    def _abort_unconfirmed_close(self) -> None:
         self._closing = None
         self.abortConnection()
 
@@ -122,7 +128,7 @@ class Secured(TLSMemoryBIOProtocol):
 
 
 class SecuredFactory(TLSMemoryBIOFactory):
-    """Creates `Secured` connections."""
+    """A factory that wraps another factory's connections in TLS, as `Secured` ones."""
 
     protocol: Any = Secured
 
@@ -139,9 +145,11 @@ class SecuredFactory(TLSMemoryBIOFactory):
 
 def _verify(protocol: Secured, host: str | None) -> Callable[..., bool]:
     """
-    Make OpenSSL's callback for each certificate of the other side.
+    Return the callback with which OpenSSL verifies each certificate of the other side.
+    The callback records the reason for a refusal in `protocol.fault`.
 
-    @param host: the host for which the last one must be valid, if that is known now.
+    @param host: the host for which the other side's own certificate must be valid; None
+        to check no name.
     """
 
     def verify(_: Any, certificate: Any, number: int, depth: int, ok: int) -> bool:
@@ -171,7 +179,10 @@ def _verify(protocol: Secured, host: str | None) -> Callable[..., bool]:
 
 @implementer(IOpenSSLClientConnectionCreator)
 class Dialler:
-    """Creates the OpenSSL side of a connection to `host`."""
+    """
+    Creates the OpenSSL connection for each outgoing TLS connection to `host`, with the
+    currently loaded certificates.
+    """
 
     def __init__(self, material: Reloadable[Material], host: str) -> None:
         self._material = material
@@ -184,7 +195,7 @@ class Dialler:
 
 @implementer(IStreamClientEndpoint)
 class SecuredEndpoint:
-    """Connects with TLS over another endpoint."""
+    """A client endpoint that adds TLS to the connections of another endpoint."""
 
     def __init__(
         self,
@@ -197,7 +208,9 @@ class SecuredEndpoint:
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        """Fires with the wrapped protocol."""
+        """
+        Connect with TLS; the Deferred fires with the protocol of `protocolFactory`.
+        """
         factory = SecuredFactory(self._creator, True, protocolFactory, self._clock)
         connecting: Deferred[Any] = self._inner.connect(factory)
         return connecting.addCallback(lambda secured: secured.wrappedProtocol)
@@ -207,35 +220,41 @@ class SecuredEndpoint:
 
 
 class AcceptedTLS(Secured):
-    """A connection from a client."""
+    """
+    The server's side of a TLS connection.  It limits the time of the handshake, and
+    responds in plain text to a client that does not use TLS.
+    """
 
     factory: Server
     _handshake: IDelayedCall | None = None
-    _looked = False
+    _has_received_data = False
     _is_plain = False
 
     def makeConnection(self, transport: Any) -> None:
-        """Start the time limit for the handshake."""
+        """Attach to `transport`, and start the time limit for the TLS handshake."""
         clock = self.factory.clock
-        self._handshake = clock.callLater(HANDSHAKE_SECONDS, self._late)
+        self._handshake = clock.callLater(HANDSHAKE_SECONDS, self._handshake_timed_out)
         super().makeConnection(transport)
 
     def dataReceived(self, data: bytes) -> None:
-        """Detect plain text."""
-        if not self._looked and data:
-            self._looked = True
+        """
+        Pass `data` to TLS.  If the connection's first byte is not TLS, respond in plain
+        text and close the connection.
+        """
+        if not self._has_received_data and data:
+            self._has_received_data = True
             if not data.startswith(_TLS_RECORD):
                 self._is_plain = True
-                self._plain(data)
+                self._refuse_plain_text(data)
         if not self._is_plain:
             super().dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Log why a handshake failed."""
+        """Clean up after the connection, and log the reason if its handshake failed."""
         if self._handshake is not None and self._handshake.active():
             self._handshake.cancel()
         self._handshake = None
-        if self._looked and not self.established:
+        if self._has_received_data and not self.established:
             # Twisted keeps OpenSSL's error, and reports it to the wrapped protocol
             # only.
             why = self.fault or reasons.of_failure(self._reason or reason)
@@ -249,14 +268,14 @@ class AcceptedTLS(Secured):
         peer: Any = self.transport.getPeer() if self.transport is not None else None
         return str(getattr(peer, "host", peer))
 
-    def _late(self) -> None:
+    def _handshake_timed_out(self) -> None:
         if not self.established:
             self.fault = self.fault or f"not complete after {HANDSHAKE_SECONDS:g} s"
             if self.factory.limit_hits is not None:
                 self.factory.limit_hits.hit(Limit.TLS_HANDSHAKE_TIME)
             self.abortConnection()
 
-    def _plain(self, data: bytes) -> None:
+    def _refuse_plain_text(self, data: bytes) -> None:
         self.fault = f"it sent plain text to {self.factory.what}, which requires TLS"
         assert self.transport is not None, "bytes without a connection"
         self.transport.write(self.factory.plain_response(data))
@@ -268,7 +287,7 @@ class Server(SecuredFactory):
     """
     Accepts TLS connections for another factory.
 
-    @ivar what: what listens, for the log.
+    @ivar what: the name of the listening port, for the log.
     @ivar plain_response: makes the response to a client that begins with these bytes,
         which are not TLS.
     @ivar limit_hits: counts handshakes that take too long; None on the peer port.
@@ -298,18 +317,21 @@ class Server(SecuredFactory):
         self._client_cert_auth = client_cert_auth
         self._warnings = warnings
         self._protocols = protocols
-        self._selecting: SSL.Context | None = None
+        self._context_with_alpn: SSL.Context | None = None
 
     def buildProtocol(self, addr: Any) -> Any:
-        """A connection that the wrapped factory refuses gets no handshake."""
+        """
+        Create the TLS protocol for a new connection.  Return None, so that no handshake
+        takes place, if the wrapped factory refuses the connection.
+        """
         wrapped = self.wrappedFactory.buildProtocol(addr)
         return None if wrapped is None else self.protocol(self, wrapped)
 
     def serverConnectionForTLS(self, protocol: Any) -> SSL.Connection:
         context = self._material.value.server
-        if self._protocols and context is not self._selecting:
-            context.set_alpn_select_callback(self._select)
-            self._selecting = context
+        if self._protocols and context is not self._context_with_alpn:
+            context.set_alpn_select_callback(self._select_protocol)
+            self._context_with_alpn = context
         connection = SSL.Connection(context, None)
         if self._client_cert_auth:
             connection.set_verify(
@@ -318,13 +340,15 @@ class Server(SecuredFactory):
             )
         return connection
 
-    def _select(self, _: SSL.Connection, offered: Sequence[bytes]) -> Any:
-        """Select a protocol that the client offers."""
+    def _select_protocol(self, _: SSL.Connection, offered: Sequence[bytes]) -> Any:
+        """
+        Select the most preferred application protocol that the client offers (ALPN).
+        """
         for protocol in self._protocols:
             if protocol in offered:
                 return protocol
         return SSL.NO_OVERLAPPING_PROTOCOLS
 
     def warn(self, kind: str, text: str) -> None:
-        """Log an error of a client."""
+        """Log a client's TLS error.  Warnings of the same `kind` share a rate limit."""
         self._warnings.warn(f"{self.what}: {kind}", f"{self.what}: {text}")

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from kvdb.http.site import ARRIVE_SECONDS, SERVER_IDLE_SECONDS
 from kvdb.rest.context import RestSettings
-from kvdb.server.security import _plain_client, _plain_peer
+from kvdb.server.security import _refuse_plain_client, _refuse_plain_peer
 from kvdb.tls.transport import TLS_CLOSE_SECONDS
 from tests.support.certificates import Authority
 from tests.support.local_database import Conversation, Server, undated
@@ -30,7 +30,7 @@ class Talk:
         self.listening = Listening(
             found,
             wrapped=self.site,
-            plain_response=_plain_client,
+            plain_response=_refuse_plain_client,
         )
         self.listening.clock = self.listening.factory.clock = server.clock
         self.found = found
@@ -123,10 +123,10 @@ def test_too_many_connections(tmp_path: Path) -> None:
 
 
 def test_plain_http_to_the_tls_port() -> None:
-    answer = _plain_client(b"GET / HTTP/1.1\r\n")
+    answer = _refuse_plain_client(b"GET / HTTP/1.1\r\n")
     head, _, body = answer.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 400 Bad Request\r\n")
     assert b"\r\nConnection: close" in head
     assert json.loads(body)["hint"] == "Use https:// in the URL."
-    assert b"port on which the members" in _plain_peer(b"GET / HTTP/1.1\r\n")
-    assert b"must be https://" in _plain_peer(b"\0\0\0\x40")
+    assert b"port on which the members" in _refuse_plain_peer(b"GET / HTTP/1.1\r\n")
+    assert b"must be https://" in _refuse_plain_peer(b"\0\0\0\x40")
