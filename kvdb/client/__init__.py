@@ -1,9 +1,9 @@
 """
-The client library.  See docs/using/client.md.
+The Python client library of kvdb.  See docs/using/python-client.md.
 
-Rules: it talks HTTP only, and imports nothing from other kvdb packages except the
-version number.  The one exception is `kvdb.client.testing`, which runs the members'
-own REST layer in memory.  Names are imported when they are first used; see
+Rules: this package speaks only HTTP, and imports nothing from other kvdb packages
+except the version number.  The one exception is `kvdb.client.testing`, which runs the
+members' own REST layer in memory.  Names are imported when they are first used; see
 `kvdb.client.exchange`.
 """
 
@@ -89,14 +89,14 @@ __all__ = [
 ]
 
 _MODULES = ("errors", "model", "client", "tls", "leases", "locks", "watch")
-"""Those that define the names above."""
+"""The submodules that define this package's public names, imported on first use."""
 
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-if not TYPE_CHECKING:  # to which any name would be valid
+if not TYPE_CHECKING:  # a type checker would accept any name otherwise
 
     def __getattr__(name: str) -> object:
         if name in __all__:

@@ -1,9 +1,10 @@
 """
-What the asyncio client (`kvdb.client.aio`) and the blocking client (`kvdb.client.sync`)
-share.
+The code that the asyncio client (`kvdb.client.aio`) and the blocking client
+(`kvdb.client.sync`) share.
 
-Both run the methods of the Twisted client, which has the requests, retries and errors.
-Each public method of it is declared there in one line, with the same signature.
+Both run the methods of the Twisted client, which implements the requests, retries and
+errors.  Each of them declares every public method of the Twisted client in one line,
+with the same signature.
 """
 
 from __future__ import annotations
@@ -23,12 +24,13 @@ from kvdb.client.watch import Watch
 T = TypeVar("T")
 
 AHEAD_ITEMS: Final = 100
-"""Items of a list that are taken from the Twisted client at a time."""
+"""How many items of a listing an adapter fetches from the Twisted client at a time."""
 
 
 class Settings:
     """
-    The settings of a client, from which the Twisted client is made at the first call.
+    The settings of an asyncio or blocking client, from which the underlying Twisted
+    client is created at the first call.
     """
 
     def __init__(
@@ -44,6 +46,8 @@ class Settings:
         spread: bool = True,
     ) -> None:
         """
+        Create a client.  No connection is opened until the first call.
+
         @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
             with commas between them.  Without them, the client reads the variables of
             `kvdbctl`: `KVDB_ENDPOINTS` (by default `http://127.0.0.1:12380`), and
@@ -56,7 +60,7 @@ class Settings:
         @param user: with `password`, sent as `Authorization: Basic`.
         @param spread: choose among the endpoints at random, and return to the chosen
             one after a failure; False to use them in the given order.
-        @raise TypeError, ValueError: an argument is invalid; the text says which.
+        @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
         if endpoints is None:
             endpoints, tls, timeout, (token, user, password) = completed(
@@ -72,7 +76,7 @@ class Settings:
             password=password,
             spread=spread,
         )
-        # Without a reactor it can send nothing, but it checks the arguments now.
+        # This client has no reactor and sends nothing.  It validates the arguments now.
         self._idle = make(None, endpoints)
         self._make: Callable[[Any], Client] = partial(
             make, endpoints=self._idle.endpoints
@@ -80,16 +84,18 @@ class Settings:
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """The URLs of the endpoints."""
+        """The URLs of the members that this client is configured to use."""
         return self._idle.endpoints
 
     def new_idempotency_key(self) -> str:
-        """A new random idempotency key, for callers that store it before the write."""
+        """
+        Return a new random idempotency key, for a caller that stores it before a write.
+        """
         return self._idle.new_idempotency_key()
 
 
 async def next_items(items: AsyncIterator[T], most: int) -> Sequence[T]:
-    """The next items, at most so many; none at the end."""
+    """Return up to `most` further items of `items`, or none if it is exhausted."""
     taken: list[T] = []
     async for item in items:
         taken.append(item)
@@ -99,11 +105,14 @@ async def next_items(items: AsyncIterator[T], most: int) -> Sequence[T]:
 
 
 take = next_items
-"""Its former name."""
+"""The former name of `next_items`, kept for compatibility."""
 
 
 class Block(Protocol):
-    """What `async with` needs of an object of the Twisted client."""
+    """
+    The interface of a watch, kept lease or lock of the Twisted client as an
+    asynchronous context manager.
+    """
 
     async def __aenter__(self) -> Any: ...
 
@@ -114,82 +123,115 @@ B = TypeVar("B", bound=Block)
 
 
 class Wrapper(Generic[B]):
-    """An object of the Twisted client that is used in a `with` block."""
+    """
+    The base of the adapters that wrap a watch, kept lease or lock of the Twisted client
+    for use in a `with` or `async with` block.
+    """
 
     def __init__(self, inner: B) -> None:
         self._inner = inner
 
     async def _enter(self, results: list[bool]) -> None:
-        """@param results: gets True on entry, which an interrupted caller must undo."""
+        """
+        Enter the wrapped context manager.
+
+        @param results: True is appended once the context is entered, so that an
+            interrupted caller knows that it must exit the context again.
+        """
         await self._inner.__aenter__()
         results.append(True)
 
 
 class WatchState(Wrapper[Watch]):
-    """What a watch tells about itself."""
+    """The read-only properties that asyncio watches and blocking watches share."""
 
     @property
     def revision(self) -> int | None:
-        """All changes up to this revision were delivered; None for a watch without
-        `since` until it has connected."""
+        """
+        The revision up to which the watch has delivered all changes.  For a watch
+        without `since`, this is None until the watch has connected.
+        """
         return self._inner.revision
 
     @property
     def connections(self) -> int:
-        """The number of connections so far."""
+        """How many times the watch has connected to a member so far."""
         return self._inner.connections
 
     @property
     def endpoint(self) -> str:
-        """The current or last endpoint."""
+        """
+        The URL of the member to which the watch is connected, or was last connected.
+        """
         return self._inner.endpoint
 
 
 class LeaseState(Wrapper[KeptLease]):
-    """What a kept lease tells about itself."""
+    """The properties and checks that the asyncio and blocking `KeptLease` share."""
 
     @property
     def id(self) -> str:
-        """Sixteen hexadecimal digits; empty before the block if the lease is new."""
+        """
+        The lease's id, as sixteen hexadecimal digits.  For a new lease, the id is empty
+        until the `with` block is entered.
+        """
         return self._inner.id
 
     @property
     def ttl(self) -> int:
-        """Seconds that it lasts after each renewal; 0 before the block if it is not
-        new."""
+        """
+        The seconds that the lease lasts after each renewal.  For a lease that already
+        existed, this is 0 until the `with` block is entered.
+        """
         return self._inner.ttl
 
     @property
     def is_lost(self) -> bool:
-        """Whether it has ended, or could not be renewed in time."""
+        """Whether the lease has ended, or could not be renewed in time."""
         return self._inner.is_lost
 
     def check(self) -> None:
-        """@raise LeaseLost: the lease is lost."""
+        """
+        Check that the lease is still alive.
+
+        @raise LeaseLost: the lease is lost.
+        """
         self._inner.check()
 
 
 class LockState(Wrapper[Lock]):
-    """What a lock tells about itself."""
+    """The properties and helpers that the asyncio and blocking `Lock` share."""
 
     def __repr__(self) -> str:
         return repr(self._inner)
 
     async def _acquire(self, timeout: float | None, results: list[bool]) -> None:
-        """@param results: gets the result, which an interrupted caller needs too."""
+        """
+        Try to acquire the wrapped lock.
+
+        @param results: whether the lock was acquired is appended to this list, so that
+            an interrupted caller knows whether it must release the lock.
+        """
         results.append(await self._inner.acquire(timeout=timeout))
 
     @property
     def is_held(self) -> bool:
-        """Whether it was acquired, and neither released nor lost since."""
+        """
+        Whether the lock was acquired, and has been neither released nor lost since.
+        """
         return self._inner.is_held
 
     @property
     def key(self) -> bytes:
-        """This contender's key; empty before the block."""
+        """
+        The key that represents this contender for the lock; empty until it contends.
+        """
         return self._inner.key
 
     @property
     def revision(self) -> int:
-        """The revision that created the key: the fencing token; 0 before the block."""
+        """
+        The lock's fencing token, which is the revision that created this contender's
+        key; 0 until it contends.
+        """
         return self._inner.revision

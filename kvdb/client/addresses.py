@@ -18,28 +18,37 @@ from kvdb.client.arguments import Bytes, key_of
 from kvdb.saved_text import unquoted
 
 Key = Bytes | str
-"""A key; text is encoded as UTF-8."""
+"""A key as callers pass it: bytes, or text that will be encoded as UTF-8."""
 
 CLIENT_PORT: Final = 12380
-"""Of an endpoint that is only a host.  A URL without a port has that of its scheme."""
+"""
+The port for an endpoint that is given as a bare host.  A URL without a port uses the
+default port of its scheme instead.
+"""
 
 MAX_ENDPOINTS: Final = 64
-"""More than the members of any cluster."""
+"""The maximum number of endpoints of a client, more than any cluster has members."""
 
 MAX_NAME_CHARACTERS: Final = 253
 """The longest host name (RFC 1035, without the length bytes and the root)."""
 
 _LABEL: Final = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _NAME: Final = re.compile(rf"{_LABEL}(?:\.{_LABEL})*\.?")
-"""Host names in lower case, and IPv4 addresses."""
+"""Matches host names in lower case, and IPv4 addresses."""
 
 _NUMBER: Final = re.compile(r"([0-9]+|0x[0-9a-f]+)\.?")
-"""Resolvers take these for addresses (inet_aton): 12380 for 0.0.48.92."""
+"""
+Matches a bare number, which resolvers would take for an IPv4 address (inet_aton): the
+port 12380 given as a host would mean 0.0.48.92.
+"""
 
 _OWN_NAMES: Final = frozenset({b"/health", b"/metrics", b"/version", b"/_", b"/v3"})
 _ELSEWHERE: Final = (b"/_/", b"/v3/", b"/v3beta/", b"/v3alpha/", b"//")
 _PROBES: Final = (b"/livez", b"/readyz")
-"""How the keys begin that a member with `--etcd-probes` may answer as probes."""
+"""
+The prefixes of keys whose paths a member with `--etcd-probes` may treat as health
+probes.
+"""
 
 
 def key_path(key: Key) -> str:
@@ -63,7 +72,10 @@ def key_path(key: Key) -> str:
 
 
 def query(parameters: Mapping[str, bytes | str | int | None]) -> str:
-    """The parameters that are not None, with a leading `?`; empty if there are none."""
+    """
+    Encode the parameters that are not None as a query string with a leading `?`.  The
+    result is empty if there are none.
+    """
     pairs = []
     for name, value in parameters.items():
         if value is None:
@@ -119,7 +131,7 @@ def endpoint_url(text: str, secure: bool = False) -> str:
 
 
 def _is_host(host: str) -> bool:
-    """Whether `host` is a valid host name or address that can be resolved."""
+    """Whether `host` is a valid host name or IP address."""
     if ":" in host:
         try:
             return IPv6Address(host).scope_id is None
@@ -140,8 +152,8 @@ def endpoint_urls(endpoints: str | Iterable[str], secure: bool = False) -> list[
     """
     The URLs of several endpoints, without duplicates.
 
-    @param endpoints: a list, or text with commas between them; spaces do if all have
-        ports.
+    @param endpoints: a list, or text with commas between them; spaces also separate
+        endpoints if each has a port.
     @raise TypeError, ValueError: an endpoint is invalid, or there are none or too many.
     """
     if isinstance(endpoints, str):

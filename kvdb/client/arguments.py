@@ -16,13 +16,13 @@ from kvdb.api_limits import MAX_REVISION
 from kvdb.api_limits import MAX_TTL as MAX_TTL  # noqa: PLC0414
 
 MAX_NUMBER: Final = MAX_REVISION
-"""Its former name."""
+"""The former name of `MAX_REVISION`, kept for compatibility."""
 
 LOCK_SECONDS: Final = 10
-"""The default time of a lock's lease, as in `etcdctl`."""
+"""The default time to live of a lock's lease, in seconds, as in `etcdctl`."""
 
 MAX_IDEMPOTENCY_KEY: Final = 254
-"""Characters in an idempotency key."""
+"""The maximum length of an idempotency key, in characters."""
 
 _LEASE_ID: Final = re.compile(r"[0-9A-Fa-f]{1,16}")
 
@@ -56,7 +56,10 @@ def key_of(name: str, key: object) -> bytes:
 
 
 def prefix_of(name: str, key: object) -> bytes:
-    """As `key_of`, for a prefix, which may be empty: all keys begin with it."""
+    """
+    Validate a key prefix and return it as bytes.  Unlike a key, a prefix may be empty,
+    and then matches all keys.
+    """
     if isinstance(key, str):
         try:
             raw = key.encode()
@@ -70,14 +73,22 @@ def prefix_of(name: str, key: object) -> bytes:
 
 
 def flag(name: str, value: object) -> bool:
-    """@raise TypeError: `value` is not a bool."""
+    """
+    Validate that the argument called `name` is a bool, and return its value.
+
+    @raise TypeError: `value` is not a bool.
+    """
     if not isinstance(value, bool):
         raise TypeError(f"{name}: requires True or False, not {_type(value)}")
     return value
 
 
 def number(name: str, value: object, least: int, most: int = MAX_REVISION) -> int:
-    """@raise TypeError, ValueError: `value` is not an int from `least` to `most`."""
+    """
+    Validate that the argument called `name` is an int in range, and return its value.
+
+    @raise TypeError, ValueError: `value` is not an int from `least` to `most`.
+    """
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{name}: requires an int, not {_type(value)}")
     if not least <= value <= most:
@@ -86,7 +97,11 @@ def number(name: str, value: object, least: int, most: int = MAX_REVISION) -> in
 
 
 def seconds(name: str, value: object) -> float:
-    """@raise TypeError, ValueError: `value` is not a positive number."""
+    """
+    Validate that the argument called `name` is a duration in seconds, and return it.
+
+    @raise TypeError, ValueError: `value` is not a positive number.
+    """
     if not isinstance(value, (int, float)) or isinstance(value, bool):
         raise TypeError(f"{name}: requires a number of seconds, not {_type(value)}")
     if not 0 < value <= sys.float_info.max:
@@ -95,7 +110,11 @@ def seconds(name: str, value: object) -> float:
 
 
 def text(name: str, value: object) -> str:
-    """@raise TypeError, ValueError: `value` is not a str, or not valid Unicode."""
+    """
+    Validate that the argument called `name` is text, and return its value.
+
+    @raise TypeError, ValueError: `value` is not a str, or not valid Unicode.
+    """
     if not isinstance(value, str):
         raise TypeError(f"{name}: requires a str, not {_type(value)}")
     try:
@@ -107,6 +126,8 @@ def text(name: str, value: object) -> str:
 
 def lease_id(name: str, value: object, or_none: bool = False) -> str:
     """
+    Validate that the argument called `name` is a lease id, and return the id.
+
     @param or_none: whether zeros, which mean no lease, are valid.
     @raise TypeError, ValueError: `value` is not the id of a lease.
     """
@@ -117,13 +138,21 @@ def lease_id(name: str, value: object, or_none: bool = False) -> str:
 
 
 def function(name: str, value: object) -> None:
-    """@raise TypeError: `value` is not callable."""
+    """
+    Validate that the argument called `name` can be called.
+
+    @raise TypeError: `value` is not callable.
+    """
     if not callable(value):
         raise TypeError(f"{name}: requires a function, not {_type(value)}")
 
 
 def idempotency_key(value: object) -> str:
-    """@raise TypeError, ValueError: `value` is not a valid idempotency key."""
+    """
+    Validate an idempotency key that the caller has supplied, and return it.
+
+    @raise TypeError, ValueError: `value` is not a valid idempotency key.
+    """
     key = text("idempotency_key", value)
     if not (
         0 < len(key) <= MAX_IDEMPOTENCY_KEY and key.isascii() and key.isprintable()

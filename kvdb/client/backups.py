@@ -1,5 +1,5 @@
 """
-Detection of truncated or damaged backups (docs/internals/snapshot-format.md).
+Detection of truncated or damaged backups (docs/internals/backup-format.md).
 
 The last 36 bytes of a backup are four zeros and the SHA-256 of everything before them.
 They are checked while the backup is received; its contents are not interpreted here.
@@ -19,7 +19,7 @@ _END_BYTES: Final = 36
 @define(slots=True, eq=False)
 class EndCheck:
     """
-    Checks the end of a backup.
+    Verifies the end marker and checksum of a backup while the backup is received.
 
     @ivar size: bytes received so far.
     """

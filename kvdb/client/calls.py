@@ -43,24 +43,35 @@ T = TypeVar("T")
 
 FIRST_PAUSE: Final = 0.05
 LONGEST_PAUSE: Final = 1.0
-"""Seconds between two rounds over the endpoints: doubled after each round, and
-shortened by a random amount of up to a half."""
+"""
+The longest pause between two rounds of attempts over all endpoints, in seconds.  The
+pause starts at `FIRST_PAUSE`, doubles after each round, and is shortened by a random
+amount of up to a half.
+"""
 
 MAX_REQUESTS: Final = 64
-"""Concurrent requests; further ones wait, until their deadline."""
+"""
+The maximum number of requests that a client has in flight.  Further calls wait for a
+free slot until their deadline.
+"""
 
 
 TOKEN_BYTES: Final = 16
-"""Length of a new idempotency key."""
+"""The number of random bytes in a new idempotency key."""
 
 SAME_KEY: Final = "Retry with the same idempotency key, or read back the current state."
 LOOK_FIRST: Final = "Check the current state before retrying."
-"""Hints for a write of unknown outcome, with and without an idempotency key."""
+"""
+The hint in the error for a write whose outcome is unknown and that has no idempotency
+key, so that a blind retry could apply it twice.
+"""
 
 
 @dataclass(eq=False, repr=False)
 class Endpoints:
-    """The endpoints, and which of them is in use."""
+    """
+    The URLs of a client's endpoints, used in the given order, and which one is in use.
+    """
 
     urls: list[str]
     _next: int = 0
@@ -71,32 +82,49 @@ class Endpoints:
         return self.urls[self._next % len(self.urls)]
 
     def failed(self, url: str) -> None:
-        """Switch to the next endpoint, unless another call has done so."""
+        """
+        Switch to the next endpoint after `url` has failed, unless another call already
+        has.
+        """
         if url == self.current:
             self._next = (self._next + 1) % len(self.urls)
 
     def for_watch(self) -> Endpoints:
-        """The endpoints of a new watch."""
+        """
+        Return the `Endpoints` for a new watch, which here shares the client's own.
+        """
         return self
 
     def check(self, now: float) -> None:
-        """Begin the health checks that are due; in the given order there are none."""
+        """
+        Start the health checks of failed endpoints that are due.  Only the subclass
+        `SpreadEndpoints` has such checks.
+        """
 
     def return_from(self, url: str, now: float) -> str | None:
-        """The endpoint to which a watch at `url` should try to return now, if any."""
+        """
+        The preferred endpoint to which a watch that is at `url` should try to return
+        now.  Only `SpreadEndpoints` has preferences, so the result here is None.
+        """
         return None
 
     def close(self) -> None:
-        """Cancel the health checks."""
+        """
+        Cancel the health checks of failed endpoints, which only `SpreadEndpoints` has.
+        """
 
 
 class Usage:
-    """Whether a client is closed."""
+    """Tracks whether a client has been closed, to warn when it is used afterwards."""
 
     is_closed = False
 
     def use(self) -> None:
-        """If it is, warn and open it: programs for earlier releases rely on that."""
+        """
+        Record that the client is being used.  A closed client warns and reopens,
+        because programs written for earlier releases rely on using a client after
+        `close`.
+        """
         if not self.is_closed:
             return
         frame, level = sys._getframe(), 1
@@ -118,7 +146,7 @@ class Attempts:
     The results of the attempts of one call.
 
     @ivar repeatable: whether the request can safely be sent again.
-    @ivar unknown: whether an attempt may have been carried out.
+    @ivar unknown: whether an attempt may have been applied.
     @ivar hopeless: whether an immediate retry of the last attempt would fail too.
     @ivar untrusted: whether the last attempt failed because of a certificate.
     @ivar full: the endpoints whose last response was that the disk is full.
@@ -142,7 +170,7 @@ class Attempts:
         """
         Record an attempt without a response.
 
-        @raise OutcomeUnknown: it may have been carried out, and cannot be retried.
+        @raise OutcomeUnknown: the request may have been applied, and cannot be retried.
         """
         if not (error.late and endpoint in self.last):
             self.last[endpoint] = str(error)  # a timeout hides no earlier error
@@ -152,7 +180,7 @@ class Attempts:
             self._not_known(endpoint)
 
     def not_done(self, response: HTTPResponse) -> None:
-        """As `no_response_from`, for a response with an error status."""
+        """Record an attempt whose response has an error status."""
         why = error_of(
             response.status, response.headers, response.body, response.endpoint
         )
@@ -175,7 +203,7 @@ class Attempts:
             )
 
     def given_up(self) -> ClientError:
-        """The error to raise when the call has failed."""
+        """Return the error to raise for a call that makes no further attempts."""
         told = "; ".join(f"{url}: {why}" for url, why in self.last.items())
         if self.unknown:
             token = self.request.headers.get("Idempotency-Key", "")[1:-1]
@@ -213,8 +241,8 @@ class Calls:
 
     @ivar timeout: seconds for a call, including all attempts.
     @ivar attempt_timeout: seconds for one endpoint to respond.
-    @ivar entropy: returns that many random bytes, for the jitter of pauses and for
-        idempotency keys.
+    @ivar entropy: returns the requested number of random bytes, for the jitter of
+        pauses and for idempotency keys.
     """
 
     reactor: Any
@@ -230,11 +258,16 @@ class Calls:
         self._slots = self.transport.slots(MAX_REQUESTS)
 
     def within(self, timeout: float, attempt_timeout: float) -> Calls:
-        """The same with other timeouts, and without waiting for other requests."""
+        """
+        Return a copy of these `Calls` with other timeouts, whose requests do not queue
+        behind the client's other requests.
+        """
         return replace(self, timeout=timeout, attempt_timeout=attempt_timeout)
 
     def for_watch(self) -> Calls:
-        """The same with the endpoints of a new watch."""
+        """
+        Return the `Calls` for a new watch, which may have its own order of endpoints.
+        """
         own = self.endpoints.for_watch()
         return self if own is self.endpoints else replace(self, endpoints=own)
 
@@ -243,21 +276,26 @@ class Calls:
         return self.entropy(TOKEN_BYTES).hex()
 
     def idempotency(self, token: str | None) -> dict[str, str]:
-        """The header for an idempotency key; None for a new one."""
+        """
+        Return the Idempotency-Key header for `token`, or for a new key if it is None.
+        """
         token = self.new_idempotency_key() if token is None else token
         return {"Idempotency-Key": f'"{arguments.idempotency_key(token)}"'}
 
     async def write(self, request: HTTPRequest, token: str | None) -> HTTPResponse:
-        """As `call`, for a write that is carried out once, with an idempotency key."""
+        """
+        Send a write with retries, and return the response.  The request carries `token`
+        or a new idempotency key, so that the cluster applies it at most once.
+        """
         headers = {**request.headers, **self.idempotency(token)}
         return await self.call(request._replace(headers=headers))
 
     async def remove(self, path: str) -> None:
         """
-        Delete something whose name is not used again.  If it is not found after an
-        attempt of unknown outcome, that attempt deleted it.
+        Delete the resource at `path`, such as a lease, whose name is never reused.  If
+        it is not found after an attempt of unknown outcome, that attempt deleted it.
 
-        @raise NotFound: it does not exist.
+        @raise NotFound: the resource does not exist.
         """
         request = HTTPRequest("DELETE", path)
         attempts = Attempts(request)
@@ -274,7 +312,7 @@ class Calls:
         Send a request until it succeeds, and return the response.
 
         @param attempts: records the result of each attempt.
-        @raise ClientError: it failed.
+        @raise ClientError: the request was refused, or no attempt succeeded in time.
         """
         attempts = attempts or Attempts(request)
         deadline = self.reactor.seconds() + self.timeout
@@ -284,7 +322,9 @@ class Calls:
     async def _attempt(
         self, request: HTTPRequest, attempts: Attempts, deadline: float
     ) -> HTTPResponse | None:
-        """The response to one attempt; None if another endpoint should be tried."""
+        """
+        Send a request once, and return the response, or None to try another endpoint.
+        """
         if not await self._slots.acquire(max(deadline - self.reactor.seconds(), 0)):
             raise attempts.given_up()
         endpoint = self.endpoints.current
@@ -300,7 +340,9 @@ class Calls:
         return self._passed_on(response, attempts)
 
     def _seconds(self, attempts: Attempts, deadline: float | None) -> float:
-        """The timeout of the next attempt."""
+        """
+        Return the timeout in seconds for a call's next attempt, within its deadline.
+        """
         if deadline is None:
             return self.attempt_timeout
         left: float = deadline - self.reactor.seconds()
@@ -311,7 +353,10 @@ class Calls:
     def _passed_on(
         self, response: HTTPResponse, attempts: Attempts
     ) -> HTTPResponse | None:
-        """`response`; None if another endpoint may succeed."""
+        """
+        Return `response`, or None if its status means that another endpoint may
+        succeed.
+        """
         if response.status not in RETRY_STATUSES | UNKNOWN_STATUSES:
             return response
         self.endpoints.failed(response.endpoint)
@@ -322,7 +367,7 @@ class Calls:
         """
         Send a request to one endpoint only, without retries.
 
-        @raise ClientError: it failed.
+        @raise ClientError: the request failed.
         """
         self.usage.use()
         try:
@@ -341,7 +386,7 @@ class Calls:
 
     async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Body]:
         """
-        Open a stream.
+        Send a request for a streamed response, with retries over the endpoints.
 
         @param patient: retry forever, without the timeout of a call.
         @return: the endpoint, and the body of its response.
@@ -358,7 +403,10 @@ class Calls:
         attempts: Attempts,
         deadline: float | None,
     ) -> T:
-        """Try the endpoints in rounds, until `attempt` returns something."""
+        """
+        Call `attempt` on the endpoints in rounds, until it returns a result other than
+        None.
+        """
         self.usage.use()
         self.endpoints.check(self.reactor.seconds())
         rounds = 0
@@ -396,7 +444,9 @@ class Calls:
         return None
 
     def return_from(self, endpoint: str) -> str | None:
-        """See `Endpoints.return_from`."""
+        """
+        The endpoint to which a watch at `endpoint` should try to return now, if any.
+        """
         return self.endpoints.return_from(endpoint, self.reactor.seconds())
 
     async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
@@ -412,11 +462,16 @@ class Calls:
         return body
 
     def failed(self, endpoint: str) -> None:
-        """A stream from `endpoint` was lost: use another endpoint next."""
+        """
+        Record that a stream from `endpoint` was lost, so that another one is used next.
+        """
         self.endpoints.failed(endpoint)
 
     async def pause(self, rounds: int, deadline: float | None = None) -> None:
-        """Wait before the next round, with exponential backoff."""
+        """
+        Wait before the next round of attempts over the endpoints, with exponential
+        backoff.
+        """
         pause = min(FIRST_PAUSE * 2 ** min(rounds, 16), LONGEST_PAUSE)
         pause *= 1 - int.from_bytes(self.entropy(2), "big") / 2**17
         if deadline is not None:
@@ -426,9 +481,9 @@ class Calls:
 
 def _settled(response: HTTPResponse, attempts: Attempts) -> HTTPResponse:
     """
-    `response`, if it is a success.
+    Return `response` if its status is a success.
 
-    @raise ClientError: it is not.
+    @raise ClientError: the status is an error.
     """
     if 200 <= response.status < 300:
         return response

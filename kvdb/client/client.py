@@ -5,12 +5,12 @@ Rules:
 
 * retries and failover between endpoints are in `kvdb.client.calls`;
 * arguments are validated before anything is sent (`kvdb.client.arguments`);
-* a write carries an Idempotency-Key, so it is carried out once however many attempts
+* a write carries an Idempotency-Key, so it is applied once however many attempts
   of it arrive;
-* `OutcomeUnknown` is the only error after which a write may have been carried out;
+* `OutcomeUnknown` is the only error after which a write may have been applied;
 * what needs Twisted is imported where it is used; see `kvdb.client.exchange`.
 
-It talks HTTP only, and does not depend on how a member works.
+The client speaks only HTTP, and does not depend on how a member works.
 """
 
 from __future__ import annotations
@@ -57,22 +57,25 @@ if TYPE_CHECKING:
     from kvdb.client.watch import Watch
 
 TIMEOUT: Final = 10.0
-"""Seconds for a call, including all attempts."""
+"""The default timeout of a call, in seconds, including all of its attempts."""
 
 ATTEMPT_TIMEOUT: Final = 3.0
-"""Seconds for an endpoint to respond before the next is tried."""
+"""The default time in seconds for an endpoint to respond before the next is tried."""
 
 LONG_SECONDS: Final = 300.0
-"""Seconds for a member to count or delete the keys with a prefix, however many."""
+"""
+The timeout in seconds for counting or deleting the keys with a prefix, which takes long
+if there are many.
+"""
 
 PAGE_KEYS: Final = 100
 MAX_PAGE_KEYS: Final = 1000
-"""Keys in a page: the server's default and its maximum."""
+"""The number of keys in a page of a listing: the server's default and its maximum."""
 
 
 class Client(LeaseCalls, ClusterCalls):
     """
-    A client of a cluster.
+    A client of a kvdb cluster, for Twisted.
 
     Its methods are coroutines: `await` them, or pass them to `Deferred.fromCoroutine`.
     Keys and values are bytes or text.  Errors are those in `kvdb.client.errors`.
@@ -94,6 +97,8 @@ class Client(LeaseCalls, ClusterCalls):
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         """
+        Create a client.  No connection is opened until the first call.
+
         @param reactor: by default, Twisted's global one.
         @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
             with commas between them.  Without them, the client reads the variables of
@@ -108,9 +113,9 @@ class Client(LeaseCalls, ClusterCalls):
         @param spread: choose among the endpoints at random, and return to the chosen
             one after a failure; False to use them in the given order.
         @param agent: a Twisted agent to use instead of the client's own connections.
-        @param entropy: returns that many unpredictable bytes, for idempotency keys
-            and the choice of endpoints.
-        @raise TypeError, ValueError: an argument is invalid; the text says which.
+        @param entropy: returns the requested number of unpredictable bytes, for
+            idempotency keys and the choice of endpoints.
+        @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
         if isinstance(reactor, (str, bytes, list, tuple, set)):
             raise TypeError(
@@ -154,11 +159,14 @@ class Client(LeaseCalls, ClusterCalls):
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """The URLs of the endpoints."""
+        """The URLs of the members that this client is configured to use."""
         return tuple(self._calls.endpoints.urls)
 
     async def close(self) -> None:
-        """Close the connections and the watches.  A later call warns of that."""
+        """
+        Close the client's connections and watches.  Using the client afterwards reopens
+        it with a warning.
+        """
         for watch in tuple(self._watches):
             await watch.close()
         self._calls.usage.is_closed = True
@@ -173,7 +181,9 @@ class Client(LeaseCalls, ClusterCalls):
         await self.close()
 
     def new_idempotency_key(self) -> str:
-        """A new random idempotency key, for callers that store it before the write."""
+        """
+        Return a new random idempotency key, for a caller that stores it before a write.
+        """
         return self._calls.new_idempotency_key()
 
     # Keys.
@@ -211,7 +221,8 @@ class Client(LeaseCalls, ClusterCalls):
 
         @param default: for a key that does not exist, return a `Value` with this value
             and revision 0, instead of raising `NotFound`; with None, return None.
-        @param stale: read the local state of one member, without a quorum.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
         @param revision: read the key as of this revision.
         @raise NotFound: the key does not exist, or did not at that revision.
         @raise Compacted: that revision was compacted.
@@ -254,14 +265,15 @@ class Client(LeaseCalls, ClusterCalls):
         @param if_revision: only if the key was last changed at this revision; 0: only
             if it does not exist.
         @param if_present: only if the key exists.
-        @param ttl: delete the key after so many seconds, unless it is written again.
+        @param ttl: delete the key after this number of seconds, unless it is written
+            again.
         @param lease: delete the key when this lease ends; see `create_lease`.
-        @param idempotency_key: if a write with this key was already carried out, its
-            result is returned again; by default, a new random key.
+        @param idempotency_key: if a write with this idempotency key was already
+            applied, its result is returned again; by default, a new random key.
         @return: the revision of the write.
         @raise Conflict: the condition does not hold.
         @raise NotFound: the lease has ended.
-        @raise OutcomeUnknown: the write may have been carried out, or may yet be.
+        @raise OutcomeUnknown: the write may have been applied, or may yet be.
         """
         headers = _conditions(if_revision, if_present)
         if ttl is not None:
@@ -283,7 +295,8 @@ class Client(LeaseCalls, ClusterCalls):
         idempotency_key: str | None = None,
     ) -> int:
         """
-        Write a key if it was last changed at `revision`; 0: if it does not exist.
+        Write a key only if it was last changed at `revision`.  With `revision` 0, write
+        the key only if it does not exist.
 
         @return: the revision of the write.
         @raise Conflict: the key was changed since; see `Conflict.revision`.
@@ -335,7 +348,8 @@ class Client(LeaseCalls, ClusterCalls):
         @param start: the first key to list.
         @param page_keys: the maximum number of keys in a page, 1 to 1000.
         @param keys_only: omit the values.
-        @param stale: read the local state of one member, without a quorum.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
         @param revision: list the keys as of this revision.
         @param reverse: begin with the last key.  Each page then takes as long as it
             takes to read all keys before `start`.
@@ -384,7 +398,10 @@ class Client(LeaseCalls, ClusterCalls):
         revision: int | None = None,
         reverse: bool = False,
     ) -> AsyncIterator[model.KeyValue]:
-        """As `pages`, but yields single keys."""
+        """
+        Yield the keys that begin with `prefix` one by one, in byte order.  The keys are
+        fetched in pages; `pages` describes the arguments and the consistency.
+        """
         pages = self.pages(
             prefix,
             start=start,
@@ -436,7 +453,10 @@ class Client(LeaseCalls, ClusterCalls):
         return model.deletion_of(value, response.endpoint)
 
     async def _long_calls(self) -> Calls:
-        """For requests that take long: to a member that has just responded."""
+        """
+        Find a member that responds, and return `Calls` with the timeout `LONG_SECONDS`
+        for a slow request to that member.
+        """
         await self._calls.call(HTTPRequest("GET", "/health"))
         return self._calls.within(LONG_SECONDS, LONG_SECONDS)
 
@@ -449,13 +469,13 @@ class Client(LeaseCalls, ClusterCalls):
         idempotency_key: str | None = None,
     ) -> model.TxnResult:
         """
-        Carry out the operations `then` if all `compares` hold, or else those in
-        `otherwise`, at one revision.
+        Run a transaction: apply the operations `then` if all `compares` hold, or else
+        the operations `otherwise`, atomically at one revision.
 
         @param compares: each a `kvdb.client.txn.Compare`.
-        @param then: each a `Put`, `Delete` or `Get` of the same module.
+        @param then: each a `Put`, `Delete` or `Get` of `kvdb.client.txn`.
         @raise NotFound: a lease has ended; nothing was done.
-        @raise OutcomeUnknown: it may have been carried out, or may yet be.
+        @raise OutcomeUnknown: the transaction may have been applied, or may yet be.
         """
         from kvdb.client.txn import document_of
 
@@ -466,7 +486,7 @@ class Client(LeaseCalls, ClusterCalls):
         self, document: Mapping[str, Any], *, idempotency_key: str | None = None
     ) -> model.TxnResult:
         """
-        As `txn`, for a transaction in the JSON of the HTTP API.
+        Run a transaction that is given as a JSON document of the HTTP API.
 
         @raise BadRequest: the transaction is invalid.
         """
@@ -483,9 +503,9 @@ class Client(LeaseCalls, ClusterCalls):
         """
         Discard the history before `revision`.  Current values are kept.
 
-        @param advance: if `revision` is in the future, continue there; never raises
-            `Compacted`.
-        @raise Compacted: that was done before.
+        @param advance: if `revision` is in the future, advance the store's revision to
+            it.  With this flag, the call never raises `Compacted`.
+        @raise Compacted: the history before `revision` was already discarded.
         """
         fields = {"revision": arguments.number("revision", revision, 1)}
         if arguments.flag("advance", advance):
@@ -510,7 +530,7 @@ class Client(LeaseCalls, ClusterCalls):
         keys_only: bool = False,
     ) -> Watch:
         """
-        Watch the changes of the keys that begin with `prefix`: those of `list`.
+        Return a watch that delivers the changes to the keys that begin with `prefix`.
 
         @param key: watch this key alone.
         @param since: begin after this revision; by default, with the next change.
@@ -539,10 +559,12 @@ class Client(LeaseCalls, ClusterCalls):
 
     def lock(self, name: Key, *, ttl: int = LOCK_SECONDS) -> Lock:
         """
-        A lock, held during an `async with` block, or from `acquire` to `release`.
+        Return a distributed lock, held during an `async with` block, or from `acquire`
+        to `release`.
 
-        @param name: locks of this name exclude each other, and those of `etcdctl`.
-        @param ttl: seconds after which it is free if this process fails.
+        @param name: locks of this name exclude each other, including those that
+            `etcdctl lock` takes.
+        @param ttl: seconds after which the lock is released if this process fails.
         """
         from kvdb.client.locks import Lock
 
@@ -550,9 +572,11 @@ class Client(LeaseCalls, ClusterCalls):
 
     def elect(self, name: Key, value: Bytes | str, *, ttl: int = LOCK_SECONDS) -> Lock:
         """
-        The leadership in an election, held during an `async with` block.
+        Return a candidacy in the election `name`.  Entering an `async with` block on it
+        waits until this client leads, and leaving the block resigns.
 
-        @param value: what others read of the leader (`owner`), for example its address.
+        @param value: the value that others get from `owner` while this client leads,
+            for example its address.
         """
         from kvdb.client.locks import Lock
 
@@ -563,7 +587,8 @@ class Client(LeaseCalls, ClusterCalls):
 
     async def owner(self, name: Key) -> model.KeyValue | None:
         """
-        The key of the client that has a lock or leads; None if nobody does.
+        Return the record of the contender that holds the lock or leads the election
+        `name`, or None if there is no contender.
         """
         oldest = None
         async for entry in self.list(key_of("name", name) + b"/"):
@@ -603,7 +628,7 @@ def _reactor_transport() -> Callable[..., Transport]:
     return HTTPTransport.for_client
 
 
-@cache  # likewise
+@cache  # nothing can be imported while Python shuts down
 def _spreading() -> Callable[[Calls], Endpoints]:
     from kvdb.client.spreading import SpreadEndpoints
 
@@ -643,7 +668,10 @@ def _conditions(if_revision: int | None, if_present: bool) -> dict[str, str]:
 
 
 def _is_after(following: bytes, start: bytes | None, reverse: bool) -> bool:
-    """Whether the next page continues in the right direction."""
+    """
+    Whether `following`, the first key of the next page, lies beyond `start` in the
+    direction of the listing.
+    """
     if reverse:
         return start is None or following < start
     return following > (start or b"")

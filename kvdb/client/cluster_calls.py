@@ -20,7 +20,9 @@ STREAM_SECONDS: Final = 30.0
 
 
 class ClusterCalls:
-    """The part of `Client` for the cluster."""
+    """
+    The methods of `Client` for membership, leadership, status, health and backups.
+    """
 
     _calls: Calls
     _is_secure: bool
@@ -62,7 +64,7 @@ class ClusterCalls:
         """
         Add a member as a learner.  The leader promotes it once it has caught up.
 
-        @param url: its peer URL.
+        @param url: the URL at which other members reach the new one.
         @raise Refused: the cluster refused the change; the text says why.
         """
         about = {"id": _member_id("node", node), "url": arguments.text("url", url)}
@@ -73,7 +75,8 @@ class ClusterCalls:
 
     async def update_member(self, node: int, url: str) -> None:
         """
-        Change the peer URL of a member, which listens there from its next start.
+        Change the peer URL of a member, which will listen at the new URL when it next
+        starts.
 
         @raise NotFound: the member does not exist.
         @raise Refused: the cluster refused the change; the text says why.
@@ -97,7 +100,7 @@ class ClusterCalls:
 
     async def transfer_leadership(self, to: int | None = None) -> int:
         """
-        Transfer leadership.
+        Transfer the leadership of the cluster to another member.
 
         @param to: the id of the new leader; by default, the voter whose log is the most
             complete.
@@ -165,7 +168,7 @@ class ClusterCalls:
         @return: the size of the backup in bytes.
         @raise Unavailable: the stream was interrupted; the file is not a valid backup.
         """
-        from kvdb.client.backups import EndCheck  # and with it OpenSSL
+        from kvdb.client.backups import EndCheck  # late, as it loads OpenSSL
 
         arguments.function("file.write", getattr(file, "write", None))
         arguments.function("progress", progress)

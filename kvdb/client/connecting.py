@@ -27,7 +27,7 @@ from kvdb.host_endpoint import HostEndpoint
 @implementer(IAgentEndpointFactory)
 @frozen(slots=True)
 class EndpointFactory:
-    """Makes the endpoints of Twisted's agent."""
+    """Creates the TCP or TLS endpoints through which Twisted's HTTP agent connects."""
 
     _reactor: Any
     _policy: IPolicyForHTTPS
@@ -44,7 +44,9 @@ class EndpointFactory:
 @implementer(IStreamClientEndpoint)
 @frozen(slots=True)
 class TLSEndpoint:
-    """An endpoint with TLS."""
+    """
+    A Twisted client endpoint that wraps the connections of another endpoint in TLS.
+    """
 
     _reactor: Any
     _way: HostEndpoint

@@ -1,5 +1,6 @@
 """
-The settings of a client without endpoints: the variables that `kvdbctl` reads.
+Reads the settings of a client that was given no endpoints from the environment
+variables that `kvdbctl` also uses.
 
 Rules: arguments take precedence; an empty variable is not set; a client that is given
 endpoints reads none, so the secrets of one cluster are not sent to another.
@@ -18,11 +19,13 @@ from kvdb.saved_text import read_secret_file, typed_path
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
 
 Credentials = tuple[str | None, str | None, str | None]
-"""A token, a user and a password."""
+"""A client's credentials as (token, user, password), each None if it is not set."""
 
 
 class Completed(NamedTuple):
-    """The arguments of a client for which there are variables."""
+    """
+    The arguments of a client after environment variables have filled in missing ones.
+    """
 
     endpoints: list[str]
     tls: TLS | None
@@ -37,7 +40,7 @@ def completed(
     credentials: Credentials,
 ) -> Completed:
     """
-    These arguments, with what the environment has for those that are None.
+    Return a client's arguments, taking those that are None from `environment`.
 
     @raise ValueError: a variable is invalid, or names a file that cannot be read.
     """

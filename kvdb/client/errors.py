@@ -1,8 +1,8 @@
 """
 The errors of the client, and the meaning of HTTP statuses.
 
-Rules: `OutcomeUnknown` is the only error after which a write may have been carried
-out.  After any other error, nothing was done.
+Rules: `OutcomeUnknown` is the only error after which a write may have been applied.
+After any other error, nothing was done.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from kvdb.json_fields import parse_json
 
 class ClientError(Exception):
     """
-    A call failed.  The text is one line.
+    The base class of the errors that the client's calls raise.  The message is one
+    line.
 
-    @ivar endpoint: the endpoint that reported it, or several with commas; may be empty.
+    @ivar endpoint: the endpoint that reported the error, or several with commas; may be
+        empty.
     @ivar hint: what the caller can do, as a sentence; may be empty.
     @ivar status: the HTTP status; 0 if there was no response.
     """
@@ -34,7 +36,7 @@ class ClientError(Exception):
 
 
 class NotFound(ClientError):
-    """The key or the member does not exist."""
+    """The key, lease or member that the request names does not exist."""
 
 
 class Conflict(ClientError):
@@ -64,11 +66,11 @@ class NotTrusted(Unavailable):
 
 class OutcomeUnknown(ClientError):
     """
-    The write was sent, but its result is unknown: it may have been carried out, or may
-    yet be.
+    The write was sent, but its result is unknown: it may have been applied, or may yet
+    be.
 
-    @ivar idempotency_key: a retry with this key is carried out once in total; empty if
-        the request has none.
+    @ivar idempotency_key: a retry with this key is applied once in total; empty if the
+        request has none.
     """
 
     def __init__(self, detail: str, idempotency_key: str = "", **more: Any) -> None:
@@ -103,26 +105,29 @@ class Forbidden(ClientError):
 
 
 class UnexpectedResponse(ClientError):
-    """The response is not one of kvdb."""
+    """The response is not a valid response of a kvdb member."""
 
 
 UnexpectedAnswer = UnexpectedResponse
-"""Its former name."""
+"""The former name of `UnexpectedResponse`, kept for compatibility."""
 
 
 class Fate(enum.Enum):
     """What a response says about the outcome of the request."""
 
     FINAL = enum.auto()
-    """Nothing was done, and no other member should be tried."""
+    """The request had no effect, and should not be retried at another member."""
     NOT_DONE = enum.auto()
-    """Nothing was done, and another member may succeed."""
+    """The request had no effect, and may succeed at another member."""
     UNKNOWN = enum.auto()
-    """A write may have been carried out, or may yet be."""
+    """The request, if it is a write, may have been applied, or may yet be."""
     DECIDED = enum.auto()
-    """Decided by the replicated log.  After an attempt of unknown outcome, such a
-    response to a retry with the same Idempotency-Key is the outcome of the write.  Any
-    other refusal comes from the endpoint alone, and says nothing about that attempt."""
+    """
+    The outcome of the request was decided by the replicated log.  After an attempt of
+    unknown outcome, such a response to a retry with the same Idempotency-Key is the
+    outcome of the write.  Any other refusal comes from the endpoint alone, and says
+    nothing about that attempt.
+    """
 
 
 _MEANINGS: Final[Mapping[int, tuple[type[ClientError], Fate]]] = {
@@ -143,12 +148,12 @@ _MEANINGS: Final[Mapping[int, tuple[type[ClientError], Fate]]] = {
     422: (BadRequest, Fate.DECIDED),
     429: (Unavailable, Fate.NOT_DONE),
     500: (UnexpectedResponse, Fate.UNKNOWN),
-    502: (Unavailable, Fate.UNKNOWN),  # a proxy's
+    502: (Unavailable, Fate.UNKNOWN),  # sent by a proxy
     503: (Unavailable, Fate.NOT_DONE),
     504: (OutcomeUnknown, Fate.UNKNOWN),
     507: (NoSpace, Fate.NOT_DONE),
 }
-"""The error for each status, and what it says about the outcome."""
+"""Maps each HTTP status to the error class to raise and to the request's `Fate`."""
 
 
 def _statuses(fate: Fate) -> frozenset[int]:
@@ -156,17 +161,21 @@ def _statuses(fate: Fate) -> frozenset[int]:
 
 
 RETRY_STATUSES: Final = _statuses(Fate.NOT_DONE)
+# An unfamiliar 5xx status is treated as 500 (RFC 9110, section 15), so its outcome is
+# unknown: a proxy, for example, sends 524 after it has forwarded the request.
 UNKNOWN_STATUSES: Final = frozenset(range(500, 600)) - RETRY_STATUSES
 DECIDED_STATUSES: Final = _statuses(Fate.DECIDED) | {200, 201, 204, 304}
-"""See `Fate`.  Unknown 5xx statuses are treated as 500 (RFC 9110, section 15): a proxy,
-for example, sends 524 after it has forwarded the request."""
+"""
+The HTTP statuses that report an outcome decided by the replicated log, and so settle an
+earlier attempt of unknown outcome (see `Fate.DECIDED`).
+"""
 
 
 MAX_TEXT_BYTES: Final = 300
-"""The longest text of another server that is shown."""
+"""The maximum size of a plain-text error body that is quoted in an error message."""
 
 _ETAG: Final = re.compile(r'(?:W/)?"?([0-9]{1,19})"?')
-"""A revision has 63 bits."""
+"""Matches an ETag that holds a revision, which has 63 bits and so at most 19 digits."""
 
 
 def revision_of_etag(etag: str | None) -> int:
@@ -202,7 +211,10 @@ def error_of(
 def error_of_read(
     status: int, headers: Mapping[str, str], body: bytes, endpoint: str
 ) -> ClientError:
-    """As `error_of`, for reads, which have no unknown outcome."""
+    """
+    Return the error for a failed read.  A read changes nothing, so `Unavailable` takes
+    the place of `OutcomeUnknown`.
+    """
     error = error_of(status, headers, body, endpoint)
     if isinstance(error, OutcomeUnknown):
         return Unavailable(
@@ -212,8 +224,10 @@ def error_of_read(
 
 
 def _plain_text(headers: Mapping[str, str], body: bytes) -> str:
-    """A short text in place of problem details: that of the port for members says what
-    to do."""
+    """
+    Return the body of an error response if it is short plain text, or else an empty
+    string.  A member's peer port sends such a text with advice for the client.
+    """
     kind = headers.get("content-type", "")
     if not kind.startswith("text/plain") or len(body) > MAX_TEXT_BYTES:
         return ""

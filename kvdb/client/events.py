@@ -18,12 +18,14 @@ _LINE_END: Final = re.compile(rb"\r\n|\n|\r")
 
 
 class EventTooLong(Exception):
-    """An event exceeds the maximum size, which kvdb never sends."""
+    """A server-sent event exceeds the maximum size. kvdb never sends such an event."""
 
 
 @frozen(slots=True)
 class ServerSentEvent:
     """
+    One event of a Server-Sent Events stream.
+
     @ivar event: its type; `message` by default.
     @ivar data: its data lines, joined by newlines.
     @ivar id: None if the event itself has no id.
@@ -36,7 +38,7 @@ class ServerSentEvent:
 
 @define(slots=True, eq=False)
 class EventReader:
-    """Parses a stream of bytes into events."""
+    """Parses a stream of bytes into server-sent events, incrementally."""
 
     max_bytes: int = MAX_EVENT_BYTES
     _pending: bytearray = field(factory=bytearray)

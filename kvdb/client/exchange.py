@@ -1,5 +1,6 @@
 """
-A request, its response or the reason why there is none; and what carries them.
+The client's HTTP requests and responses, the error for a missing response, and the
+`Transport` interface that sends requests.
 
 Rule: the calls of a client wait only through their `Transport`, and those for single
 keys import neither Twisted nor attrs.  So the same calls run without a reactor, as in
@@ -12,10 +13,12 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 CONNECT_SECONDS: Final = 2.0
-"""The connection timeout."""
+"""The timeout for connecting to an endpoint, in seconds."""
 
 IDLE_SECONDS: Final = 30.0
-"""Seconds until an idle connection is closed; members close it after 620."""
+"""
+Seconds after which the client closes an idle connection.  Members wait 620 seconds.
+"""
 
 REASONS: Final = {
     "ConnectionRefusedError": "connection refused",
@@ -29,14 +32,14 @@ REASONS: Final = {
     "ResponseNeverReceived": "connection closed before a response",
     "TimeoutError": f"no connection within {CONNECT_SECONDS:g} s",
 }
-"""Why there is no response, by Twisted's name for it."""
+"""Maps the names of Twisted's connection errors to the words used in error messages."""
 
 MAX_RECEIVED_BYTES: Final = 64 << 20
 """The maximum size of a response that is not streamed: a page of keys with values of
 8 MiB, in JSON."""
 
 MAX_ANSWER_BYTES: Final = MAX_RECEIVED_BYTES
-"""Its former name."""
+"""The former name of `MAX_RECEIVED_BYTES`, kept for compatibility."""
 
 
 class NoResponse(Exception):
@@ -58,17 +61,17 @@ class NoResponse(Exception):
 
     @classmethod
     def within(cls, seconds: float, sent: bool) -> NoResponse:
-        """The attempt timed out."""
+        """Create the error for an attempt that timed out after `seconds`."""
         return cls(f"no response within {seconds:.2g} s", sent, late=True)
 
 
 class TooLong(NoResponse):
-    """The response has more than `MAX_RECEIVED_BYTES`."""
+    """A response is larger than `MAX_RECEIVED_BYTES`."""
 
 
 class HTTPRequest(NamedTuple):
     """
-    A request.
+    An HTTP request that can be sent to any endpoint.
 
     @ivar target: path and query, encoded.
     """
@@ -93,13 +96,15 @@ class HTTPResponse(NamedTuple):
 
 
 class Slots(Protocol):
-    """Bounds the number of concurrent requests."""
+    """A semaphore that limits how many requests a client has in flight."""
 
     async def acquire(self, seconds: float) -> bool:
-        """Wait for a free slot; whether there was one in time."""
+        """
+        Wait up to `seconds` for a free request slot, and return whether one was taken.
+        """
 
     def release(self) -> None:
-        """Free the slot."""
+        """Free a request slot that `acquire` has taken."""
 
 
 class Transport(Protocol):
@@ -111,14 +116,14 @@ class Transport(Protocol):
         """
         Send a request, and read the whole response.
 
-        @raise NoResponse: there was none in time.
+        @raise NoResponse: no response arrived within `seconds`.
         """
 
     def slots(self, count: int) -> Slots:
-        """New slots, all free."""
+        """Create a semaphore that allows `count` requests in flight."""
 
     async def sleep(self, seconds: float) -> None:
-        """Let time pass."""
+        """Wait for `seconds`."""
 
     def close(self) -> Awaitable[Any]:
         """Close the idle connections."""

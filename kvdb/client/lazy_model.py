@@ -1,6 +1,7 @@
 """
-`kvdb.client.model`, imported at the first use of a name: calls for single keys decode
-nothing, and its classes would add half to what `kvdbctl put` costs.
+A stand-in for `kvdb.client.model` that imports it when a name is first used.  Calls for
+single keys decode no JSON, and importing the model's classes would make `kvdbctl put`
+take half as long again.
 """
 
 from importlib import import_module

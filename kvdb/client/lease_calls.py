@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 
 class LeaseCalls:
-    """The part of `Client` for leases.  Their ids are text: hexadecimal digits."""
+    """
+    The methods of `Client` for leases.  A lease id is a string of hexadecimal digits.
+    """
 
     _calls: Calls
     _reactor: Any
@@ -33,8 +35,9 @@ class LeaseCalls:
         """
         Create a lease.  Its keys are deleted `ttl` seconds after its last renewal.
 
-        @return: its id.
-        @raise OutcomeUnknown: it may have been created; if so, it ends by itself.
+        @return: the id of the new lease.
+        @raise OutcomeUnknown: the lease may have been created; if so, it ends by
+            itself.
         """
         body = json.dumps({"ttl": _ttl(ttl)}).encode()
         request = HTTPRequest("POST", "/_/leases", body, _JSON)
@@ -43,15 +46,18 @@ class LeaseCalls:
 
     async def renew_lease(self, lease: str) -> int:
         """
-        Let a lease last for its whole time again.
+        Renew a lease, so that it lasts for its full time to live again.
 
-        @return: that time, in seconds.
+        @return: the lease's time to live, in seconds.
         @raise NotFound: the lease has ended.
         """
         return await self._renew(self._calls, arguments.lease_id("lease", lease))
 
     async def renew_within(self, lease: str, seconds: float) -> int:
-        """As `renew_lease`, with a timeout for all attempts."""
+        """
+        Renew a lease, spending at most `seconds` on all attempts together, and return
+        its time to live in seconds.
+        """
         seconds = arguments.seconds("seconds", seconds)
         one = min(seconds / 3, self._calls.attempt_timeout)
         calls = self._calls.within(seconds, one)
@@ -102,7 +108,7 @@ class LeaseCalls:
         return model.lease_of(value, endpoint), keys, following
 
     async def leases(self) -> AsyncIterator[model.Lease]:
-        """All leases, by id."""
+        """Yield all leases of the cluster, ordered by id."""
         following = None
         while True:
             target = "/_/leases" + query({"start": following, "limit": _PAGE})

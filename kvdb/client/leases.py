@@ -5,8 +5,8 @@ Rules:
 
 * A lease counts as lost when it was not renewed in time by this client's clock, counted
   from before the last successful renewal was sent.  The cluster counts from when it
-  carries out the renewal: so the client knows of the loss before the keys are deleted.
-* It is renewed three times in its time, so that a failed member costs nothing.
+  applies the renewal: so the client knows of the loss before the keys are deleted.
+* A lease is renewed three times per time to live, so it outlasts a failed member.
 """
 
 from __future__ import annotations
@@ -20,26 +20,29 @@ from twisted.internet.task import deferLater
 from kvdb.client.errors import ClientError, LeaseLost, NotFound
 
 RENEWALS: Final = 3
-"""Renewals in the time of a lease."""
+"""How many times a kept lease is renewed within one time to live."""
 
 RETRIES: Final = 30
-"""Pauses between failed renewals in the time of a lease."""
+"""
+A lease's time to live is divided by this number to get the pause after a failed
+renewal.
+"""
 
 
 class LeaseClient(Protocol):
-    """What a kept lease uses of the client."""
+    """The methods of `Client` that a `KeptLease` calls."""
 
     async def create_lease(self, ttl: int) -> str:
-        """Create a lease."""
+        """Create a lease that lasts `ttl` seconds, and return its id."""
 
     async def renew_within(self, lease: str, seconds: float) -> int:
-        """Renew a lease, in at most so many seconds; return its ttl."""
+        """Renew a lease with a timeout of `seconds`, and return its time to live."""
 
     async def renew_lease(self, lease: str) -> int:
         """Renew a lease; return its ttl."""
 
     async def end_lease(self, lease: str) -> None:
-        """End a lease."""
+        """End a lease, which deletes the keys that are attached to it."""
 
 
 class KeptLease:
@@ -47,15 +50,20 @@ class KeptLease:
     A lease that is renewed during an `async with` block.
 
     @ivar id: sixteen hexadecimal digits; empty before the block if the lease is new.
-    @ivar ttl: seconds that it lasts after each renewal; 0 before the block if it is not
-        new.
-    @ivar is_lost: whether it has ended, or could not be renewed in time.
+    @ivar ttl: seconds that the lease lasts after each renewal; 0 before the block if
+        the lease already existed.
+    @ivar is_lost: whether the lease has ended, or could not be renewed in time.
     """
 
     def __init__(
         self, client: LeaseClient, reactor: Any, ttl: int, lease: str = ""
     ) -> None:
-        """@param lease: an existing lease; it is not ended after the block."""
+        """
+        Prepare to keep a lease alive.  Renewals start when the block is entered.
+
+        @param lease: the id of an existing lease, which is not ended after the block.
+            Without it, a new lease is created.
+        """
         self.id = lease
         self.ttl = ttl
         self.is_lost = False
@@ -87,10 +95,12 @@ class KeptLease:
             try:
                 await self._client.end_lease(self.id)
             except ClientError:
-                pass  # it ends by itself
+                pass  # the lease expires by itself
 
     def when_lost(self) -> Deferred[None]:
-        """Fires when the lease is lost.  It may be cancelled."""
+        """
+        Return a Deferred that fires when the lease is lost.  The caller may cancel it.
+        """
         if self.is_lost:
             return succeed(None)
         waiting: Deferred[None] = Deferred(lambda one: self._waiting.pop(one, None))
@@ -99,13 +109,17 @@ class KeptLease:
 
     @property
     def seconds_left(self) -> float:
-        """Until it counts as lost, unless it is renewed."""
+        """The seconds until the lease counts as lost, unless it is renewed first."""
         if self._over is None or not self._over.active():
             return 0.0
         return max(0.0, float(self._over.getTime() - self._reactor.seconds()))
 
     def check(self) -> None:
-        """@raise LeaseLost: the lease is lost."""
+        """
+        Check that the lease is still alive.
+
+        @raise LeaseLost: the lease is lost.
+        """
         if self.is_lost:
             raise LeaseLost(
                 f"lease {self.id} has ended, or could not be renewed in time",
@@ -113,7 +127,9 @@ class KeptLease:
             )
 
     def _extend(self, sent: float) -> None:
-        """It was renewed by a request that was sent at `sent`."""
+        """
+        Move the lease's local expiry after a renewal that was sent at the time `sent`.
+        """
         if self._over is not None and self._over.active():
             self._over.cancel()
         left = max(0.0, sent + self.ttl - self._reactor.seconds())
@@ -143,6 +159,6 @@ class KeptLease:
                 pause = self.ttl / RETRIES
                 continue
             if self.is_lost:
-                return  # its users have been told
+                return  # the lease's users have been notified
             pause = regular
             self._extend(sent)

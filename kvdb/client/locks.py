@@ -6,7 +6,7 @@ key's owner has the lock; the others wait until the next older key is deleted.  
 are those of etcd's client libraries and of `etcdctl lock` and `elect`, so all of them
 exclude each other.
 
-Rules: who has lost the lease has lost the lock; the revisions of successive owners
+Rules: a client that loses its lease loses the lock; the revisions of successive owners
 increase, so a resource that remembers the highest one can refuse earlier owners.
 """
 
@@ -33,7 +33,7 @@ _State = Literal["never acquired", "waiting", "held", "releasing", "released"]
 
 
 class LockClient(Protocol):
-    """What a lock needs of the `Client`."""
+    """The methods of `Client` that a `Lock` calls."""
 
     async def put(
         self, key: bytes, value: bytes, *, if_revision: int, lease: str
@@ -53,12 +53,13 @@ class Lock:
     A lock, or the leadership in an election, held during an `async with` block, or
     from `acquire` to `release`.  It is for one holder at a time, and not reentrant.
 
-    Entering the block waits for it.  Leaving it raises `LeaseLost` if it was lost
-    meanwhile; `lease.when_lost` tells immediately.
+    Entering the block waits for the lock.  Leaving the block raises `LeaseLost` if the
+    lock was lost meanwhile.  Use `lease.when_lost` to be notified immediately.
 
     @ivar lease: the lease, which is renewed until the end of the block.
     @ivar key: this contender's key; empty before the block.
-    @ivar revision: that created the key: the fencing token; 0 before the block.
+    @ivar revision: the revision that created `key`, for use as a fencing token; 0
+        before the block.
     """
 
     def __init__(
@@ -96,7 +97,9 @@ class Lock:
 
     @property
     def is_held(self) -> bool:
-        """Whether it was acquired, and neither released nor lost since."""
+        """
+        Whether the lock was acquired, and has been neither released nor lost since.
+        """
         return self._state == "held" and not self.lease.is_lost
 
     async def acquire(self, *, timeout: float | None = None) -> bool:
@@ -104,7 +107,7 @@ class Lock:
         Wait for the lock, and return whether it was acquired.
 
         @param timeout: seconds to wait for other holders, or 0; by default, no limit.
-        @raise RuntimeError: this object holds it already, or waits for it.
+        @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         self._is_used = True
         deadline = None
@@ -127,7 +130,10 @@ class Lock:
         return is_acquired
 
     async def _contend(self, deadline: float | None) -> bool:
-        """Wait until this contender's key is the oldest; if it is not, delete it."""
+        """
+        Create this contender's key, and return whether it became the oldest, and so got
+        the lock, before `deadline`.  Otherwise the key is deleted again.
+        """
         is_oldest = False
         try:
             self.key = self._prefix + b"%x" % int(self.lease.id, 16)
@@ -149,8 +155,8 @@ class Lock:
         """
         Release the lock.
 
-        @raise LeaseLost: it was lost meanwhile.
-        @raise RuntimeError: it was never acquired, or is released already.
+        @raise LeaseLost: the lock was lost while it was held.
+        @raise RuntimeError: the lock was never acquired, or is released already.
         """
         self._is_used = True
         if self._state != "held":
@@ -176,8 +182,8 @@ class Lock:
         """
         Change the value of this contender's key, for example the leader's address.
 
-        @raise LeaseLost: it is not held any more.
-        @raise RuntimeError: it was never acquired.
+        @raise LeaseLost: the lock is not held any more.
+        @raise RuntimeError: the lock was never acquired.
         """
         self._is_used = True
         if not self.key:
@@ -194,7 +200,8 @@ class Lock:
 
     async def _next_older(self) -> tuple[bytes, int] | None:
         """
-        The newest of the older keys, and a revision at which it existed.
+        Find the contender just ahead of this one in the lock's queue.  Return its key
+        and a revision at which that key existed, or None if no contender is ahead.
 
         @raise LeaseLost: this contender's own key is gone.
         """
@@ -240,6 +247,8 @@ class Lock:
 
 
 async def owner_of(client: Any, name: bytes) -> KeyValue | None:
-    """The former name of `Client.owner`."""
+    """
+    Return the record of a lock's holder.  This is the former form of `Client.owner`.
+    """
     owner: KeyValue | None = await client.owner(name)
     return owner

@@ -25,7 +25,7 @@ MAX_LOOKUPS: Final = 64
 """How many different names may be looked up at the same time."""
 
 Outcome = list[Any] | Exception
-"""What `socket.getaddrinfo` has returned or raised."""
+"""The result of a name lookup: what `socket.getaddrinfo` returned or raised."""
 
 
 class TooManyLookups(OSError):

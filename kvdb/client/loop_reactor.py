@@ -24,7 +24,7 @@ from kvdb.client.resolver import Resolver
 
 class LoopReactor(AsyncioSelectorReactor):
     """
-    A reactor for one event loop; used only in the thread of that loop.
+    A Twisted reactor on one asyncio event loop, to be used only in that loop's thread.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -34,7 +34,7 @@ class LoopReactor(AsyncioSelectorReactor):
         self.installNameResolver(Resolver(partial(_call_in_loop, loop)))
 
     def installWaker(self) -> None:
-        """None is needed: the event loop has its own."""
+        """Install no waker, because the asyncio event loop has its own."""
 
 
 def _call_in_loop(

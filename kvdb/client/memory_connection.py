@@ -19,7 +19,7 @@ PIPE_BYTES: Final = 64 << 10
 
 class Member(Protocol):
     """
-    What connections depend on.
+    The properties of a fake member that control its in-memory connections.
 
     @ivar latency: one-way delay, in seconds.
     @ivar is_frozen: whether no bytes are delivered.
@@ -31,7 +31,7 @@ class Member(Protocol):
 
 @implementer(ITransport, IPushProducer)
 class End:
-    """One end of a connection, as a transport."""
+    """One end of an in-memory connection, which acts as a Twisted transport."""
 
     disconnecting = False
 
@@ -124,7 +124,10 @@ class End:
         self._wake()
 
     def cut(self, here: Exception, there: Exception) -> None:
-        """Close the connection, with the reason for each end."""
+        """
+        Close the connection, with the reason `here` for this end and `there` for the
+        other.
+        """
         for end, reason in ((self, here), (self.other, there)):
             if end.connected:
                 end.connected = False
@@ -136,11 +139,10 @@ class End:
 
 def connect(clock: Any, member: Member, name: str, client: Any, server: Any) -> End:
     """
-    Connect two protocols.
+    Connect a client to a fake member in memory, and return the member's end.
 
-    @param name: of the member, as its address.
-    @param client, server: the factories.
-    @return: the member's end.
+    @param name: the member's name, which serves as its address.
+    @param client, server: the protocol factories of the two ends.
     """
     here, there = End(clock, "client", member), End(clock, name, member)
     here.other, there.other = there, here

@@ -19,7 +19,7 @@ from kvdb.client.errors import UnexpectedResponse
 from kvdb.json_fields import parse_json
 
 MAX_ID = MAX_MEMBER_ID
-"""Its former name."""
+"""The former name of `MAX_MEMBER_ID`, kept for compatibility."""
 
 
 @frozen(slots=True)
@@ -37,7 +37,8 @@ class Value:
 @frozen(slots=True)
 class KeyValue:
     """
-    A key in a list.
+    A record: a key with its value and revisions, as a listing or transaction returns
+    it.
 
     @ivar value: None if only keys were requested.
     @ivar create_revision: the revision that created the key.
@@ -58,13 +59,13 @@ class KeyValue:
 
 
 Entry = KeyValue
-"""Its former name."""
+"""The former name of `KeyValue`, kept for compatibility."""
 
 
 @frozen(slots=True)
 class Page:
     """
-    A page of a list.
+    One page of a listing of keys.
 
     @ivar revision: the revision at which the page is consistent.
     @ivar next: the first key of the next page; None on the last page.
@@ -93,7 +94,7 @@ class Deletion:
 class Omitted:
     """
     The result of a read in a transaction that the response does not contain: the values
-    had more than 4 MiB, or the state was compacted before it was read.
+    had more than 4 MiB, or the state was compacted before the key was read.
     """
 
     key: bytes
@@ -105,8 +106,9 @@ class TxnResult:
     The result of a transaction.
 
     @ivar succeeded: whether all compares held.
-    @ivar revision: of its changes; the newest one if there were none.
-    @ivar results: for each operation that was carried out: the revision of a `Put`, the
+    @ivar revision: the revision of the transaction's changes, or the store's current
+        revision if it changed nothing.
+    @ivar results: for each operation that was applied: the revision of a `Put`, the
         number of keys deleted by a `Delete`, the key read by a `Get` or None if it does
         not exist.
     """
@@ -119,12 +121,12 @@ class TxnResult:
 @frozen(slots=True)
 class Lease:
     """
-    A lease.
+    The state of a lease, as a member reports it.
 
     @ivar id: sixteen hexadecimal digits.
-    @ivar ttl: seconds that it lasts after each renewal.
-    @ivar seconds_left: until it ends unless it is renewed, as measured by the member
-        that responded.
+    @ivar ttl: seconds that the lease lasts after each renewal.
+    @ivar seconds_left: seconds until the lease ends unless it is renewed, as measured
+        by the member that responded.
     """
 
     id: str
@@ -135,7 +137,7 @@ class Lease:
 @frozen(slots=True)
 class Put:
     """
-    A key was written.
+    The event that a watch delivers when a key was written.
 
     @ivar value: empty for a watch with `keys_only`.
 
@@ -158,7 +160,10 @@ class Put:
 
 @frozen(slots=True)
 class Delete:
-    """A key was deleted; see `Put`."""
+    """
+    The event that a watch delivers when a key was deleted.  Its fields have the same
+    meaning as the fields of `Put` with the same names.
+    """
 
     key: bytes
     revision: int
@@ -216,8 +221,8 @@ class Status:
 
     @ivar leader: the id of the leader; None if no leader is known.
     @ivar alarms: problems that require action, one sentence each.
-    @ivar warnings: less severe problems, likewise.
-    @ivar conditions: the ways in which it is not healthy, such as `disk-full`.
+    @ivar warnings: less severe problems, one sentence each.
+    @ivar conditions: the ways in which the member is not healthy, such as `disk-full`.
     """
 
     id: int
@@ -243,8 +248,8 @@ class Health:
     """
     The health of a member.
 
-    @ivar healthy: whether it can serve a linearizable read.
-    @ivar reason: why it cannot.
+    @ivar healthy: whether the member can serve a linearizable read.
+    @ivar reason: why the member is not healthy.
     """
 
     healthy: bool
@@ -308,7 +313,10 @@ class _Fields:
         return found
 
     def maybe_bytes(self, name: str) -> bytes | None:
-        """The bytes of a string, or of its `_base64` variant for what is not UTF-8."""
+        """
+        Return the string field `name` as bytes, or None if it is absent.  Bytes that
+        are not UTF-8 arrive in the field `name` + `_base64` instead.
+        """
         encoded = self._value.get(name + "_base64")
         if encoded is None:
             text = self.maybe_text(name)
@@ -329,7 +337,11 @@ class _Fields:
 
 
 def json_of(body: bytes, what: str, endpoint: str) -> Any:
-    """@raise UnexpectedResponse: `body` is not valid JSON."""
+    """
+    Parse the body of a response as JSON.  `what` names the request in the error.
+
+    @raise UnexpectedResponse: `body` is not valid JSON.
+    """
     try:
         return parse_json(body)
     except (ValueError, RecursionError):
@@ -341,7 +353,7 @@ def json_of(body: bytes, what: str, endpoint: str) -> Any:
 
 
 def page_of(value: Any, endpoint: str) -> Page:
-    """A page of `GET /_/kv`."""
+    """Decode a page of keys from the response to `GET /_/kv`."""
     fields = _Fields(value, "keys", endpoint)
     entries = [_entry_of(item, endpoint) for item in fields.many("keys")]
     return Page(fields.number("revision"), entries, fields.maybe_bytes("next"))
@@ -359,7 +371,7 @@ def _entry_of(value: Any, endpoint: str) -> KeyValue:
 
 
 def txn_of(value: Any, endpoint: str) -> TxnResult:
-    """The response to `POST /_/txn`."""
+    """Decode the result of a transaction from the response to `POST /_/txn`."""
     fields = _Fields(value, "a transaction", endpoint)
     results = [_result_of(item, endpoint) for item in fields.many("results")]
     succeeded = fields.maybe_flag("succeeded") is True
@@ -380,18 +392,18 @@ def _result_of(value: Any, endpoint: str) -> int | KeyValue | Omitted | None:
 
 
 def deletion_of(value: Any, endpoint: str) -> Deletion:
-    """The response to `DELETE /_/kv`."""
+    """Decode the result of a deletion by prefix from the response to `DELETE /_/kv`."""
     fields = _Fields(value, "a deletion", endpoint)
     return Deletion(fields.number("deleted"), fields.number("revision"))
 
 
 def count_of(value: Any, endpoint: str) -> int:
-    """The response to `GET /_/kv?count_only=true`."""
+    """Decode the number of keys from the response to `GET /_/kv?count_only=true`."""
     return _Fields(value, "a count", endpoint).number("count")
 
 
 def lease_of(value: Any, endpoint: str) -> Lease:
-    """A lease in a response."""
+    """Decode a lease from its JSON object in a response."""
     fields = _Fields(value, "a lease", endpoint)
     return Lease(
         fields.text("id"), fields.number("ttl"), fields.seconds("seconds_left")
@@ -399,21 +411,21 @@ def lease_of(value: Any, endpoint: str) -> Lease:
 
 
 def leases_of(value: Any, endpoint: str) -> tuple[list[Lease], str | None]:
-    """A page of `GET /_/leases`, and the first id of the next page."""
+    """Decode a page of `GET /_/leases` into its leases and the next page's first id."""
     fields = _Fields(value, "leases", endpoint)
     leases = [lease_of(item, endpoint) for item in fields.many("leases")]
     return leases, fields.maybe_text("next")
 
 
 def lease_keys_of(value: Any, endpoint: str) -> tuple[list[bytes], bytes | None]:
-    """A page of a lease's keys, and the first key of the next page."""
+    """Decode a page of a lease's keys into those keys and the next page's first key."""
     fields = _Fields(value, "a lease", endpoint)
     items = [_Fields(item, "a lease", endpoint) for item in fields.many("keys")]
     return [item.bytes_("key") for item in items], fields.maybe_bytes("next")
 
 
 def put_of(value: Any, endpoint: str, keys_only: bool = False) -> Put:
-    """The data of a `put` event; with `keys_only` it has no value."""
+    """Decode a watch's `put` event.  With `keys_only`, the event's value is empty."""
     fields = _Fields(value, "a watch event", endpoint)
     return Put(
         key=fields.bytes_("key"),
@@ -428,7 +440,7 @@ def put_of(value: Any, endpoint: str, keys_only: bool = False) -> Put:
 
 
 def delete_of(value: Any, endpoint: str) -> Delete:
-    """The data of a `delete` event."""
+    """Decode a watch's `delete` event."""
     fields = _Fields(value, "a watch event", endpoint)
     return Delete(
         key=fields.bytes_("key"),
@@ -440,12 +452,12 @@ def delete_of(value: Any, endpoint: str) -> Delete:
 
 
 def position_of(value: Any, endpoint: str) -> int:
-    """The revision in a `ready` or `progress` event."""
+    """Decode the revision from a watch's `ready` or `progress` event."""
     return _Fields(value, "a watch event", endpoint).number("revision")
 
 
 def members_of(value: Any, endpoint: str) -> list[Member]:
-    """The `members` of a response."""
+    """Decode the list of members from the `members` field of a response."""
     found = _Fields(value, "members", endpoint).many("members")
     return [_member_of(item, endpoint) for item in found]
 
@@ -474,7 +486,7 @@ def _member_of(value: Any, endpoint: str) -> Member:
 
 
 def status_of(value: Any, endpoint: str) -> Status:
-    """The response to `GET /_/status`."""
+    """Decode a member's status from the response to `GET /_/status`."""
     fields = _Fields(value, "status", endpoint)
     return Status(
         id=fields.number("id"),
@@ -504,12 +516,12 @@ def _conditions_in(fields: _Fields) -> tuple[str, ...]:
 
 
 def leader_of(value: Any, endpoint: str) -> int:
-    """The response to `POST /_/leader`."""
+    """Decode the new leader's id from the response to `POST /_/leader`."""
     return _Fields(value, "leadership transfer", endpoint).number("leader")
 
 
 def health_of(value: Any, endpoint: str) -> Health:
-    """The response to `GET /health`."""
+    """Decode a member's health from the response to `GET /health`."""
     fields = _Fields(value, "health", endpoint)
     return Health(
         fields.anything("health") in ("true", True), fields.maybe_text("reason") or ""

@@ -60,7 +60,7 @@ class Resolver:
         transportSemantics: str = "TCP",
     ) -> IHostResolution:
         """
-        See `IHostnameResolver`.
+        Start to resolve `hostName`, as Twisted's `IHostnameResolver` specifies.
 
         @raise DNSLookupError: too many lookups are in flight.  A receiver could only be
             told that the name has no address.

@@ -1,5 +1,6 @@
 """
-Spreads clients and watches over the endpoints, and takes them back after a failure.
+Spreads clients and watches over the endpoints, and returns them to their preferred
+endpoint once it has recovered from a failure.
 
 Rules:
 
@@ -22,8 +23,10 @@ from kvdb.client.calls import Calls, Endpoints
 from kvdb.client.exchange import HTTPRequest, NoResponse
 
 RETURN_SECONDS: Final = 10.0
-"""Seconds between two health checks of a failed endpoint, and between two attempts of a
-watch to return."""
+"""
+Seconds between two health checks of a failed endpoint, and between two attempts of a
+watch to return to its preferred endpoint.
+"""
 
 SEED_BYTES: Final = 8
 
@@ -32,7 +35,8 @@ class _Failures:
     """
     The failed endpoints of a client.
 
-    @ivar due: when each is checked next; in the order of their last failures.
+    @ivar due: the time of each failed endpoint's next health check, ordered by last
+        failure.
     """
 
     def __init__(self, calls: Calls) -> None:
@@ -68,7 +72,10 @@ class _Failures:
 
 
 class SpreadEndpoints(Endpoints):
-    """The endpoints, for the requests of a client or for one watch."""
+    """
+    The endpoints in a random order of preference, for one client's requests or one
+    watch.
+    """
 
     def __init__(
         self, urls: list[str], first: str, failures: _Failures, source: Random
@@ -84,7 +91,7 @@ class SpreadEndpoints(Endpoints):
 
     @classmethod
     def of(cls, calls: Calls) -> SpreadEndpoints:
-        """Those for the requests of a client."""
+        """Create the randomly ordered endpoints for the requests of a client."""
         urls, source = calls.endpoints.urls, Random(calls.entropy(SEED_BYTES))
         return cls(urls, source.choice(urls), _Failures(calls), source)
 

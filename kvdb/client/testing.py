@@ -80,25 +80,25 @@ T = TypeVar("T")
 
 CLUSTER_ID: Final = 0xC1
 TICK_SECONDS: Final = 1.0
-"""The interval at which members maintain their watches."""
+"""Seconds between two rounds in which a fake member maintains its watches."""
 
 LEADERLESS_SECONDS: Final = 2.0
 """Seconds without a leader after which a member ends its watches."""
 
 CATCH_UP_SECONDS: Final = 1.0
-"""Seconds until a learner becomes a voter."""
+"""Seconds after which a fake cluster promotes a new learner to a voter."""
 
 MAX_VIRTUAL_SECONDS: Final = 600.0
 """The default timeout of `FakeCluster.run`, in virtual time."""
 
 
 class NeverFinished(AssertionError):
-    """The coroutine or Deferred did not finish in time."""
+    """The work given to `FakeCluster.run` did not finish within its virtual timeout."""
 
 
 class _Database(Unreplicated):
     """
-    Implements `Database` for one member.
+    The `Database` behind one fake member's REST layer, backed by the shared store.
     """
 
     def __init__(self, cluster: MemoryCluster, member: FakeMember) -> None:
@@ -243,14 +243,14 @@ class _Database(Unreplicated):
 @define(slots=True, eq=False)
 class FakeMember:
     """
-    A member of the cluster.
+    A member of an in-memory test cluster, which a test can stop, freeze or make fail.
 
     @ivar url: the URL for its clients.
     @ivar running: whether it accepts connections.
-    @ivar failure: the error of all its requests that need a quorum, such as
+    @ivar failure: the error of all its requests that need a majority, such as
         `kvdb.database.Unavailable("too busy")`; None for no error.
     @ivar is_full: whether its disk is full: writes fail with 507, reads succeed.
-    @ivar responses_to_lose: the number of next writes that are carried out, but whose
+    @ivar responses_to_lose: the number of next writes that are applied, but whose
         connection is cut before the response.
     @ivar latency: one-way delay to and from the member, in seconds.
     @ivar is_frozen: whether it hangs: no bytes are delivered.
@@ -291,7 +291,7 @@ class FakeMember:
 
     @property
     def role(self) -> str:
-        """Its role, as in its status."""
+        """The member's role in the cluster, as its status reports it."""
         if self.learner:
             return "learner"
         if not self.running:
@@ -299,7 +299,9 @@ class FakeMember:
         return "leader" if self.cluster.leader == self.id else "follower"
 
     def stop(self) -> None:
-        """Stop it as if killed: connections are cut, and new ones refused."""
+        """
+        Stop the member as if it were killed: cut its connections, and refuse new ones.
+        """
         self.running = False
         self.watches = Watches(self.cluster.store, self.cluster.reactor)
         self._database.watches = self.watches
@@ -307,33 +309,39 @@ class FakeMember:
         self.cluster.elect()
 
     def start(self) -> None:
-        """Start it again."""
+        """Start the member again after `stop`."""
         self.running = True
         self.cluster.elect()
 
     def freeze(self) -> None:
-        """Let it hang: it accepts connections, but does not respond."""
+        """
+        Make the member hang: it accepts connections, but does not respond until `thaw`.
+        """
         self.is_frozen = True
 
     def thaw(self) -> None:
-        """Undo `freeze`."""
+        """
+        Let a frozen member respond again, and deliver the bytes that were held back.
+        """
         self.is_frozen = False
         for end in list(self._connections):
             end.thaw()
             end.other.thaw()
 
     def end_watches(self) -> None:
-        """End its watches, as in a clean shutdown."""
+        """End the watches that this member serves, as a clean shutdown does."""
         self.watches.end_all(Stopping(hint="Watch another member."))
 
     def cut(self) -> None:
-        """Cut its connections."""
+        """Cut all connections between this member and its clients."""
         ends, self._connections = self._connections, []
         for end in ends:
             end.cut(ConnectionLost(), ConnectionLost())
 
     def ticked(self) -> None:
-        """Maintain its watches; called every `TICK_SECONDS`."""
+        """
+        Maintain this member's watches.  The cluster calls this every `TICK_SECONDS`.
+        """
         if self.running:
             has_leader = self.cluster.leader is not None
             self.watches.ticked(has_leader, LEADERLESS_SECONDS)
@@ -353,7 +361,9 @@ class FakeMember:
 @implementer(IStreamClientEndpoint)
 @define(slots=True)
 class _Endpoint:
-    """Connects to one member; None refuses connections."""
+    """
+    A Twisted endpoint that connects to one fake member, or refuses if there is none.
+    """
 
     _member: FakeMember | None
 
@@ -366,7 +376,7 @@ class _Endpoint:
 @implementer(IAgentEndpointFactory)
 @define(slots=True)
 class _Network:
-    """Maps URLs to members."""
+    """The endpoint factory that maps a URL to the fake member that serves it."""
 
     _cluster: MemoryCluster
 
@@ -381,16 +391,19 @@ class _Network:
 
 class MemoryCluster:
     """
-    Members that share one store, each with the real REST layer.
+    An in-memory cluster whose members share one store, and each run the real REST
+    layer.
 
     @ivar reactor: the clock of the cluster and its clients.
-    @ivar members: by id.
+    @ivar members: the `FakeMember` objects by id.
     @ivar leader: the id of the leader; None while no majority of the voters is running.
     @ivar store: the store of all members.
     """
 
     def __init__(self, size: int = 3, reactor: Any = None) -> None:
         """
+        Create an in-memory cluster.
+
         @param size: the number of members.
         @param reactor: by default, a new `Clock`.
         """
@@ -419,13 +432,15 @@ class MemoryCluster:
 
     @property
     def endpoints(self) -> list[str]:
-        """The URLs of its members."""
+        """The client URLs of the cluster's members."""
         return [member.url for member in self.members.values()]
 
     def twisted_client(
         self, endpoints: Sequence[str] | None = None, **more: Any
     ) -> Client:
-        """As `FakeCluster.client`."""
+        """
+        Create a Twisted client that reaches this cluster over in-memory connections.
+        """
         pool = HTTPConnectionPool(self.reactor)
         pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
         pool.maxPersistentPerHost = IDLE_CONNECTIONS
@@ -437,7 +452,10 @@ class MemoryCluster:
         return Client(self.reactor, endpoints or self.endpoints, agent=agent, **more)
 
     def stop(self) -> Deferred[Any]:
-        """Stop all timers and close all connections; fires when done."""
+        """
+        Stop all timers and close all connections.  The Deferred fires when they are
+        closed.
+        """
         if self._ticking.running:
             self._ticking.stop()
         for member in self.members.values():
@@ -458,7 +476,7 @@ class MemoryCluster:
         """
         Apply a command to the store, and notify the watches.
 
-        @raise TooLong: it has more than a command may store.
+        @raise TooLong: the command exceeds the size limit.
         """
         time_ms = time_ms_of(self.reactor.seconds())
         outcome = apply_now(self.store, command, self.term, time_ms)
@@ -510,7 +528,7 @@ class MemoryCluster:
         self.reactor.callLater(CATCH_UP_SECONDS, setattr, member, "learner", False)
 
     def next_id(self) -> int:
-        """An id that no member has had."""
+        """Return a member id that no current or removed member has had."""
         return max([*self.members, *self._removed]) + 1
 
     def update(self, node: int, url: str) -> None:
@@ -537,7 +555,7 @@ class MemoryCluster:
 
 
 class ClockCluster(MemoryCluster):
-    """A cluster in virtual time."""
+    """An in-memory cluster in virtual time, which `run` and `advance` move forward."""
 
     def run(
         self,
@@ -572,7 +590,9 @@ class ClockCluster(MemoryCluster):
         return value
 
     def advance(self, seconds: float) -> None:
-        """Advance the time, and run everything that is due."""
+        """
+        Advance the virtual time by `seconds`, and run every timer that becomes due.
+        """
         deadline = self.reactor.seconds() + seconds
         while True:
             due = min(call.getTime() for call in self.reactor.getDelayedCalls())
@@ -584,7 +604,7 @@ class ClockCluster(MemoryCluster):
 
 class FakeCluster(ClockCluster):
     """
-    A cluster with clients for Twisted.
+    An in-memory cluster for tests of code that uses the Twisted client.
 
     With a real reactor, await the client's methods instead of using `run`, and `close`
     the cluster at the end.
@@ -592,13 +612,16 @@ class FakeCluster(ClockCluster):
 
     def client(self, endpoints: Sequence[str] | None = None, **more: Any) -> Client:
         """
-        A client of this cluster.
+        Create a client that is connected to this in-memory cluster.
 
-        @param endpoints: URLs of members; by default, of all.
+        @param endpoints: URLs of members; by default, those of all members.
         @param more: further arguments of `Client`.
         """
         return self.twisted_client(endpoints, **more)
 
     def close(self) -> Deferred[Any]:
-        """Stop all timers and close all connections; fires when done."""
+        """
+        Stop all timers and close all connections.  The Deferred fires when they are
+        closed.
+        """
         return self.stop()

@@ -49,11 +49,11 @@ def _pem(given: bytes | str | None) -> bytes | None:
 @frozen(slots=True, kw_only=True)
 class TLS:
     """
-    TLS settings.
+    The TLS settings of a client: the CAs that it trusts, and its own certificate.
 
     @ivar cacert: trusted CA certificates, PEM; None for those of the system.
     @ivar cert: the client certificate, PEM, if the members require one.
-    @ivar key: its private key, PEM.
+    @ivar key: the private key of `cert`, PEM.
     """
 
     cacert: bytes | None = field(default=None, converter=_pem)
@@ -97,14 +97,16 @@ class TLS:
 
 
 class Untrusted(Exception):
-    """A member's certificate was rejected.  The text says why, as a predicate: "has
-    expired"."""
+    """
+    A member's certificate was rejected.  The message completes a sentence about the
+    certificate, for example "has expired".
+    """
 
 
 @implementer(IPolicyForHTTPS)
 @frozen(slots=True)
 class Policy:
-    """Verifies the certificate of each connection."""
+    """The HTTPS policy for Twisted's agent that verifies each member's certificate."""
 
     _context: SSL.Context
 
@@ -115,8 +117,10 @@ class Policy:
 @implementer(IOpenSSLClientConnectionCreator)
 @frozen(slots=True)
 class _Verifying:
-    """Connections to one host.  No request is sent unless the certificate is valid for
-    that host."""
+    """
+    Creates the TLS connections to one host.  No request is sent unless the certificate
+    is valid for that host.
+    """
 
     _context: SSL.Context
     _host: str
@@ -145,7 +149,10 @@ _WHY: Final = {
     10: "has expired",
     26: "has a key usage that does not allow serverAuth",
 }
-"""OpenSSL's error numbers (X509_V_ERR_*); all others concern the signature."""
+"""
+Explanations of OpenSSL's certificate errors (X509_V_ERR_*) by number.  Errors that are
+not listed are reported as a problem with the signature.
+"""
 
 
 def _names(certificate: crypto.X509) -> str:

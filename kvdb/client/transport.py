@@ -64,13 +64,13 @@ from kvdb.client.exchange import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: P
 from kvdb.client.tls import TLS, Untrusted
 
 IDLE_CONNECTIONS: Final = 32
-"""Idle connections kept for each endpoint."""
+"""The maximum number of idle connections that are kept for each endpoint."""
 
 CLOSE_SECONDS: Final = 1.0
 """Seconds to wait for members to close idle connections too, as TLS requires."""
 
 HIGH_BYTES: Final = 256 << 10
-"""Bytes of a stream that are buffered before its sender is paused."""
+"""Bytes of a streamed response that the client buffers before it pauses the sender."""
 
 
 class Body(Protocol):
@@ -111,8 +111,9 @@ class Body(Protocol):
         """
         Wait for data, and return all that was received; empty at the end of the body.
 
-        @param seconds: the timeout; none by default.  It continues after a cancelled
-            read, for callers that wait for a shorter time, again and again.
+        @param seconds: the timeout; none by default.  The timeout keeps running after a
+            cancelled read, so that it also expires for a caller that polls with shorter
+            waits.
         @raise NoResponse: the connection was lost, or no data was received in time.
         """
         if not self._chunks and self._ended is None:
@@ -143,7 +144,7 @@ class Body(Protocol):
         raise _no_response(self._ended.value or self._ended)
 
     def close(self) -> None:
-        """Stop receiving."""
+        """Stop receiving the body of the response."""
         if self._ended is None:
             self.transport.stopProducing()
 
@@ -180,7 +181,7 @@ class _Encoded(EncodedURL):
 
 @frozen(slots=True)
 class _Slots:
-    """See `kvdb.client.exchange.Slots`."""
+    """A semaphore on a reactor that limits how many requests a client has in flight."""
 
     _reactor: Any
     _free: DeferredSemaphore
@@ -217,7 +218,9 @@ class HTTPTransport:
         tls: TLS | None,
         agent: IAgent | None,
     ) -> HTTPTransport:
-        """The transport for these arguments of a client."""
+        """
+        Create the transport for a client, over `agent` if given, or else over sockets.
+        """
         if not (tls is None or isinstance(tls, TLS)):
             raise TypeError("tls: requires a TLS, or None")
         if agent is not None:
@@ -228,7 +231,7 @@ class HTTPTransport:
     def over_sockets(
         cls, reactor: Any, headers: dict[str, str], policy: IPolicyForHTTPS | None
     ) -> HTTPTransport:
-        """A transport with its own connections."""
+        """Create a transport that opens and pools its own connections."""
         pool = HTTPConnectionPool(reactor)
         pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
         pool.maxPersistentPerHost = IDLE_CONNECTIONS
@@ -282,7 +285,7 @@ class HTTPTransport:
 
         @param seconds: the timeout until the response begins.
         @return: the response, and its body if the status is 200.
-        @raise NoResponse: there was none in time.
+        @raise NoResponse: no response began within `seconds`.
         """
         opened: tuple[HTTPResponse, Body | None] = await self._in_time(
             self._open(endpoint, request), seconds
@@ -387,11 +390,13 @@ _NOT_SENT: Final = (
     ConnectionTimeout,
     DNSLookupError,
 )
-"""Errors before a connection was made: the request was not sent."""
+"""
+The errors that occur before a connection exists, so the request cannot have been sent.
+"""
 
 
 def _no_response(error: object) -> NoResponse:
-    """Convert an error of Twisted or OpenSSL."""
+    """Convert an error of Twisted or OpenSSL to a `NoResponse`."""
     reasons = getattr(error, "reasons", None)
     inner = reasons[0].value if reasons else error
     if isinstance(inner, _NOT_SENT):

@@ -32,12 +32,14 @@ RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 @frozen(slots=True)
 class Compare:
     """
-    A condition on a key, or on all keys with a prefix.  Exactly one of the other fields
-    is given, in addition to `relation`.
+    A condition of a transaction, on a key or on all keys with a prefix.  Give exactly
+    one of `revision`, `create_revision`, `version`, `value`, `lease` and `exists`, and
+    optionally `relation`.
 
     @ivar revision: the revision of the last change; 0 if the key does not exist.
-    @ivar create_revision: the revision that created it; likewise.
-    @ivar version: the number of changes since then; likewise.
+    @ivar create_revision: the revision that created the key; 0 if it does not exist.
+    @ivar version: the number of changes since the key's creation; 0 if it does not
+        exist.
     @ivar value: the value; a missing key has none, and fulfills no such condition.
     @ivar lease: the id of the lease to which it is attached; `0` for none.
     @ivar exists: whether it exists.
@@ -59,9 +61,9 @@ class Compare:
 @frozen(slots=True)
 class Put:
     """
-    Write a key.
+    The operation of a transaction that writes a key.
 
-    @ivar lease: the id of the lease to attach it to; None for none.
+    @ivar lease: the id of the lease to attach the key to; None for no lease.
     """
 
     key: Key
@@ -71,7 +73,10 @@ class Put:
 
 @frozen(slots=True)
 class Delete:
-    """Delete a key, or all keys with a prefix, which may not be empty."""
+    """
+    The operation of a transaction that deletes a key, or all keys with a non-empty
+    prefix.
+    """
 
     key: Key | None = None
     prefix: Key | None = field(default=None, kw_only=True)
@@ -79,7 +84,10 @@ class Delete:
 
 @frozen(slots=True)
 class Get:
-    """Read a key, with the changes of the operations before it."""
+    """
+    The operation of a transaction that reads a key.  The read sees the changes of the
+    earlier operations in the same transaction.
+    """
 
     key: Key
 

@@ -37,32 +37,43 @@ from kvdb.client.model import Event, Put
 from kvdb.client.transport import Body
 
 SILENT_SECONDS: Final = 25.0
-"""Seconds without data after which a stream counts as lost: two missed `progress`."""
+"""
+Seconds without data after which a watch's stream counts as lost.  By then, two of the
+member's periodic `progress` events are missing.
+"""
 
 
 class Streams(Protocol):
-    """Opens streams; implemented by `Calls`."""
+    """The interface through which a watch opens its streams.  `Calls` implements it."""
 
     async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Body]:
-        """Open a stream; see `Calls.connect`."""
+        """
+        Open a stream at any endpoint, with retries, and return the endpoint and the
+        body.
+        """
 
     async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
         """Open a stream at this endpoint; None if that fails."""
 
     def return_from(self, endpoint: str) -> str | None:
-        """The endpoint to which the watch should try to return now, if any."""
+        """
+        The preferred endpoint to which a watch at `endpoint` should try to return now,
+        if any.
+        """
 
     async def pause(self, rounds: int) -> None:
-        """Wait, with exponential backoff."""
+        """Wait before the watch reconnects, with exponential backoff over `rounds`."""
 
     def failed(self, endpoint: str) -> None:
-        """Use another endpoint next."""
+        """
+        Record that the stream from `endpoint` was lost, so that another is used next.
+        """
 
 
 class Watch:
     """
-    An asynchronous iterator of events (`Put`, `Delete`), and a context manager: it is
-    connected on entry, and closed on exit.
+    A watch on keys: an asynchronous iterator of their changes (`Put` and `Delete`
+    events).  As a context manager, the watch connects on entry and closes on exit.
 
     Iterating raises `Compacted` if the next events were compacted, and other errors if
     a member refuses the watch.  If a member fails or stops, the watch resumes on
@@ -85,8 +96,8 @@ class Watch:
         self._streams = streams
         self._parameters = parameters
         self._messages: deque[ServerSentEvent] = deque()
-        self._partial: list[Event] = []  # of a revision that is not complete yet
-        self._complete: deque[Event] = deque()  # of a complete revision
+        self._partial: list[Event] = []  # events of an incomplete revision
+        self._complete: deque[Event] = deque()  # events of complete revisions
         self._reader = EventReader(MAX_EVENT_BYTES)
         self.endpoint = ""
         self._body: Body | None = None
@@ -107,7 +118,7 @@ class Watch:
 
     @property
     def is_connected(self) -> bool:
-        """Whether it has a connection to a member."""
+        """Whether the watch is connected to a member now."""
         return self._body is not None
 
     def __aiter__(self) -> Watch:
@@ -141,7 +152,9 @@ class Watch:
             await self._more()
 
     async def _more(self) -> None:
-        """Read more messages, or connect again."""
+        """
+        Read more messages from the watch's stream, or reconnect if there is no stream.
+        """
         if self._body is None:
             await self._open(self._connect())
             return
@@ -213,7 +226,9 @@ class Watch:
         return event
 
     def _next(self) -> None:
-        """Handle the next message; an invalid one closes the connection."""
+        """
+        Handle the watch's next received message.  An invalid one closes the connection.
+        """
         try:
             self._handle(self._messages.popleft())
         except ClientError:
@@ -225,7 +240,7 @@ class Watch:
             self._end(message)
             return
         if message.event not in ("ready", "put", "delete", "progress"):
-            return  # added by a later release
+            return  # ignore kinds of events that a later release adds
         value = model.json_of(message.data, "a watch event", self.endpoint)
         if message.event == "ready":
             # With `since`, events up to the revision of `ready` are still to come.
@@ -245,7 +260,7 @@ class Watch:
         if self.revision is not None and event.revision <= self.revision:
             return
         self._partial.append(event)
-        if message.id is not None:  # the last of its revision
+        if message.id is not None:  # the last event of its revision
             self._complete.extend(self._partial)
             self._partial.clear()
 
@@ -254,7 +269,10 @@ class Watch:
             self.revision = revision
 
     def _end(self, message: ServerSentEvent) -> None:
-        """The member ended the stream: resume on another, or raise its error."""
+        """
+        Handle the message with which a member ends the stream: resume the watch on
+        another member, or raise the error that the message reports.
+        """
         value = model.json_of(message.data, "a watch event", self.endpoint)
         status = value.get("status") if isinstance(value, dict) else None
         if status in RETRY_STATUSES:

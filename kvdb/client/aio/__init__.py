@@ -1,7 +1,7 @@
 """
-The client for asyncio programs.  See docs/using/frameworks.md.
+The kvdb client for asyncio programs.  See docs/using/python-client.md.
 
-Errors and results are those of `kvdb.client`.
+Import the classes of errors and results from `kvdb.client`.
 """
 
 from kvdb.client.aio.client import Client, KeptLease, Lock, Watch

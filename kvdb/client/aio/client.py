@@ -1,7 +1,7 @@
 """
 The client of a cluster for asyncio.
 
-It runs the coroutines of the Twisted client on the caller's event loop.
+This client runs the coroutines of the Twisted client on the caller's event loop.
 
 Rules:
 
@@ -59,14 +59,16 @@ async def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class _Block(Wrapper[B]):
-    """An asynchronous context manager."""
+    """
+    The base of the asyncio watch, kept lease and lock, which supports `async with`.
+    """
 
     async def __aenter__(self) -> Self:
         results: list[bool] = []
         try:
             await run(self._enter(results))
         except asyncio.CancelledError:
-            if results:  # at the moment of the cancellation
+            if results:  # it succeeded just as the task was cancelled
                 await self.__aexit__(None, None, None)
             raise
         return self
@@ -76,7 +78,10 @@ class _Block(Wrapper[B]):
 
 
 class Watch(_Block[watch.Watch], WatchState):
-    """As `kvdb.client.Watch`: an asynchronous iterator of events."""
+    """
+    A watch for asyncio: an asynchronous iterator of the changes to keys (`Put` and
+    `Delete` events), connected during an `async with` block.
+    """
 
     def __aiter__(self) -> Self:
         return self
@@ -90,17 +95,22 @@ class Watch(_Block[watch.Watch], WatchState):
 
 
 class KeptLease(_Block[leases.KeptLease], LeaseState):
-    """As `kvdb.client.KeptLease`: renewed during an `async with` block."""
+    """
+    A lease for asyncio that is renewed in the background during an `async with` block.
+    """
 
     def when_lost(self) -> asyncio.Future[None]:
-        """Done when the lease is lost.  It may be cancelled."""
+        """
+        Return a future that is done when the lease is lost.  The caller may cancel it.
+        """
         return self._inner.when_lost().asFuture(asyncio.get_running_loop())
 
 
 class Lock(_Block[locks.Lock], LockState):
     """
-    As `kvdb.client.Lock`: held during an `async with` block.  Leaving the block raises
-    `LeaseLost` if it was lost meanwhile; `lease.when_lost` tells immediately.
+    A distributed lock for asyncio, held during an `async with` block.  Leaving the
+    block raises `LeaseLost` if the lock was lost meanwhile.  Use `lease.when_lost` to
+    be notified immediately.
 
     @ivar lease: the lease, which is renewed until the end of the block.
     """
@@ -114,13 +124,13 @@ class Lock(_Block[locks.Lock], LockState):
         Wait for the lock, and return whether it was acquired.
 
         @param timeout: seconds to wait for other holders, or 0; by default, no limit.
-        @raise RuntimeError: this object holds it already, or waits for it.
+        @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         results: list[bool] = []
         try:
             await run(self._acquire(timeout, results))
         except asyncio.CancelledError:
-            if any(results):  # at the moment of the cancellation
+            if any(results):  # it succeeded just as the task was cancelled
                 await self.release()
             raise
         return results[0]
@@ -129,8 +139,8 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Release the lock.
 
-        @raise LeaseLost: it was lost meanwhile.
-        @raise RuntimeError: it was never acquired, or is released already.
+        @raise LeaseLost: the lock was lost while it was held.
+        @raise RuntimeError: the lock was never acquired, or is released already.
         """
         await run(self._inner.release())
 
@@ -138,8 +148,8 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Change the value of this contender's key, for example the leader's address.
 
-        @raise LeaseLost: it is not held any more.
-        @raise RuntimeError: it was never acquired.
+        @raise LeaseLost: the lock is not held any more.
+        @raise RuntimeError: the lock was never acquired.
         """
         await run(self._inner.proclaim(value))
 
@@ -181,7 +191,10 @@ def _block(
 
 
 class _Get(Protocol):
-    """The type of `Client.get`: a `ParamSpec` keeps only one overload."""
+    """
+    The overloaded type of `Client.get`, spelled out because a `ParamSpec` would keep
+    only one overload.
+    """
 
     @overload
     async def __call__(
@@ -206,7 +219,7 @@ class _Get(Protocol):
 
 class Client(Settings):
     """
-    A client of a cluster, for asyncio::
+    A client of a kvdb cluster, for asyncio::
 
         async with Client() as client:
             await client.put("/greeting", "hello")
@@ -221,7 +234,7 @@ class Client(Settings):
         """
         The Twisted client for the running event loop.
 
-        @raise RuntimeError: there is none, or another one uses this client.
+        @raise RuntimeError: no event loop is running, or another loop uses this client.
         """
         loop = asyncio.get_running_loop()
         if self._loop is not loop:

@@ -24,9 +24,9 @@ from kvdb.client.testing import MemoryCluster
 
 class _Time(LoopReactor):
     """
-    The time of a loop, which can be advanced.
+    The clock of an asyncio event loop, which a test can move forward.
 
-    @ivar ahead: seconds by which it is ahead of the loop's.
+    @ivar ahead: the seconds by which this clock is ahead of the loop's own.
     """
 
     ahead = 0.0
@@ -36,7 +36,7 @@ class _Time(LoopReactor):
 
 
 class _Client(Client):
-    """A client over connections in memory."""
+    """An asyncio client that reaches a fake cluster over in-memory connections."""
 
     def __init__(self, client: twisted.Client) -> None:
         self._idle = client
@@ -47,20 +47,25 @@ class _Client(Client):
 
 class FakeCluster(MemoryCluster):
     """
-    A cluster with clients for asyncio.  Create it in the event loop that uses it.
+    An in-memory cluster for tests of asyncio programs.  Create the cluster in the event
+    loop that uses it.
     """
 
     def __init__(self, size: int = 3) -> None:
-        """@param size: the number of members."""
+        """
+        Create an in-memory cluster on the running event loop.
+
+        @param size: the number of members.
+        """
         self._loop = asyncio.get_running_loop()
         self._time = _Time(self._loop)
         super().__init__(size, self._time)
 
     def client(self, endpoints: Sequence[str] | None = None, **more: Any) -> Client:
         """
-        A client of this cluster.
+        Create a client that is connected to this in-memory cluster.
 
-        @param endpoints: URLs of members; by default, of all.
+        @param endpoints: URLs of members; by default, those of all members.
         @param more: further arguments of `Client`.
         """
         return _Client(self.twisted_client(endpoints, **more))

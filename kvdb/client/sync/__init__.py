@@ -1,7 +1,8 @@
 """
-The blocking client, for Flask, Django and scripts.  See docs/using/frameworks.md.
+The blocking kvdb client, for Flask, Django and scripts.  See
+docs/using/python-client.md.
 
-Errors and results are those of `kvdb.client`.
+Import the classes of errors and results from `kvdb.client`.
 """
 
 from kvdb.client.sync.client import Client, KeptLease, Lock, Watch

@@ -1,10 +1,11 @@
 """
 The client of a cluster for code that blocks.
 
-It runs the coroutines of the Twisted client in a thread of its own
+This client runs the coroutines of the Twisted client in a thread of its own
 (`kvdb.client.sync.loop_thread`), and waits for their results.
 
-Rule: all threads may use a client at the same time, but only one a watch or a list.
+Rule: all threads may use a client at the same time, but each watch or listing belongs
+to one thread at a time.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _Session = tuple[twisted.Client, Runner]
 
 
 class _Block(Wrapper[B]):
-    """A context manager."""
+    """The base of the blocking watch, kept lease and lock, which supports `with`."""
 
     def __init__(self, inner: B, runner: Runner) -> None:
         super().__init__(inner)
@@ -60,7 +61,7 @@ class _Block(Wrapper[B]):
         try:
             self._runner.run(self._enter(results), self._patience)
         except BaseException:
-            if results:  # at the moment of an interrupt
+            if results:  # it succeeded just as the caller was interrupted
                 self.__exit__(None, None, None)
             raise
         return self
@@ -70,7 +71,10 @@ class _Block(Wrapper[B]):
 
 
 class Watch(_Block[watch.Watch], WatchState):
-    """An iterator of events (`Put`, `Delete`), connected during a `with` block."""
+    """
+    A blocking watch: an iterator of the changes to keys (`Put` and `Delete` events),
+    connected during a `with` block.
+    """
 
     def __iter__(self) -> Self:
         return self
@@ -85,7 +89,7 @@ class Watch(_Block[watch.Watch], WatchState):
         """
         Wait for the next event; None if the watch is closed.
 
-        @param timeout: seconds; by default, there is none.
+        @param timeout: seconds to wait; by default, no limit.
         @raise TimeoutError: there was no event in time.
         """
         if timeout is not None:
@@ -104,8 +108,9 @@ class KeptLease(_Block[leases.KeptLease], LeaseState):
 
 class Lock(_Block[locks.Lock], LockState):
     """
-    A lock, held during a `with` block, or from `acquire` to `release`.  Its end raises
-    `LeaseLost` if it was lost meanwhile; `lease.is_lost` tells immediately.
+    A distributed lock, held during a `with` block, or from `acquire` to `release`.
+    Releasing raises `LeaseLost` if the lock was lost meanwhile.  Read `lease.is_lost`
+    to find out earlier.
 
     @ivar lease: the lease, which is renewed until the end of the block.
     """
@@ -119,13 +124,13 @@ class Lock(_Block[locks.Lock], LockState):
         Wait for the lock, and return whether it was acquired.
 
         @param timeout: seconds to wait for other holders, or 0; by default, no limit.
-        @raise RuntimeError: this object holds it already, or waits for it.
+        @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         results: list[bool] = []
         try:
             self._runner.run(self._acquire(timeout, results), self._patience)
         except BaseException:
-            if any(results):  # at the moment of an interrupt
+            if any(results):  # it succeeded just as the caller was interrupted
                 self.release()
             raise
         return results[0]
@@ -134,8 +139,8 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Release the lock.
 
-        @raise LeaseLost: it was lost meanwhile.
-        @raise RuntimeError: it was never acquired, or is released already.
+        @raise LeaseLost: the lock was lost while it was held.
+        @raise RuntimeError: the lock was never acquired, or is released already.
         """
         self._runner.end(self._inner.release())
 
@@ -143,14 +148,17 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Change the value of this contender's key, for example the leader's address.
 
-        @raise LeaseLost: it is not held any more.
-        @raise RuntimeError: it was never acquired.
+        @raise LeaseLost: the lock is not held any more.
+        @raise RuntimeError: the lock was never acquired.
         """
         self._runner.run(self._inner.proclaim(value))
 
 
 def _describe(wrapper: Any, method: Callable[..., Any]) -> None:
-    """Give `wrapper` what `help` shows of `method`, in the terms of blocking code."""
+    """
+    Copy the name, docstring and signature of the Twisted client's `method` to its
+    blocking `wrapper`, reworded so that `help` describes blocking code.
+    """
     update_wrapper(wrapper, method)
     signature = inspect.signature(method)
     result = signature.return_annotation.replace("AsyncIterator", "Iterator")
@@ -197,7 +205,10 @@ def _block(
 
 
 class _Get(Protocol):
-    """The type of `Client.get`: a `ParamSpec` keeps only one overload."""
+    """
+    The overloaded type of `Client.get`, spelled out because a `ParamSpec` would keep
+    only one overload.
+    """
 
     @overload
     def __call__(
@@ -235,7 +246,9 @@ class Client(Settings):
     _bound: _Session | None = None
 
     def _session(self) -> _Session:
-        """The Twisted client in this process, and what runs its coroutines."""
+        """
+        Return this process's Twisted client, and the `Runner` that runs its coroutines.
+        """
         thread = loop_thread()
         bound = self._bound
         if bound is None or bound[1] is not thread:
@@ -246,7 +259,10 @@ class Client(Settings):
         return bound
 
     def _use(self) -> _Session:
-        """As `_session`; a closed client warns here, in the thread of its caller."""
+        """
+        Return the Twisted client and its `Runner` for a call.  If the client was
+        closed, the warning is issued here, in the caller's thread.
+        """
         client, runner = self._session()
         client._calls.usage.use()
         return client, runner
@@ -260,7 +276,10 @@ class Client(Settings):
         self.close()
 
     def close(self) -> None:
-        """Close the connections and the watches.  A later call warns of that."""
+        """
+        Close the client's connections and watches.  Using the client afterwards reopens
+        it with a warning.
+        """
         with suppress(Exiting):  # and no call came before
             client, runner = self._session()
             runner.end(client.close())

@@ -33,31 +33,39 @@ CLEANUP_SECONDS: Final = 1.0
 
 
 class Exiting(RuntimeError):
-    """Python is exiting, and the thread has been stopped."""
+    """
+    Python is exiting, and the I/O thread of the blocking clients has been stopped.
+    """
 
     def __init__(self) -> None:
         super().__init__("Python is exiting: call the client earlier, or in atexit")
 
 
 class Runner(Protocol):
-    """Runs the coroutines of a Twisted client."""
+    """
+    The interface through which a blocking client runs the Twisted client's coroutines
+    and waits for their results.
+    """
 
     def run(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
         """
         Wait for `work`, and return or raise its result.
 
         @param seconds: the timeout; none by default.
-        @raise TimeoutError: it took longer, and was cancelled.
+        @raise TimeoutError: `work` took longer than `seconds`, and was cancelled.
         @raise Exiting: Python is exiting.
         """
 
     def end(self, work: Coroutine[Any, Any, object]) -> None:
-        """As `run`, for `work` that closes something.  It waits only where it can."""
+        """
+        Run `work`, which closes a client, watch or lease, and wait for it only if the
+        calling thread can wait.
+        """
 
 
 class LoopThread:
     """
-    An event loop in a daemon thread.
+    The asyncio event loop, in a daemon thread, that does the I/O of blocking clients.
 
     @ivar reactor: for the clients; used in this thread only.
     @ivar lock: held while a client is created for this thread.
@@ -126,7 +134,9 @@ def leave(work: Coroutine[Any, Any, object]) -> None:
 def begun(
     work: Coroutine[Any, Any, T], seconds: float | None, reactor: Any
 ) -> Deferred[T]:
-    """Begin `work`, with the timeout of `Runner.run`."""
+    """
+    Start `work`, and return a Deferred that fails with `TimeoutError` after `seconds`.
+    """
 
     def late(result: object, _: float) -> object:
         if isinstance(result, Failure) and result.check(CancelledError):
@@ -141,10 +151,10 @@ def begun(
 
 class _Process:
     """
-    The state of this process.
+    The I/O thread of this process's blocking clients, and those left over by forks.
 
-    @ivar inherited: the threads of its ancestors.  They are kept, because Python would
-        close their event loops.
+    @ivar inherited: the `LoopThread` objects of ancestor processes.  They stay
+        referenced, because Python would otherwise close their event loops.
     """
 
     def __init__(self) -> None:
@@ -153,7 +163,9 @@ class _Process:
         self.inherited: list[LoopThread] = []
 
     def forked(self) -> None:
-        """Called in a child process, which has only the thread that forked."""
+        """
+        Set the inherited I/O thread aside in a forked child, where it no longer runs.
+        """
         self.lock = threading.Lock()
         if self.thread is not None:
             self.thread.is_inherited = True
@@ -167,9 +179,9 @@ os.register_at_fork(after_in_child=_process.forked)
 
 def loop_thread() -> LoopThread:
     """
-    The thread of this process, which is started if necessary.
+    Return the I/O thread of this process's blocking clients, starting it if necessary.
 
-    @raise Exiting: it would be started while Python is exiting.
+    @raise Exiting: the thread would have to start while Python is exiting.
     """
     thread = _process.thread
     if thread is None:

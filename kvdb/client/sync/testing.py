@@ -9,8 +9,8 @@ It has no threads.  Its time is virtual, and advances while a call waits::
     cluster.members[1].stop()
     assert client.get("/k").value == b"v"
 
-Rule: one call is carried out at a time, so a call that waits for another thread (for a
-lock, or for a change) fails with `NeverFinished`.
+Rule: only one call runs at a time, so a call that waits for another thread (for a lock,
+or for a change) fails with `NeverFinished`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 class _Turns:
-    """Carries out one call after another."""
+    """A `Runner` that runs blocking clients' calls on a fake cluster, one at a time."""
 
     def __init__(self, cluster: ClockCluster) -> None:
         self._cluster = cluster
@@ -51,7 +51,7 @@ class _Turns:
 
 
 class _Client(Client):
-    """A client over connections in memory."""
+    """A blocking client that reaches a fake cluster over in-memory connections."""
 
     def __init__(self, client: twisted.Client, runner: Runner) -> None:
         self._idle = client
@@ -62,18 +62,25 @@ class _Client(Client):
 
 
 class FakeCluster(ClockCluster):
-    """A cluster with blocking clients."""
+    """
+    An in-memory cluster in virtual time, for tests of code that uses the blocking
+    client.
+    """
 
     def __init__(self, size: int = 3) -> None:
-        """@param size: the number of members."""
+        """
+        Create an in-memory cluster.
+
+        @param size: the number of members.
+        """
         super().__init__(size)
         self._turns = _Turns(self)
 
     def client(self, endpoints: Sequence[str] | None = None, **more: Any) -> Client:
         """
-        A client of this cluster.
+        Create a client that is connected to this in-memory cluster.
 
-        @param endpoints: URLs of members; by default, of all.
+        @param endpoints: URLs of members; by default, those of all members.
         @param more: further arguments of `Client`.
         """
         return _Client(self.twisted_client(endpoints, **more), self._turns)
