@@ -6,10 +6,10 @@ Rules:
 * a backup is verified before it gets its name, so every file with such a name can be
   restored.  One in the format of a later release is kept if its checksums are valid,
   because backups must not stop when the members are upgraded first;
-* which one is newest is what the backups say, not their names: clocks can be wrong, and
-  set back;
-* only older backups of the same cluster are deleted: nothing tells how those of another
-  one compare.
+* the newest backup is determined from the backups' contents, not their names, because
+  clocks can be wrong or set back;
+* only older backups of the same cluster are deleted: those of different clusters cannot
+  be ordered.
 """
 
 from __future__ import annotations
@@ -25,18 +25,19 @@ import click
 from kvdb.client.backups import EndCheck
 
 PART: Final = "kvdb.backup.part"
-"""The name of a backup that is not complete yet."""
+"""The file name of a backup while it is being written to a backup directory."""
 
 _NAME: Final = re.compile(r"kvdb-\d{8}T\d{6}Z\.backup")
 
 
 class Verified(NamedTuple):
     """
-    A backup that may be kept.
+    A backup that has passed verification and may be kept in the backup directory.
 
-    @ivar path: where it belongs: `kvdb-20261217T020000Z.backup`, or the name of the
-        next second for which there is none.
-    @ivar is_later: whether it has the format of a later release.
+    @ivar path: the backup's final path, named after its time, such as
+        `kvdb-20261217T020000Z.backup`.  If that name is taken, the next free second is
+        used.
+    @ivar is_later: whether the backup has the format of a later release.
     """
 
     path: Path
@@ -45,9 +46,10 @@ class Verified(NamedTuple):
 
 def verify(part: Path) -> Verified:
     """
-    Verify a backup; of one in the format of a later release, only the checksums.
+    Verify the backup file `part`, and choose its final name.  If the backup has the
+    format of a later release, only its checksums can be verified.
 
-    @raise click.ClickException: it cannot be restored.
+    @raise click.ClickException: the backup cannot be restored.
     """
     # Imported on demand, like the offline commands.
     from kvdb.offline import archive
@@ -106,14 +108,16 @@ def _name_of(taken: datetime) -> str:
 
 
 def _without_waiting(path: str, flags: int) -> int:
-    """Open a file; a FIFO too, which would otherwise wait for its other end."""
+    """
+    Open a file in non-blocking mode, so that a FIFO does not wait for its other end.
+    """
     return os.open(path, flags | os.O_NONBLOCK)
 
 
 def _place_of(path: Path) -> tuple[int, int]:
     """
-    The cluster of a backup, and the last log entry in it, which orders those of one
-    cluster; zeros if it is not a backup.
+    Return a backup's cluster id and the index of its last log entry, which orders the
+    backups of one cluster.  Both are zero if the file is not a backup.
     """
     from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
 
@@ -130,7 +134,7 @@ def delete_oldest(newest: Path, keep: int) -> list[Path]:
     Delete all but `keep` backups of a cluster, in the directory of the newest one.
 
     @return: the deleted files.
-    @raise click.ClickException: one cannot be read or deleted.
+    @raise click.ClickException: a backup cannot be read or deleted.
     """
     try:
         cluster, _ = _place_of(newest)

@@ -30,13 +30,13 @@ STEP: Final = 1.02
 """The ratio between the bounds of a histogram bucket: latencies are accurate to 2 %."""
 
 TELL_SECONDS: Final = 0.5
-"""The interval at which live figures are updated."""
+"""Seconds between two updates of the live figures that `bench` shows."""
 
 MAX_BENCH_BYTES: Final = 1 << 20
-"""The maximum size of a value, in bytes."""
+"""The maximum size of the values that `bench` writes, in bytes."""
 
 MAX_BENCH_KEYS: Final = 100_000
-"""The maximum number of keys."""
+"""The maximum number of different keys that `bench` writes."""
 
 
 @define(slots=True)
@@ -49,7 +49,7 @@ class RequestLatencies:
     _classes: dict[int, int] = field(factory=dict)
 
     def add(self, seconds: float) -> None:
-        """Record a successful request."""
+        """Record the latency of a successful request."""
         number = math.floor(math.log(max(seconds, 1e-6), STEP))
         self._classes[number] = self._classes.get(number, 0) + 1
         self.count += 1
@@ -69,8 +69,7 @@ class RequestLatencies:
 @define(slots=True, eq=False)
 class Written:
     """
-    Tracks the keys that were written or may have been written, to delete them and no
-    others.
+    Tracks the keys that `bench` has or may have written, so that it deletes no others.
     """
 
     _client: Client
@@ -79,7 +78,7 @@ class Written:
     _unknown: dict[str, bytes] = field(factory=dict)
 
     async def put(self, name: bytes) -> None:
-        """Write a key."""
+        """Write the key `name`, and remember it for deletion after the benchmark."""
         token = self._client.new_idempotency_key()
         self._unknown[token] = name
         try:
@@ -94,14 +93,14 @@ class Written:
 
     @property
     def keys(self) -> list[bytes]:
-        """The keys that exist or may exist."""
+        """The keys of the benchmark that exist or may exist in the cluster."""
         return list(self._there | dict.fromkeys(self._unknown.values()))
 
     async def remove(self, concurrency: int) -> None:
         """
-        Delete the keys.
+        Delete the keys that the benchmark has written.
 
-        @raise ClientError: it failed; the remaining `keys` may still exist.
+        @raise ClientError: a deletion failed; the remaining `keys` may still exist.
         """
         tokens: dict[bytes, list[str]] = {}
         for token, name in self._unknown.items():
@@ -111,8 +110,8 @@ class Written:
         async def line(first: int) -> None:
             for name in names[first::concurrency]:
                 for token in tokens.get(name, ()):
-                    # Settle the unknown outcome first: the write could still be carried
-                    # out after the deletion.
+                    # Settle the unknown outcome first: the write could still be applied
+                    # after the deletion.
                     await self._client.put(name, self._value, idempotency_key=token)
                     self._there[name] = None
                     del self._unknown[token]
@@ -276,7 +275,10 @@ async def _to_its_end(work: Coroutine[Any, Any, None]) -> None:
 
 
 async def _all(lines: Any) -> None:
-    """Wait for all, even if one fails, so that the outcome of each write is known."""
+    """
+    Run the coroutines `lines` concurrently, and wait for all of them even if one fails,
+    so that the outcome of each write is known.
+    """
     running = [Deferred.fromCoroutine(line) for line in lines]
     for _, result in await DeferredList(running, consumeErrors=True):
         if isinstance(result, Failure):
@@ -288,7 +290,7 @@ async def _all(lines: Any) -> None:
 
 
 class _Figures:
-    """Live figures, if standard error is a terminal."""
+    """Shows a running benchmark's live figures, if standard error is a terminal."""
 
     def __init__(
         self, session: Session, puts: RequestLatencies, gets: RequestLatencies
@@ -303,7 +305,7 @@ class _Figures:
         self._call.clock = self._clock
 
     def begin(self, kind: str) -> None:
-        """Begin a phase: `put` or `get`."""
+        """Start to show the figures of the benchmark's phase `kind`: `put` or `get`."""
         self._kind = kind
         self._before = self._told[kind].count
 

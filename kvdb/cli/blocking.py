@@ -1,7 +1,8 @@
 """
-Runs a job without a reactor, which takes longer to import than all the rest.
+Runs a command's job without a Twisted reactor, because importing the reactor takes
+longer than the rest of a short command.
 
-Rules: the job and the client are the same as with one, and so are requests, retries and
+The job and the client are the same as with a reactor, and so are requests, retries and
 errors.  Only the transport differs: it blocks, so no coroutine is ever suspended.
 """
 
@@ -21,7 +22,7 @@ T = TypeVar("T")
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that waits only by blocking."""
+    """Run a coroutine that waits only by blocking, and return its result."""
     try:
         work.send(None)
     except StopIteration as stop:
@@ -31,7 +32,9 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 def gather(works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-    """As `run`, for several at the same time."""
+    """
+    Run blocking coroutines concurrently, one thread each, and return their results.
+    """
     from concurrent.futures import ThreadPoolExecutor
 
     with ThreadPoolExecutor(len(works)) as threads:
@@ -39,13 +42,13 @@ def gather(works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 class Clock:
-    """Stands in for the reactor."""
+    """The clock that replaces the reactor in a client whose calls block."""
 
     seconds = staticmethod(time.monotonic)
 
 
 class _Slots:
-    """See `kvdb.client.exchange.Slots`."""
+    """The blocking transport's implementation of `kvdb.client.exchange.Slots`."""
 
     def __init__(self, count: int) -> None:
         self._free = threading.Semaphore(count)
@@ -87,13 +90,17 @@ class BlockingTransport:
 
 class NeedsReactor(Exception):
     """
-    A member has named another that uses TLS.  The jobs that follow such URLs only read,
-    and print at their end: they can be run again.
+    A job that runs without a reactor must contact a member over TLS, which needs one.
+    The jobs that follow URLs reported by members only read, and print at their end, so
+    they can safely be run again with a reactor.
     """
 
 
 class BlockingClient(CommandClient):
-    """A client for a `Clock`, without TLS, watches, kept leases and backups."""
+    """
+    A client whose calls block instead of using a reactor.  It does not support TLS,
+    watches, kept leases or backups.
+    """
 
     def _transport(
         self, headers: dict[str, str], tls: object, agent: object
@@ -101,5 +108,5 @@ class BlockingClient(CommandClient):
         return BlockingTransport(headers)
 
     def _value(self, value: bytes, revision: int) -> Any:
-        # See `kvdb.client.lazy_model`.
+        # Imported late to keep short commands fast; see `kvdb.client.lazy_model`.
         return SimpleNamespace(value=value, revision=revision)

@@ -4,8 +4,8 @@ HTTP/1.1 over blocking sockets, for commands that run without a reactor.
 `http.client` would add a quarter to such a command, as it imports `email` and `ssl`,
 and its timeout is for each read, not for a response.
 
-Rules: it fails with the words of `kvdb.client.transport`, and like it retries nothing
-and follows no redirect.  It knows no TLS.
+Rules: this module uses the error messages of `kvdb.client.transport`, and likewise
+retries nothing and follows no redirect.  It does not support TLS.
 """
 
 from __future__ import annotations
@@ -35,16 +35,19 @@ from kvdb.client.lookups import Lookups, TooManyLookups
 
 SOCKET_READ_BYTES: Final = 256 << 10
 
-MAX_LINE_BYTES: Final = 64 << 10
+MAX_LINE_BYTES: Final = 64 << 10  # the longest line in the head of a response
 MAX_RESPONSE_HEADERS: Final = 1000
-"""Bounds of the head of a response."""
+"""The maximum number of header fields in a response that `kvdbctl` accepts."""
 
 _LOOKUPS: Final = Lookups()
-"""Shared by all connections, because each retry makes a new connection."""
+"""
+The name lookups in flight.  All connections share them, because each retry creates a
+new connection.
+"""
 
 
 class Connection:
-    """A connection to an endpoint, made for the first request."""
+    """A blocking HTTP/1.1 connection to one endpoint, opened by the first request."""
 
     def __init__(self, endpoint: str) -> None:
         self._endpoint = endpoint
@@ -53,7 +56,7 @@ class Connection:
         self._deadline = self._used = 0.0
 
     def close(self) -> None:
-        """Close it; another request connects again."""
+        """Close the connection.  The next request opens a new one."""
         if self._socket is not None:
             self._socket.close()
         self._socket = None
@@ -65,7 +68,7 @@ class Connection:
         """
         Send a request, and read the whole response.
 
-        @raise NoResponse: there was none in time.
+        @raise NoResponse: no response arrived within `seconds`.
         """
         now = time.monotonic()
         self._deadline = now + seconds
@@ -96,7 +99,10 @@ class Connection:
         return left
 
     def _poll(self, seconds: float, more: int = 0) -> int:
-        """Wait until there is something to read, or for `more` events."""
+        """
+        Wait up to `seconds` until the socket is readable or has one of the poll events
+        `more`, and return the events that occurred.
+        """
         assert self._socket is not None, "it is connected"
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | more)
@@ -143,7 +149,11 @@ class Connection:
         return f"{request.method} {request.target} HTTP/1.1\r\n{lines}\r\n".encode()
 
     def _send(self, data: bytes) -> bool:
-        """Whether all was sent: a refusal can come before the end of the body."""
+        """
+        Send `data`, and return whether all of it was sent.  Sending stops early if the
+        server responds first, as it does when it refuses a request before the end of
+        the body.
+        """
         assert self._socket is not None, "it is connected"
         unsent = memoryview(data)
         while unsent:
@@ -192,7 +202,7 @@ class Connection:
             return bytes(body)
         if "content-length" in headers:
             return self._read(_bounded(_length(headers["content-length"], 10)))
-        # Its end could not be told from a lost connection.
+        # The body's end could not be distinguished from a lost connection.
         raise NoResponse(REASONS["PotentialDataLoss"], True)
 
     def _line(self) -> bytes:
@@ -219,7 +229,7 @@ class Connection:
 
 
 def _reason(error: OSError) -> str:
-    """Why no connection was made."""
+    """Describe why a connection attempt failed, in the words of the Twisted client."""
     name = "NoRouteError" if error.errno == errno.ENETUNREACH else type(error).__name__
     why = f"{error.errno}: {os.strerror(error.errno or 0)}"
     return REASONS.get(name, f"An error occurred while connecting: {why}.")

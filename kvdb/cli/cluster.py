@@ -20,7 +20,7 @@ from kvdb.client.errors import ClientError, Forbidden, NotFound, Refused
 from kvdb.client.model import Health, Member, Status
 
 MEMBER_POLL_SECONDS: Final = 0.5
-"""The interval at which `member promote` and `health --wait` look again."""
+"""Seconds between two polls of the cluster by `member promote` and `health --wait`."""
 
 ID: Final = Count(1, MAX_MEMBER_ID)
 
@@ -60,13 +60,20 @@ def _peer_url(context: click.Context, parameter: click.Parameter, url: str) -> s
 
 
 def _address(url: str) -> str:
-    """Host and port of a URL, with one name for this machine."""
+    """
+    Return a URL's host and port for comparisons, with loopback addresses as
+    `localhost`.
+    """
     host, _, port = url.lower().partition("://")[2].rstrip("/").rpartition(":")
     return f"{'localhost' if host in ('127.0.0.1', '[::1]') else host}:{port}"
 
 
 async def _refuse_client_url(session: Session, url: str) -> None:
-    """@raise Refused: clients are served at `url`."""
+    """
+    Check that a URL given as a peer URL is not a member's client URL.
+
+    @raise Refused: a member serves clients at `url`.
+    """
     owners = {
         _address(one): "a member in --endpoints" for one in session.client.endpoints
     }
@@ -175,7 +182,7 @@ async def promote(session: Session, node: int, wait: float) -> int:
 
 
 def _awaited(learner: Member) -> str:
-    """What keeps a learner from being a voter."""
+    """Describe what a learner still needs before it can become a voter."""
     if learner.connected is False:
         return (
             f"waiting for member {learner.id} to answer at {learner.url}: start it with"
@@ -222,7 +229,7 @@ class _Lag:
         self._bar.stop()
 
     def tell(self, lag: int | None) -> None:
-        """Show the current lag."""
+        """Show by how many entries the learner is now behind the leader."""
         if lag is None:
             return
         self._most = max(self._most, lag)

@@ -1,12 +1,10 @@
 """
-The client of a command, for which a person waits.
+The client that `kvdbctl` commands use, with timeouts for a person who is waiting.
 
-Rules:
-
-* a silent member gets at most half of the timeout if there is another one;
-* a timeout that was given holds also for what may otherwise take longer;
-* without one, a command fails at once if all endpoints refuse its first connections.
-  Once one did not, the command outlasts restarts.
+A silent member gets at most half of the timeout if there is another endpoint.  An
+explicit timeout also limits calls that may otherwise take longer.  Without an explicit
+timeout, a command fails at once if all endpoints refuse its first connections.  Once
+any endpoint has not refused, the command keeps retrying, and so outlasts restarts.
 """
 
 from __future__ import annotations
@@ -22,10 +20,10 @@ from kvdb.client.errors import Unavailable
 from kvdb.client.exchange import REASONS, HTTPRequest, HTTPResponse
 
 COMMAND_SECONDS: Final = 5.0
-"""The timeout if none is given."""
+"""The timeout of a command's calls, in seconds, if `--timeout` is not given."""
 
 LEAST_SECONDS: Final = 0.1
-"""What a further request gets if the timeout is used up."""
+"""The timeout in seconds of a further request after a command's time is used up."""
 
 START_A_MEMBER: Final = (
     'No member runs there: start one with "kvdb", or set --endpoints to HOST:PORT of'
@@ -36,8 +34,11 @@ START_A_MEMBER: Final = (
 @dataclass(eq=False, repr=False)
 class _CommandCalls(Calls):
     """
-    @ivar is_hasty: whether the next call ends when all endpoints have refused it.
-    @ivar until: when requests to single members have to be over.
+    The retry policy of a `kvdbctl` command, which gives up sooner than the library's.
+
+    @ivar is_hasty: whether the next call fails as soon as all endpoints have refused
+        its connections.
+    @ivar until: the deadline for requests to single members.
     """
 
     is_hasty: bool = field(default=False, init=False)
@@ -74,12 +75,19 @@ class _CommandCalls(Calls):
 
 
 class CommandClient(Client):
-    """A `Client` with the rules above."""
+    """
+    The `Client` of a `kvdbctl` command.  It leaves a silent member sooner, and without
+    an explicit timeout it fails at once if all endpoints refuse its first connections.
+    """
 
     _calls: _CommandCalls
 
     def __init__(self, *given: Any, timeout: float | None = None, **more: Any) -> None:
-        """@param timeout: None if none was given."""
+        """
+        Create the client of a command.
+
+        @param timeout: the value of `--timeout`, in seconds; None if it was not given.
+        """
         more["timeout"] = COMMAND_SECONDS if timeout is None else timeout
         super().__init__(*given, **more)
         self._timeout = timeout
@@ -91,7 +99,10 @@ class CommandClient(Client):
             calls.attempt_timeout = min(calls.attempt_timeout, calls.timeout / 2)
 
     async def members(self, *, of_leader: bool = False) -> Sequence[model.Member]:
-        """As in `Client`; what each is asked afterwards shares the timeout."""
+        """
+        Return the members of the cluster.  Later requests to single members share this
+        call's deadline.
+        """
         self._calls.until = self._reactor.seconds() + self._calls.timeout
         return await super().members(of_leader=of_leader)
 

@@ -1,5 +1,5 @@
 """
-The tree of commands.
+The tree of `kvdbctl`'s commands.
 
 Rule: the module of a command is imported when that command is used.  Lists of commands,
 in the help and in completions, are made from the tables here.
@@ -75,7 +75,10 @@ COMMANDS: Final = {
         " happen.",
     ),
 }
-"""Where each is in this package, and the first sentence of its help."""
+"""
+Maps each command's name to its location in this package (`module:attribute`) and the
+first sentence of its help.
+"""
 
 SNAPSHOT_COMMANDS: Final = {
     "restore": (
@@ -99,7 +102,7 @@ SECTIONS: Final = {
     "Files": "snapshot fsck dump recover readdress check user",
     "Other commands": "shell completion version",
 }
-"""The commands, as the help lists them."""
+"""The names of the commands under each heading of `kvdbctl --help`."""
 
 EXAMPLES: Final = (
     "put /greeting hello",
@@ -114,9 +117,10 @@ EXAMPLES: Final = (
 
 class LazyGroup(Group):
     """
-    A group with commands that are imported on demand.
+    A Click group whose commands are imported when they are used.
 
-    @param later: see `COMMANDS`.
+    @param later: maps each command's name to its location and summary, as `COMMANDS`
+        does.
     """
 
     def __init__(
@@ -138,7 +142,7 @@ class LazyGroup(Group):
 
 
 class _Tree(LazyGroup):
-    """The outermost group, whose help has sections and examples."""
+    """The top-level Click group of `kvdbctl`, whose help has sections and examples."""
 
     def format_commands(
         self, ctx: click.Context, formatter: click.HelpFormatter

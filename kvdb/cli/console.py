@@ -30,14 +30,14 @@ NOT_WRITTEN: Final = 9
 INTERRUPTED: Final = 130
 PIPE_CLOSED: Final = 141
 TERMINATED: Final = 143
-"""Exit statuses; see docs/using/kvdbctl.md."""
+"""The exit status after SIGTERM. docs/using/kvdbctl.md lists all exit statuses."""
 
 
 def note(errors: TextIO, text: str, as_json: bool = False, **more: object) -> None:
     """
-    Write a line to standard error; errors are ignored.
+    Write a message as one line to the stream `errors`, ignoring failures to write.
 
-    @param more: see `note_json`.
+    @param more: further fields of the JSON object that is written with `as_json`.
     """
     line = note_json(text, **more) if as_json else f"{NAME}: {printable(text)}"
     try:
@@ -49,7 +49,7 @@ def note(errors: TextIO, text: str, as_json: bool = False, **more: object) -> No
 
 def note_json(text: str, **more: object) -> str:
     """
-    What `--json` makes of a message that is not an error.
+    Format a message that is not an error as the JSON object that `--json` prints.
 
     @param more: further fields.
     """
@@ -58,7 +58,7 @@ def note_json(text: str, **more: object) -> str:
 
 def error_json(text: str, status: int, **more: str) -> str:
     """
-    What `--json` makes of an error.
+    Format an error as the JSON object that `--json` prints.
 
     @param status: the exit status.
     @param more: further fields; empty ones are left out.
@@ -69,8 +69,9 @@ def error_json(text: str, status: int, **more: str) -> str:
 
 def escaped(data: bytes) -> str:
     """
-    Text on one line without control characters.  These, backslashes and bytes that are
-    not UTF-8 are escaped as a backslash, `x` and two hexadecimal digits for each byte.
+    Return `data` as one line of text.  Control characters, backslashes and bytes that
+    are not UTF-8 are escaped as a backslash, `x` and two hexadecimal digits for each
+    byte.
     """
     text = data.decode("utf-8", "surrogateescape")
     return "".join(
@@ -79,7 +80,7 @@ def escaped(data: bytes) -> str:
 
 
 def printable(text: str, escape: Callable[[str], str] | None = None) -> str:
-    """Text with escapes for all characters that are not printable."""
+    """Return `text` with every character that is not printable escaped."""
     if text.isprintable():
         return text
     escape = escape or _escape
@@ -138,7 +139,7 @@ def table(
 
 
 def size_text(count: int | None) -> str | None:
-    """A size in bytes, with a unit."""
+    """Format a number of bytes with a binary unit such as MiB.  None stays None."""
     if count is None:
         return None
     amount, unit = float(count), "B"
@@ -150,7 +151,7 @@ def size_text(count: int | None) -> str | None:
 
 
 def utc(time_ms: int) -> str:
-    """A time in ISO 8601."""
+    """Format a time in milliseconds since 1970 as UTC in ISO 8601."""
     try:
         return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat("T", "seconds")
     except (OSError, OverflowError, ValueError):

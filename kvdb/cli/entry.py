@@ -12,7 +12,10 @@ import signal
 from typing import Final, NoReturn
 
 CLI_COLLECT_AFTER: Final = 50_000
-"""New objects between two searches for garbage: more than a short command makes."""
+"""
+The garbage collector's threshold in `kvdbctl`: more objects than a short command
+allocates, so that such a command spends no time on collections.
+"""
 
 
 def main() -> NoReturn:

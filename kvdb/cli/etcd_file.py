@@ -23,12 +23,12 @@ from kvdb.bolt.records import KEYS, META_BUCKET, REVISION, KeyValue, decode_key_
 from kvdb.cli.etcd_source import SourceKey, SourcePage
 from kvdb.client.errors import Refused
 
-FILE_PAGE_KEYS: Final = 500
+FILE_PAGE_KEYS: Final = 500  # the maximum number of keys in a page
 FILE_PAGE_BYTES: Final = 1 << 20
-"""A page ends with the key that reaches one of them."""
+"""A page of keys from an etcd file ends with the key that reaches this many bytes."""
 
 SECTOR_BYTES: Final = 512
-"""Files without a checksum are a multiple of it."""
+"""The size of an etcd file without a trailing checksum is a multiple of this."""
 
 _OTHER_FILES: Final = {
     b"\x1f\x8b": "compressed: unpack it with gunzip",
@@ -38,15 +38,18 @@ _OTHER_FILES: Final = {
     b"\xff\xfe": "text in UTF-16, as > of PowerShell writes it",
     b'{"': "JSON, not a snapshot",
 }
-"""What a file is that begins so; those of etcd begin with zeros."""
+"""
+Maps the first bytes of files that may be mistaken for an etcd file to a description for
+the error message. etcd's own files begin with zeros.
+"""
 
 
 @define(slots=True, eq=False)
 class EtcdFile:
     """
-    A file to read from.
+    An etcd snapshot or database file from which `import` reads keys.
 
-    @ivar name: for messages.
+    @ivar name: the file's name, for messages.
     """
 
     name: str
@@ -111,10 +114,10 @@ def _revision(stored: bytes) -> int:
 
 def _check_digest(file: BinaryIO) -> None:
     """
-    Check the SHA-256 at the end of a saved file; etcd too tells by the length whether
-    there is one.
+    Check the SHA-256 at the end of a saved etcd snapshot.  As in etcd, the file's
+    length shows whether it has one.
 
-    @raise BadBoltFile: it is that of another content.
+    @raise BadBoltFile: the checksum does not match the content.
     """
     left = file.seek(0, SEEK_END)
     digest = sha256()

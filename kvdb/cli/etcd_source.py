@@ -42,31 +42,34 @@ from kvdb.json_fields import parse_json
 from kvdb.key_range import with_prefix
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")
-"""Where etcd has its JSON gateway: since 3.4, in 3.3, and in 3.2 and before."""
+"""The paths of etcd's JSON gateway: since 3.4, in 3.3, and in 3.2 and before."""
 
 FIRST_PAGE_KEYS: Final = 100
 MAX_PAGE_KEYS: Final = 1000
 
 ETCD_PAGE_BYTES: Final = 1 << 20
-"""Bytes of a response beyond which the next pages have fewer keys."""
+"""If a response from etcd exceeds this many bytes, later pages ask for fewer keys."""
 
-ATTEMPTS: Final = 5
+ATTEMPTS: Final = 5  # how often a request is sent if etcd does not respond
 ETCD_PAUSE_SECONDS: Final = 1.0
-"""Requests without a response are sent so often, with pauses of this length."""
+"""Seconds to pause before repeating a request to which etcd did not respond."""
 
 RESPONSE_SECONDS: Final = 30.0
 
-_RESOURCE_EXHAUSTED: Final = 8
+_RESOURCE_EXHAUSTED: Final = 8  # gRPC status: a response too long for the gateway
 _OUT_OF_RANGE: Final = 11
-"""Codes of gRPC: the response is too long for the gateway; the revision was compacted,
-if it is not in the future."""
+"""The gRPC status code with which etcd refuses a compacted or future revision."""
 
 _RETRIED: Final = (429, 502, 503, 504)
 
 
 @frozen(slots=True)
 class SourceKey:
-    """@ivar has_lease: whether the key is deleted when a lease ends."""
+    """
+    A key and its value, read from the etcd server or file that is being imported.
+
+    @ivar has_lease: whether the key is deleted when a lease ends.
+    """
 
     key: bytes
     value: bytes
@@ -75,7 +78,11 @@ class SourceKey:
 
 @frozen(slots=True)
 class SourcePage:
-    """@ivar left: the number of keys from the first one of this page on."""
+    """
+    A page of keys, read from the etcd server or file that is being imported.
+
+    @ivar left: the number of keys in this page and all later ones.
+    """
 
     revision: int
     left: int
@@ -83,20 +90,22 @@ class SourcePage:
 
 
 class KeySource(Protocol):
-    """Where keys are read from."""
+    """The interface of an etcd server or file from which `import` reads keys."""
 
     def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
         """The keys that begin with `prefix`, all as of one revision."""
 
 
 class _PageTooLong(Exception):
-    """A response exceeds a limit of the server or of this client."""
+    """
+    A page of keys from etcd exceeds a size limit of that server or of this client.
+    """
 
 
 @define(slots=True, eq=False)
 class EtcdSource:
     """
-    A server to read from.
+    An etcd server from which `import` reads keys.
 
     @ivar endpoint: its URL.
     @ivar user, password: exchanged for a token; None if it requires none.
@@ -116,8 +125,8 @@ class EtcdSource:
         """
         The keys that begin with `prefix`, in order.
 
-        @raise Unavailable: it does not respond.
-        @raise Refused: it refuses the request; the text is its own.
+        @raise Unavailable: the server does not respond.
+        @raise Refused: the server refuses the request; the message is the server's.
         @raise Compacted: the revision of the first page was compacted meanwhile.
         """
         keys = with_prefix(prefix)
@@ -157,11 +166,14 @@ class EtcdSource:
     async def _call(
         self, path: str, request: dict[str, Any]
     ) -> tuple[int, dict[str, Any]]:
-        """The size of a response in bytes, and its content."""
+        """
+        Call etcd's gateway, signing in if necessary, and return the size of the
+        response in bytes and its JSON content.
+        """
         if self.user is not None and self._token is None:
             await self._sign_in()
         response = await self._post(path, request)
-        if response.status == 401 and self._token:  # it has expired
+        if response.status == 401 and self._token:  # the token has expired
             await self._sign_in()
             response = await self._post(path, request)
         return len(response.body), self._content(response)
@@ -178,7 +190,7 @@ class EtcdSource:
         self._token = token
 
     async def _post(self, path: str, request: dict[str, Any]) -> HTTPResponse:
-        """Send a request, to the first address where the server has its gateway."""
+        """Post a request to etcd, trying each path at which its JSON gateway may be."""
         body = json.dumps(request).encode()
         headers = {"Content-Type": "application/json"}
         if self._token and path != "auth/authenticate":
@@ -218,9 +230,9 @@ class EtcdSource:
 
     def _content(self, response: HTTPResponse) -> dict[str, Any]:
         """
-        The content of a response.
+        Return the JSON content of a response from etcd.
 
-        @raise _PageTooLong, ClientError: it is an error.
+        @raise _PageTooLong, ClientError: the response reports an error.
         """
         if response.status != 200:
             code, why = _error_in(response)
@@ -247,8 +259,10 @@ class EtcdSource:
 
 def _page_of(response: dict[str, Any], revision: int) -> SourcePage:
     """
-    @param revision: of the first page; 0 if this is the first one.
-    @raise AttributeError, KeyError, TypeError, ValueError: it is not a page.
+    Decode a page of keys from etcd's response to a range request.
+
+    @param revision: the revision of the first page; 0 if this is the first page.
+    @raise AttributeError, KeyError, TypeError, ValueError: the response is not a page.
     """
     entries = [
         SourceKey(
@@ -263,7 +277,7 @@ def _page_of(response: dict[str, Any], revision: int) -> SourcePage:
 
 
 def _error_in(response: HTTPResponse) -> tuple[int, str]:
-    """The code and the text of an error."""
+    """Return the gRPC status code and the message in an error response from etcd."""
     try:
         content = parse_json(response.body)
     except (ValueError, RecursionError):

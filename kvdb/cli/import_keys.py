@@ -37,32 +37,39 @@ from kvdb.client.transport import HTTPTransport
 from kvdb.store.commands import REVISION_STEP
 
 MAX_WRITE_KEYS: Final = 100
-"""Keys in one transaction; members accept 128."""
+"""
+The maximum number of keys that `import` writes per transaction.  Members accept 128.
+"""
 
 MAX_WRITE_BYTES: Final = 64 << 10
-"""Bytes of keys and values in one transaction, or a single longer one."""
+"""
+The maximum bytes of keys and values that `import` writes per transaction.  A larger
+record is written alone.
+"""
 
 MAX_LISTED_KEYS: Final = 1000
-"""Keys that were left out, and are named; further ones are counted."""
+"""
+How many refused keys `import` names in its summary.  Further ones are only counted.
+"""
 
 IMPORT_PROGRESS_SECONDS: Final = 5.0
-"""Seconds between two lines about the progress."""
+"""Seconds between two progress lines of `import`."""
 
 
 _SERVER: Final = re.compile(r"://|:[0-9]+$")
-"""What a URL has, or `HOST:PORT`; everything else is the name of a file."""
+"""Matches an import source that is a URL or `HOST:PORT`.  Any other is a file name."""
 
 
 @define(slots=True, kw_only=True)
 class Summary:
     """
-    What was done.
+    The counts and problems of one run of `import`.
 
-    @ivar revision: of the source.
+    @ivar revision: the revision at which the source was read.
     @ivar leased: keys that were not copied, as they have a lease.
     @ivar left_out: keys that the cluster refused.
-    @ivar reasons: the first of these, each with the reason.
-    @ivar hint: what to do about the last one.
+    @ivar reasons: the first refused keys, each with the reason.
+    @ivar hint: what to do about the last refusal.
     """
 
     revision: int = 0
@@ -75,7 +82,7 @@ class Summary:
 
     @property
     def read(self) -> int:
-        """The number of keys read."""
+        """The number of keys that were read from the source of the import."""
         return self.written + self.unchanged + self.leased + self.left_out
 
 
@@ -168,7 +175,11 @@ def import_keys(
 
 
 def _open(path: str) -> BinaryIO:
-    """@raise click.UsageError: it cannot be read, or is a backup of kvdb."""
+    """
+    Open the etcd file that is to be imported.
+
+    @raise click.UsageError: the file cannot be read, or is a backup of kvdb.
+    """
     from kvdb.store.backup import (
         BACKUP_MAGIC,  # here, so that other commands start quickly
     )
@@ -199,10 +210,11 @@ async def copy_keys(
     advance: bool = False,
 ) -> Summary:
     """
-    Copy all keys that begin with `prefix`, which becomes `of_copy`.
+    Copy all keys that begin with `prefix` from `source` into the cluster, replacing
+    that prefix by `of_copy`.
 
-    @param leased: copy those with a lease too, without it.
-    @param advance: first advance the revision beyond that of the source.
+    @param leased: also copy keys that have a lease, without the lease.
+    @param advance: first advance the cluster's revision beyond the source's.
     """
     done = Summary()
     total = 0
@@ -242,7 +254,7 @@ async def _advance(session: Session, of_source: int) -> None:
 
 
 def _batches(entries: Sequence[SourceKey]) -> Iterator[Sequence[SourceKey]]:
-    """Parts that one transaction can have."""
+    """Split `entries` into batches that each fit in one transaction."""
     batch: list[SourceKey] = []
     size = 0
     for entry in entries:
@@ -259,7 +271,9 @@ def _batches(entries: Sequence[SourceKey]) -> Iterator[Sequence[SourceKey]]:
 async def _different(
     session: Session, batch: Sequence[SourceKey]
 ) -> Sequence[SourceKey]:
-    """Those that do not have the same value in the cluster."""
+    """
+    Return the keys in `batch` that the cluster lacks, or holds with another value.
+    """
     try:
         found = await session.client.txn([], [txn.Get(one.key) for one in batch])
     except BadRequest:  # a key is too long; `_write` finds out which
@@ -272,7 +286,9 @@ async def _different(
 
 
 async def _write(session: Session, entries: Sequence[SourceKey], done: Summary) -> None:
-    """Write those that the cluster accepts, and count all in `done`."""
+    """
+    Write the `entries` that the cluster accepts, and count every outcome in `done`.
+    """
     if len(entries) > 1:
         try:
             await session.client.txn([], [txn.Put(e.key, e.value) for e in entries])
@@ -293,7 +309,9 @@ async def _write(session: Session, entries: Sequence[SourceKey], done: Summary) 
 
 
 def tell(session: Session, done: Summary) -> int:
-    """Print a summary and what was left out, and return the exit status."""
+    """
+    Print the summary of an import and the refused keys, and return the exit status.
+    """
     _tell_counts(session, done)
     if not done.left_out:
         return DONE

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvdb.client.watch import Watch
 
 WATCH_CHECK_SECONDS: Final = 1.0
-"""The interval at which `watch` looks whether it is connected."""
+"""Seconds between two checks by `kvdbctl watch` of whether it is still connected."""
 
 
 @click.command("get", cls=Command)
@@ -263,7 +263,10 @@ def watch(
 async def _announced(
     session: Session, watching: Watch, key: bytes, exact: bool
 ) -> AsyncIterator[None]:
-    """Say where a watch begins, and when it loses and finds its cluster."""
+    """
+    Report on standard error where a watch starts, and when it disconnects or
+    reconnects.
+    """
     call: Any = None
     what = escaped(key)
     if not exact:
@@ -292,7 +295,10 @@ async def _announced(
 async def _explained(
     session: Session, key: bytes, if_absent: bool = False
 ) -> AsyncIterator[None]:
-    """Name the key in errors about it.  With --json, programs compare their text."""
+    """
+    Add the key's name to `Conflict` and `NotFound` errors raised in the block.  With
+    --json the messages stay unchanged, because programs compare them.
+    """
     try:
         yield
     except (Conflict, NotFound) as error:
@@ -360,7 +366,7 @@ def _print_entry(session: Session, entry: model.KeyValue, end: bytes = b"\n") ->
 
 
 def entry_line(session: Session, entry: model.KeyValue) -> bytes:
-    """A key, with its value after a tab if there is one."""
+    """Format a record as a line: its key, then a tab and the value if it has one."""
     line = session.shown(entry.key)
     if entry.value is not None:
         line += b"\t" + session.shown(entry.value)
@@ -368,7 +374,7 @@ def entry_line(session: Session, entry: model.KeyValue) -> bytes:
 
 
 def entry_json(entry: model.KeyValue) -> dict[str, Any]:
-    """A key with its record, as in the HTTP API."""
+    """Format a record as the JSON object that the HTTP API uses."""
     fields: dict[str, Any] = text_field("key", entry.key)
     if entry.value is not None:
         fields |= text_field("value", entry.value)

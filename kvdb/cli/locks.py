@@ -1,7 +1,8 @@
 """
 `lock`, `elect`: run a command while a lock is held; lead an election.
 
-Rule: a command is killed before its lease can expire, so it is told to stop earlier.
+Rule: a command is killed before its lease can expire, so it gets SIGTERM some time
+before that.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ if TYPE_CHECKING:
     from kvdb.client.locks import Lock
 
 NOTICE_SHARE: Final = 0.2
-"""The part of its time that a lease has left when the command gets SIGTERM."""
+"""
+The fraction of its time to live that a lock's lease has left when the command under the
+lock gets SIGTERM.
+"""
 
 TAKEN_SECONDS: Final = 0.2
 """Seconds from SIGTERM to SIGKILL if the lock was taken away."""
@@ -109,7 +113,7 @@ async def _supervise(session: Session, held: Lock, process: Process) -> int:
         stop(TAKEN_SECONDS)
 
     async def at_deletion() -> None:
-        with suppress(ClientError):  # the renewals still tell of a loss
+        with suppress(ClientError):  # renewals still detect a lost lease
             async with session.client.watch(key=held.key, keys_only=True) as events:
                 with suppress(NotFound):
                     await session.client.get(held.key)

@@ -1,5 +1,5 @@
 """
-Runs a command, and returns its exit status.
+Runs one `kvdbctl` command, and returns its exit status.
 
 Rules: for cluster commands, only this module uses the streams, signals and reactor of
 the process; `shell` starts it again for each line.  An error is one line on standard
@@ -94,14 +94,17 @@ class StandardStreams(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """A job, and its common options."""
+    """A parsed command line: the job to run, and the common options that were given."""
 
     job: Job
     kept: dict[str, Any]
 
 
 def read(arguments: Sequence[str], streams: StandardStreams) -> Asked | int:
-    """Parse the arguments, and run the command: its job, or its exit status if done."""
+    """
+    Parse the arguments and invoke the Click command.  Return the job that remains to be
+    run, or the exit status if the command has already finished.
+    """
     kept = Invocation(lambda: main(in_shell=True))
     output = sys.stdout
 
@@ -152,7 +155,9 @@ async def perform(
     make: MakeClient,
     start: StartProcess | None = None,
 ) -> int:
-    """Run the job, and return its exit status."""
+    """
+    Create the client, run a parsed command's job with it, and return the exit status.
+    """
     as_json = is_json(asked.kept)
     try:
         client = make(asked.kept, reactor)
@@ -218,7 +223,7 @@ def line_of(error: errors.ClientError) -> str:
 
 
 def hint_of(error: errors.ClientError) -> str | None:
-    """What to do."""
+    """Return the advice to print with `error`, in terms of `kvdbctl`'s options."""
     return _HINTS.get(type(error), error.hint)
 
 
@@ -227,7 +232,10 @@ _HINTS: Final[dict[type[errors.ClientError], str]] = {
     " host name from the certificate in --endpoints.",
     errors.Unauthorized: "Set --user and KVDB_PASSWORD, or KVDB_TOKEN.",
 }
-"""Hints with the options of the command, instead of those of the library and server."""
+"""
+Advice by error class that names `kvdbctl`'s options, and replaces the hint of the
+library or server.
+"""
 
 
 def main(in_shell: bool = False) -> NoReturn:

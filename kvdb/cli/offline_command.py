@@ -68,17 +68,24 @@ BAD: Final = (
     WalFormatError,
     StoreFormatError,
 )
-"""Errors in the contents of files; their messages say what to do."""
+"""
+The exceptions that mean that a file's content is invalid.  Their messages say what to
+do.
+"""
 
 OUT_OF_REACH: Final = (DirectoryInUse, DiskFull, OSError, SyncFailed, UnusableDirectory)
-"""Files cannot be read or written; nothing was done."""
+"""
+The exceptions that mean that an offline command could not read or write its files.
+"""
 
 Work = Callable[..., int | None]
 
 
 def offline_command(work: Work) -> Work:
-    """A decorator that prints errors as one line, and lets SIGTERM clean up as Ctrl-C
-    does."""
+    """
+    Decorate an offline command so that its errors are printed as one line, and SIGTERM
+    cleans up as Ctrl-C does.
+    """
 
     @functools.wraps(work)
     def told(*args: Any, **more: Any) -> int | None:
@@ -107,7 +114,10 @@ def _fail(status: int, text: str) -> int:
 
 @contextmanager
 def _in_order() -> Iterator[None]:
-    """Let the work remove unfinished files on SIGTERM; a second one kills it."""
+    """
+    Turn SIGTERM into `SystemExit` during the block, so that unfinished files are
+    removed.  A second SIGTERM kills the process.
+    """
 
     def end(number: int, frame: object) -> NoReturn:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -180,9 +190,10 @@ def is_json(given: bool) -> bool:
 
 def warn_owner(directory: str, owner: tuple[int, int] | None) -> None:
     """
-    Warn if the node's user probably cannot open a new directory.
+    Warn if the user who runs the member probably cannot open a new data directory.
 
-    @param owner: from `other_owner`.
+    @param owner: the user and group ids that `other_owner` returned; None for no
+        warning.
     """
     if owner is None:
         return
@@ -196,7 +207,7 @@ def warn_owner(directory: str, owner: tuple[int, int] | None) -> None:
 
 def warn_unlocked(was_locked: bool, without_accounts: bool) -> None:
     """
-    Warn if users and roles were left out, or had to be disabled.
+    Warn if the restored cluster's users and roles were left out, or had to be disabled.
 
     @param was_locked: see `kvdb.offline.restore.Restored`.
     """

@@ -27,7 +27,9 @@ DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
 
 
 class Count(click.IntRange):
-    """An integer, with bounds that are shown in words."""
+    """
+    A Click parameter type for an integer in a range, which errors describe in words.
+    """
 
     name = "whole number"
 
@@ -44,7 +46,7 @@ class Count(click.IntRange):
 
 
 class Amount(click.FloatRange):
-    """As `Count`, for floats."""
+    """A Click parameter type for a float in a range, which errors describe in words."""
 
     name = "number"
 
@@ -80,7 +82,10 @@ def _bounds(kind: Count | Amount) -> str:
 
 
 class FileName(click.types.StringParamType):
-    """The name of a file or directory, in which `~` is expanded; it is not checked."""
+    """
+    A Click parameter type for a path.  It expands `~`, and does not check that the path
+    exists.
+    """
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
@@ -131,11 +136,17 @@ _OPTIONS: Final[list[tuple[str, str | None, str, Any]]] = [
 
 
 _MARK: Final = "common_"
-"""A prefix for the parameter names, which would collide with those of commands."""
+"""
+The prefix of the common options' parameter names, which keeps them from colliding with
+a command's own parameters.
+"""
 
 
 def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """Store an option; the one nearest to the command takes precedence."""
+    """
+    Store a common option's value in Click's context.  If the option is given more than
+    once, the occurrence nearest to the command takes precedence.
+    """
     kept = context.ensure_object(dict)
     if value is not None and value is not False:
         assert parameter.name is not None, "all options have a name"
@@ -176,7 +187,7 @@ def _common(outermost: bool) -> list[click.Parameter]:
 
 
 class Command(click.Command):
-    """A command with the common options."""
+    """A Click command that also accepts the common options, such as `--endpoints`."""
 
     def __init__(self, *args: Any, **more: Any) -> None:
         super().__init__(*args, **more)
@@ -184,7 +195,7 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """A group of commands with the common options."""
+    """A Click group that also accepts the common options, such as `--endpoints`."""
 
     command_class = Command
 
@@ -193,14 +204,14 @@ class Group(click.Group):
         self.params += _common(outermost)
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
-        """The command of that name or alias."""
+        """Return the command that has `name` as its name or alias, or None."""
         if name == "rm" and "remove" in self.commands:
             name = "remove"
         found = super().get_command(context, name)
         return found or super().get_command(context, ALIASES.get(name, name))
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """`help WORDS` stands for `WORDS --help`."""
+        """Parse a group's arguments, treating `help WORDS` as `WORDS --help`."""
         if "help" in args and not ctx.resilient_parsing:
             _, rest, _ = self.make_parser(ctx).parse_args(list(args))
             if rest[:1] == ["help"]:
@@ -231,7 +242,7 @@ def make_client(
     kept: dict[str, Any], reactor: Any, environment: Callable[[str], str | None]
 ) -> Client:
     """
-    Make a client from the common options.
+    Create a client from the common options.
 
     @raise click.UsageError: an option is invalid.
     """
@@ -322,7 +333,7 @@ def key_argument(text: str, or_all: bool = False) -> bytes:
 def lease_argument(
     context: click.Context, parameter: click.Parameter, value: str | None
 ) -> str | None:
-    """The id of a lease on the command line, as a callback of Click."""
+    """Validate a lease id on the command line, as the callback of a Click parameter."""
     if value is None:
         return None
     try:

@@ -1,15 +1,15 @@
 """
-Processes that a command starts.
+Child processes that a command such as `lock` starts.
 
-Rules:
+Each child leads a process group.  Signals go to that group and to the groups that its
+descendants create.  While a child runs, the signals that `kvdbctl` gets are passed on
+to it (`kvdb.cli.reactor_run`).
 
-* each leads a process group, which gets all signals, as do the groups that its
-  descendants make: those that this process gets are passed on while one runs
-  (`kvdb.cli.reactor_run`);
-* one that is told to stop, or that a signal ends, has ended only when its group is
-  empty or killed.  If this process dies, a guard kills the group;
-* it inherits the standard streams, and gets the terminal when it first needs it;
-* Ctrl-Z suspends neither it nor this process, which has a lock to renew.
+A child that is asked to stop, or that a signal ends, counts as ended only when its
+group is empty or killed.  If `kvdbctl` dies, a guard process kills the group.
+
+A child inherits the standard streams, and gets the terminal when it first needs it.
+Ctrl-Z suspends neither the child nor `kvdbctl`, which has a lock to renew.
 """
 
 from __future__ import annotations
@@ -27,19 +27,28 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 
 SIGNALLED: Final = 128
-"""Added to the number of the signal that ended a process, as shells do."""
+"""
+A process that a signal ended gets this plus the signal's number as its exit status, as
+in shells.
+"""
 
 STOP_SECONDS: Final = 10.0
-"""Seconds from a signal that is passed on to SIGKILL."""
+"""Seconds that a child process has to exit after a forwarded signal, before SIGKILL."""
 
 PROCESS_POLL_SECONDS: Final = 0.05
-"""The interval at which a process is looked at: nothing tells when a group is empty."""
+"""
+Seconds between two polls of a child process.  Polling is needed because no event
+reports that a process group is empty.
+"""
 
 TERMINAL_POLL_SECONDS: Final = 0.5
-"""The interval at which its descendants are looked at, on a terminal."""
+"""Seconds between two polls of a child's descendants, when running on a terminal."""
 
 _GUARD: Final = 'read group && { read _; kill -s KILL -- "-$group"; }'
-"""Reads the id of a group, and kills it at the end of its input."""
+"""
+The shell script of the guard process.  It reads the id of a process group, and kills
+the group when its input ends, which happens if `kvdbctl` dies.
+"""
 
 
 class Process(Protocol):
@@ -52,16 +61,21 @@ class Process(Protocol):
     ended: Deferred[int]
 
     def stop(self, seconds: float) -> None:
-        """Send SIGTERM to all that it started, and SIGKILL after `seconds`."""
+        """
+        Send SIGTERM to the process and its descendants, and SIGKILL after `seconds`.
+        """
 
 
 StartProcess = Callable[[Sequence[str], Mapping[str, str]], Process]
-"""Starts a command, with variables that are added to its environment."""
+"""
+The type of a function that starts a command as a process, given its arguments and
+additional environment variables.
+"""
 
 
 @define(slots=True, eq=False)
 class ChildProcess:
-    """Implements `Process`."""
+    """A real child process in its own process group, which implements `Process`."""
 
     _reactor: Any
     _process: subprocess.Popen[bytes]
@@ -119,11 +133,14 @@ class ChildProcess:
             self.pass_on(signal.SIGTERM)
 
     def pass_on(self, number: int, frame: object = None) -> None:
-        """Pass on a signal that this process got."""
+        """
+        Forward a signal that `kvdbctl` received to the child, and set a deadline for
+        SIGKILL.
+        """
         self._kill_at = min(self._kill_at, self._reactor.seconds() + STOP_SECONDS)
         self._sent.add(number)
         self._send(number)
-        self._send(signal.SIGCONT)  # what is suspended handles no signal
+        self._send(signal.SIGCONT)  # a suspended process handles no signal
 
     def _take_signals(self) -> None:
         for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
@@ -133,7 +150,10 @@ class ChildProcess:
                 self._handlers[number] = signal.signal(number, self.pass_on)
 
     def _send(self, number: int) -> bool:
-        """Whether any process got the signal."""
+        """
+        Send signal `number` to the child's process groups, and return whether any
+        process got it.
+        """
         groups = _with_descendants(self._groups) if number else self._groups
         reached = set()
         for group in groups:
@@ -144,7 +164,7 @@ class ChildProcess:
         return bool(reached)
 
     def _poll(self) -> None:
-        # Rather too early than too late.
+        # SIGKILL may come early, but must not come late.
         is_killed = self._reactor.seconds() + PROCESS_POLL_SECONDS >= self._kill_at
         if is_killed:
             self._send(signal.SIGKILL)
@@ -170,7 +190,10 @@ class ChildProcess:
         self.ended.callback(status if status >= 0 else SIGNALLED - status)
 
     def _status(self) -> int | None:
-        """As `Popen.poll`; continues a process that the terminal has suspended."""
+        """
+        Return the child's exit status, or None while it runs, as `Popen.poll` does.  A
+        child that the terminal has suspended is continued.
+        """
         process = self._process
         if process.returncode is None:
             changed, how = os.waitpid(process.pid, os.WNOHANG | os.WUNTRACED)
@@ -200,7 +223,9 @@ class _State(NamedTuple):
 
 
 def _processes() -> dict[int, _State]:
-    """All of this machine, by id (proc_pid_stat(5))."""
+    """
+    Read the state of every process on this machine, by process id (proc_pid_stat(5)).
+    """
     found = {}
     for path in glob("/proc/[0-9]*/stat"):
         with suppress(OSError, ValueError), open(path, "rb") as file:  # it may be gone
@@ -212,7 +237,10 @@ def _processes() -> dict[int, _State]:
 
 
 def _with_descendants(groups: set[int]) -> set[int]:
-    """These groups, and those that were made from within them, as `timeout` does."""
+    """
+    Return the process groups `groups`, and the groups that their processes have
+    created, as the program `timeout` does.
+    """
     found = _processes()
     made = {
         (found[one.parent].group, pid)
@@ -225,7 +253,10 @@ def _with_descendants(groups: set[int]) -> set[int]:
 
 
 def _move_terminal(owner: int, to: int) -> bool:
-    """Give the terminal to another process group; whether `owner` had it."""
+    """
+    Give the terminal to process group `to` if group `owner` has it.  Return whether it
+    did.
+    """
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
         if os.tcgetpgrp(terminal.fileno()) == owner:
             os.tcsetpgrp(terminal.fileno(), to)

@@ -22,7 +22,7 @@ from kvdb.client.resolver import Resolver
 @define(slots=True, eq=False)
 class Input:
     """
-    Standard input, with blocking reads.
+    Wraps standard input, so that a signal handler can see whether a read is blocking.
 
     @ivar is_waited_for: whether a read is blocking the process.
     """
@@ -57,7 +57,7 @@ class Run:
     def start(
         self, command: Sequence[str], environment: Mapping[str, str]
     ) -> ChildProcess:
-        """Start a process; see `StartProcess`."""
+        """Start `command` as a child process, to which later signals are forwarded."""
         if self._signalled:
             raise CancelledError
         held: list[int] = []

@@ -134,5 +134,7 @@ def _confirmed(target: str) -> bool:
 
 
 def _is_asked() -> bool:
-    """Whether standard input is a terminal."""
+    """
+    Whether the user can be asked to confirm, because standard input is a terminal.
+    """
     return sys.stdin.isatty()

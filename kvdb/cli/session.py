@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Readable(Protocol):
-    """A source of bytes."""
+    """A source of bytes that a command can read, such as standard input."""
 
     def read(self, size: int = -1, /) -> bytes:
         """Read up to `size` bytes, or to the end."""
@@ -47,7 +47,8 @@ class NotWritten(Exception):
 
 class Session(NamedTuple):
     """
-    The context of a job.
+    What a command's job works with: the client, the standard streams and the output
+    format.
 
     @ivar output: standard output.
     @ivar input: standard input.
@@ -55,7 +56,7 @@ class Session(NamedTuple):
     @ivar as_json: whether results are printed as JSON.
     @ivar on_terminal: whether `output` is a terminal.
     @ivar start: starts a process; None if the caller has none to offer.
-    @ivar width: of the terminal, in characters; None if `output` is none.
+    @ivar width: the terminal's width in characters; None if `output` is not a terminal.
     @ivar in_colour: whether `output` is a terminal that shows colours.
     @ivar in_shell: whether the command is a line of `kvdbctl shell`.
     """
@@ -90,7 +91,9 @@ class Session(NamedTuple):
         return await gatherResults(map(Deferred.fromCoroutine, works))
 
     async def sleep(self, seconds: float) -> None:
-        """Let time pass; not in a `ShortJob`."""
+        """
+        Wait for `seconds`.  This needs a reactor, so a `ShortJob` must not call it.
+        """
         from twisted.internet.task import deferLater
 
         await deferLater(self.reactor, seconds)
@@ -162,7 +165,10 @@ class Session(NamedTuple):
 
 
 Job = Callable[[Session], Coroutine[Any, Any, int | None]]
-"""The work of a command; returns its exit status, or None for success."""
+"""
+The type of a command's work: a coroutine function that takes a `Session` and returns
+the exit status, or None for success.
+"""
 
 
 class ShortJob:
@@ -179,14 +185,23 @@ class ShortJob:
 
 
 Work = Callable[..., Coroutine[Any, Any, int | None]]
-"""A job that takes the parameters of its command after the session."""
+"""
+The type of a coroutine function that takes a `Session` and then its command's
+parameters, and returns the exit status or None.
+"""
 
 
 def reactor_job(work: Work) -> Callable[..., Job]:
-    """Decorate a command that is nothing but its `Job`."""
+    """
+    Turn the coroutine function `work` into a Click callback that returns it as a `Job`,
+    to be run in a reactor.
+    """
     return wraps(work)(lambda **given: partial(work, **given))
 
 
 def short_job(work: Work) -> Callable[..., Job]:
-    """Decorate a command that is nothing but its `ShortJob`."""
+    """
+    Turn the coroutine function `work` into a Click callback that returns it as a
+    `ShortJob`, which can run without a reactor.
+    """
     return wraps(work)(lambda **given: ShortJob(partial(work, **given)))

@@ -1,9 +1,9 @@
 """
 `shell`: reads commands, on a terminal with history and completion.
 
-Each line is carried out by a process of its own, which is forked from this one: the
-client is imported only once, and yet each command has its own reactor, signals and exit
-status, as if it had been typed after `kvdbctl`.
+Each line is run by a process of its own, which is forked from this one: the client is
+imported only once, and yet each command has its own reactor, signals and exit status,
+as if it had been typed after `kvdbctl`.
 
 Rules:
 
@@ -43,14 +43,16 @@ PROMPT: Final = "kvdb> "
 CONTINUATION_PROMPT: Final = "> "
 
 MAX_HISTORY: Final = 1000
-"""Lines of history kept."""
+"""The maximum number of lines in the history of `kvdbctl shell`."""
 
 PRELOADED: Final = (
     "kvdb.cli.blocking",
     "kvdb.cli.reactor_run",
     "kvdb.client.transport",
 )
-"""What each line would import again."""
+"""
+Modules that the shell imports before it forks, so that no command imports them again.
+"""
 
 ENDS: Final = frozenset({"exit", "quit"})
 
@@ -134,7 +136,9 @@ def _run(main: Callable[[], object], words: Sequence[str], on_terminal: bool) ->
 def _become(
     main: Callable[[], object], words: Sequence[str], on_terminal: bool
 ) -> NoReturn:
-    """Go on as `kvdbctl` with other arguments."""
+    """
+    Run `kvdbctl` with the arguments `words` in this forked process, and then exit.
+    """
     status: Any = USAGE
     try:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -162,7 +166,10 @@ def _typed_line(is_continued: bool) -> str | None:
 
 @contextmanager
 def _history(root: click.Command) -> Iterator[None]:
-    """Let `input` edit and complete lines, and keep them for the next time."""
+    """
+    Enable line editing and completion for `input` during the block, and save the
+    history of lines for the next shell.
+    """
     try:
         import readline
     except ImportError:  # Python was built without it
@@ -185,13 +192,13 @@ def _history(root: click.Command) -> Iterator[None]:
 
 
 def history_path() -> Path:
-    """Where the history is, by the XDG Base Directory Specification."""
+    """The path of the shell's history file, by the XDG Base Directory Specification."""
     state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
     return Path(state, NAME, "history")
 
 
 class Completer:
-    """Completes a line as the shell completion of the command does."""
+    """Completes a line in `kvdbctl shell`, using Click's shell completion."""
 
     def __init__(self, root: click.Command) -> None:
         self._root = root

@@ -22,14 +22,16 @@ from typing import Final
 from kvdb.saved_text import lookalike_hint, marked_encoding
 
 MAX_COMMAND_CHARACTERS: Final = 64 << 20
-"""The longest command, with its continued lines."""
+"""The maximum length of a command in `kvdbctl shell`, including its continued lines."""
 
 _COMMENT: Final = re.compile(r"#[ \t]+\S")
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e"
 
 ReadLine = Callable[[bool], str | None]
-"""Returns the next line without its line end, or None at the end of the input.  The
-argument is whether the line continues a command."""
+"""
+The type of a function that returns the shell's next input line without its line end, or
+None at the end of the input.  Its argument is whether the line continues a command.
+"""
 
 
 class InvalidCommand(Exception):
@@ -37,7 +39,7 @@ class InvalidCommand(Exception):
 
 
 class UnreadableScript(Exception):
-    """The rest of the input cannot be read."""
+    """The rest of the script that `kvdbctl shell` is running cannot be read."""
 
 
 def script_reader(stream: io.BufferedReader) -> ReadLine:
@@ -69,8 +71,9 @@ def read_command(read_line: ReadLine) -> list[str] | None:
     Read the words of the next command.
 
     @return: no words for an empty line or a comment; None at the end of the input.
-    @raise InvalidCommand: it has a missing or typographic quote, or is incomplete.
-    @raise UnreadableScript: it is too long, or is not text.
+    @raise InvalidCommand: the command has a missing or typographic quote, or is
+        incomplete.
+    @raise UnreadableScript: the input is too long, or is not text.
     """
     command = _Command()
     length = 0
@@ -127,7 +130,11 @@ class _Command:
         return False
 
     def words(self) -> list[str]:
-        """@raise InvalidCommand: a quote is missing or typographic."""
+        """
+        Split the collected command into words, by the quoting rules of a POSIX shell.
+
+        @raise InvalidCommand: a quote is missing or typographic.
+        """
         text = "".join(self._parts)
         if self._typographic:
             raise InvalidCommand(

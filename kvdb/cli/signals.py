@@ -20,5 +20,5 @@ def handle_signals(handler: Callable[[int, Any], None]) -> None:
 
 
 def status_of(number: int) -> int:
-    """The exit status after a signal."""
+    """Return the exit status of a command that the signal `number` has ended."""
     return INTERRUPTED if number == signal.SIGINT else TERMINATED

@@ -115,7 +115,11 @@ def _warn_later(session: Session, path: Path) -> None:
 
 
 def _check_place(file: str) -> None:
-    """@raise click.UsageError: `file` is neither a regular file nor a directory."""
+    """
+    Check that `file` can be the destination of a backup.
+
+    @raise click.UsageError: `file` is neither a regular file nor a directory.
+    """
     try:
         mode = os.stat(file).st_mode
     except OSError:
@@ -149,7 +153,8 @@ def _whole_or_not_at_all(part: Path, name: Callable[[], Path]) -> Iterator[Binar
     """
     Write to `part`, and rename it once it is complete.
 
-    @param name: called then; returns the new name, in the same directory.
+    @param name: called once the file is complete; returns its new name, in the same
+        directory.
     """
     try:
         with _taken(part) as out:
@@ -173,7 +178,9 @@ def _whole_or_not_at_all(part: Path, name: Callable[[], Path]) -> Iterator[Binar
 
 
 def _taken(part: Path) -> BinaryIO:
-    """Open and lock an empty file that only the owner can read."""
+    """
+    Open, lock and empty the file `part` for a new backup.  Only its owner can read it.
+    """
     # A backup contains all secrets in the store.  Without O_NONBLOCK, opening a FIFO
     # would block.
     flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC

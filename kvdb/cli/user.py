@@ -23,11 +23,14 @@ from kvdb.cli.options import Group
 from kvdb.saved_text import decode_text
 
 MAX_INPUT_BYTES: Final = 8 * MAX_SECRET_BYTES
-"""More than the longest secret takes in any encoding."""
+"""
+The most bytes that `user hash` reads as a secret, enough for the longest secret in any
+encoding.
+"""
 
 
 class InvalidEntry(click.UsageError):
-    """The name, a role or the secret is invalid."""
+    """The name, a role or the secret for an entry of the access file is invalid."""
 
 
 @click.group("user", cls=Group)
@@ -75,7 +78,7 @@ def user_entry(name: str, secret: bytes, roles: Sequence[str]) -> str:
 
 
 def _first_line() -> str:
-    """Of standard input, decoded as `--password-file` does."""
+    """Read the first line of standard input, decoded like a `--password-file`."""
     data = sys.stdin.buffer.readline(MAX_INPUT_BYTES)
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)):
         data += sys.stdin.buffer.read(MAX_INPUT_BYTES)  # a line end has several bytes

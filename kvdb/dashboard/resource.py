@@ -26,7 +26,7 @@ from kvdb.http.responses import Problem, Response
 
 UI_ADDRESS: Final = b"/_/ui/"
 PAGE: Final = "index.html"
-"""The file at the address itself."""
+"""The file that is served for `/_/ui/` itself."""
 
 CONTENT_SECURITY_POLICY: Final = "; ".join(
     (
@@ -43,7 +43,11 @@ CONTENT_SECURITY_POLICY: Final = "; ".join(
         "trusted-types 'none'",
     )
 )
-"""See https://www.w3.org/TR/CSP3/ and https://www.w3.org/TR/trusted-types/."""
+"""
+The dashboard's Content-Security-Policy header, which lets the page load, run and
+request only what this server provides.  See https://www.w3.org/TR/CSP3/ and
+https://www.w3.org/TR/trusted-types/.
+"""
 
 _HEADERS: Final = {
     b"cache-control": b"no-cache",  # cached, but validated: never mixes two releases
@@ -76,7 +80,7 @@ class Asset:
 
 @cache
 def assets() -> Mapping[str, Asset]:
-    """All files by name."""
+    """Return the dashboard's static files, by name."""
     found = {}
     for entry in files("kvdb.dashboard").joinpath("static").iterdir():
         kind = _TYPES.get(entry.name.rpartition(".")[2])
@@ -89,12 +93,16 @@ def assets() -> Mapping[str, Asset]:
 
 @frozen(slots=True)
 class Dashboard:
-    """@ivar files: the served files by name."""
+    """
+    The HTTP resource that serves the dashboard's static files from memory.
+
+    @ivar files: the served files by name.
+    """
 
     files: Mapping[str, Asset] = field(factory=assets)
 
     def get(self, request: ApiRequest) -> Response:
-        """`GET /_/ui/NAME`."""
+        """Respond to `GET /_/ui/NAME` with the dashboard's file of that name."""
         check_query(request.args, ())
         if request.path == UI_ADDRESS[:-1]:
             # Addresses in the page are relative, which requires the slash.
