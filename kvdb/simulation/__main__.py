@@ -4,7 +4,7 @@ Command line of the simulator.
 ::
 
     python -m kvdb.simulation --seed 42 --trace     one run, with its trace
-    python -m kvdb.simulation --seeds 1000          many, on all processors
+    python -m kvdb.simulation --seeds 1000          many, on all CPUs
 
 The exit status is 0 if no run failed and everything in `swarm.REACHED` was
 reached; 1 otherwise; 130 after Ctrl-C.
@@ -42,7 +42,7 @@ TELL_SECONDS: Final = 30.0
 """Seconds between progress lines when the output is not a terminal."""
 
 AHEAD: Final = 4
-"""Runs queued ahead of the one being waited for, per process."""
+"""How many runs per worker process are queued ahead of the run being waited for."""
 
 TAIL_LINES: Final = 60
 """How many lines of the trace of a shrunk case are shown."""
@@ -89,7 +89,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def one(options: argparse.Namespace) -> int:
-    """Run one seed."""
+    """
+    Simulate the single seed in `options`, print the result, and return the exit status.
+    """
     trace = _print if options.trace else None
     report = run(draw_case(options.seed, options.seconds), trace)
     console.print(
@@ -118,7 +120,9 @@ def _begin_worker() -> None:
 
 
 def _end_with_parent() -> None:
-    """Exit with the parent: if it is killed, a worker would wait forever."""
+    """
+    Exit this worker when its parent process ends, or it would wait for work forever.
+    """
     parent = multiprocessing.parent_process()
     assert parent is not None, "a worker has a parent"
     parent.join()
@@ -221,7 +225,7 @@ def _in_turn(pool: Any, options: argparse.Namespace, seeds: Iterator[int]) -> An
 
 
 def summarize(counts: Counter[str]) -> None:
-    """Print the counters."""
+    """Print a table of how often each event occurred in the simulated runs."""
     table = Table("event", "count", box=None)
     for name in sorted(counts):
         table.add_row(name, f"{counts[name]:,}")

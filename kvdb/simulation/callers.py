@@ -23,13 +23,15 @@ MAX_TRIES: Final = 8
 """Maximum number of attempts of a request with an idempotency key."""
 
 CHANGE_SHARE: Final = 0.2
-"""How often a client asks another member than before."""
+"""The probability that a simulated client switches members for its next request."""
 
 
 @define(slots=True, eq=False, kw_only=True)
 class Caller:
     """
-    @ivar protocol: makes the protocol of a connection, `Conversation` or
+    A simulated client's connection to the cluster, which sends one request at a time.
+
+    @ivar protocol: creates the protocol of a connection, `Conversation` or
         `GrpcConversation`, from the callback for responses.
     @ivar members: returns the ids of the members to which it may send requests.
     @ivar patience: the timeout of a request, in seconds.
@@ -56,11 +58,14 @@ class Caller:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it waits for no response."""
+        """Whether this caller has no request in flight."""
         return self._then is None
 
     def choose(self, to: int = 0) -> int:
-        """Choose the member for the next request; `to`, unless it is 0."""
+        """
+        Choose and return the member for the next request: `to`, or a drawn one if `to`
+        is 0.
+        """
         members = self.members()
         if not to:
             to = self.to
@@ -130,11 +135,11 @@ class Caller:
 @define(slots=True, eq=False, kw_only=True)
 class Client:
     """
-    Sends one request after another; subclasses say which.
+    The base of simulated clients, which send one request after another.
 
-    @ivar number: no other client has it.
+    @ivar number: the client's unique id.
     @ivar pause: the longest time between two requests, in seconds.
-    @ivar running: whether it starts new requests.
+    @ivar running: whether the client starts new requests.
     """
 
     number: int
@@ -146,12 +151,12 @@ class Client:
 
     @property
     def now(self) -> float:
-        """Virtual time."""
+        """The current virtual time, in seconds."""
         return self.caller.reactor.timeline.now
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is in progress."""
+        """Whether this simulated client has no request in flight."""
         return self.caller.is_idle
 
     def start(self) -> None:
@@ -165,7 +170,10 @@ class Client:
         self.running = False
 
     def begin(self) -> None:
-        """Send the next request, and `rest` after it."""
+        """
+        Send the client's next request.  Subclasses implement this, and call `rest`
+        afterwards.
+        """
         raise NotImplementedError
 
     def rest(self) -> None:
@@ -177,11 +185,17 @@ class Client:
             self.begin()
 
     def try_again(self, work: Callable[[], None]) -> None:
-        """Repeat a request that may not have been carried out."""
+        """
+        Call `work` after a random pause, to retry a request that may not have been
+        applied.
+        """
         self.caller.reactor.callLater(0.05 + self.random.random(), work)
 
     def result_of(self, reply: Any) -> Result:
-        """What a response says, or that there is none."""
+        """
+        Classify a response as a `Result`.  Without a response, the result is unknown if
+        the request was sent, and refused otherwise.
+        """
         caller = self.caller
         if reply is None:
             return Result.UNKNOWN if caller.was_sent else Result.REFUSED

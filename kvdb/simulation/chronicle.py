@@ -2,9 +2,9 @@
 All changes in the order of their revisions, as the first member that applied them has
 them in its history.
 
-It is what all responses and watches are compared with: see
-`kvdb.simulation.serializability` and `kvdb.simulation.watchers`.  That all members
-apply the same is checked by the observer.
+All responses and watches are compared with this chronicle: see
+`kvdb.simulation.serializability` and `kvdb.simulation.watchers`.  The observer checks
+that all members apply the same changes.
 
 Rules: it reads stores without changing them, not even their caches.
 """
@@ -23,12 +23,14 @@ from kvdb.store.record_codec import decode_record
 from kvdb.store.store import FIRST_REVISION, Store
 
 KeyChange = tuple[bytes, Record | None]
-"""A key, and its new record; None if it was deleted."""
+"""A change to one key: the key and its new record, or None if the key was deleted."""
 
 
 @frozen(slots=True)
 class Moment:
     """
+    A point in virtual time, with the reading of every machine's clock at that point.
+
     @ivar now: virtual time.
     @ivar clocks: what the machines' clocks show, by member.
     """
@@ -37,7 +39,10 @@ class Moment:
     clocks: Mapping[int, float]
 
     def seconds_until(self, later: Moment) -> float:
-        """The time between two moments by the clock that ran fastest."""
+        """
+        The seconds from this moment to `later`, by the machine's clock that ran
+        fastest.
+        """
         # A clock begins with the virtual time of its machine's creation.
         return max(
             shown - self.clocks.get(node, self.now)
@@ -51,6 +56,8 @@ NO_MOMENT: Final = Moment(0.0, {0: 0.0})
 @define(slots=True, eq=False)
 class Chronicle:
     """
+    The reference history of a simulated run: the changes of every revision, in order.
+
     @ivar moment: returns the current moment.
     @ivar compacted: the highest revision to which a member has compacted.
     """
@@ -63,7 +70,7 @@ class Chronicle:
 
     @property
     def revision(self) -> int:
-        """The newest revision."""
+        """The newest revision that any member has applied."""
         return FIRST_REVISION + len(self._changes)
 
     def note(self, changes: Sequence[KeyChange]) -> None:
@@ -72,7 +79,9 @@ class Chronicle:
         self._moments.append(self.moment())
 
     def read(self, store: Store) -> None:
-        """Add what `store` has applied first."""
+        """
+        Add the revisions that `store` has applied and the chronicle does not have yet.
+        """
         if store.compacted_revision > self.compacted:
             self.compacted = store.compacted_revision
             self._compactions.append((self.moment().now, self.compacted))
@@ -99,11 +108,14 @@ class Chronicle:
         return self._moments[revision - FIRST_REVISION - 1]
 
     def compacted_at(self, now: float) -> int:
-        """The value of `compacted` at a past time."""
+        """
+        The highest revision to which any member had compacted at the virtual time
+        `now`.
+        """
         return max((r for at, r in self._compactions if at <= now), default=0)
 
     def selected(self, revision: int, keys: KeyRange) -> Sequence[KeyChange]:
-        """The changes of a revision in a range."""
+        """The changes that `revision` made to the keys in the range `keys`."""
         return [change for change in self.changes(revision) if change[0] in keys]
 
     def following(self, revision: int, keys: KeyRange, last: int) -> int | None:

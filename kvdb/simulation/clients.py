@@ -52,7 +52,8 @@ def read_response(operation: Operation, reply: Reply) -> tuple[Result, int | Non
 @frozen(slots=True, kw_only=True)
 class Workload:
     """
-    The load; times are in seconds, shares between 0 and 1.
+    The load that simulated clients generate.  Times are in seconds, and shares between
+    0 and 1.
 
     @ivar pause: the longest time between two operations of a client.
     @ivar patience: the timeout of a request.
@@ -90,7 +91,7 @@ class Workload:
 
 @define(slots=True, eq=False, kw_only=True)
 class Keyspace:
-    """The keys in use, and the revisions that clients last saw."""
+    """The keys that simulated clients use, and the revisions that they last saw."""
 
     workload: Workload
     _used: dict[int, int] = field(factory=dict)
@@ -109,14 +110,18 @@ class Keyspace:
         return f"key{slot}-{self._generation.get(slot, 0)}"
 
     def value(self) -> str:
-        """A new, unique value."""
+        """Return a value for a write that no other write of the run uses."""
         self._written += 1
         return f"v{self._written}"
 
 
 @define(slots=True, eq=False, kw_only=True)
 class SimulatedClient(Client):
-    """@ivar life_of: returns how often a member was started."""
+    """
+    A simulated HTTP client that reads and writes single keys.
+
+    @ivar life_of: returns how often a member was started.
+    """
 
     workload: Workload
     keyspace: Keyspace
@@ -128,11 +133,11 @@ class SimulatedClient(Client):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no operation is in progress."""
+        """Whether this simulated client has no operation in flight."""
         return self.operation is None
 
     def begin(self) -> None:
-        """Carry out the next operation."""
+        """Draw a random operation on a single key, and send it."""
         self.do(self._draw())
 
     def _draw(self) -> Operation:
@@ -159,7 +164,7 @@ class SimulatedClient(Client):
 
     def do(self, operation: Operation, node: int = 0) -> None:
         """
-        Carry out an operation.
+        Record `operation` in the history, and send it to a member.
 
         @param node: the member to ask; 0 to draw one.
         """

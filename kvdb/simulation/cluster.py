@@ -73,25 +73,25 @@ MAX_OPERATOR_TRIES: Final = 60
 """How often the operator tries one membership change."""
 
 MAX_REFUSALS: Final = 20
-"""After so many tries a 409 is final."""
+"""The number of tries after which the simulated operator accepts a 409 as final."""
 
 OPERATOR_SECONDS: Final = 6.0
-"""Timeout of a request of the operator."""
+"""The timeout of each request of the simulated operator, in seconds."""
 
 PROBE_SECONDS: Final = 0.15
-"""Seconds between reads from an isolated member."""
+"""Seconds between the simulated operator's reads from an isolated member."""
 
 PREMATURE_SHARE: Final = 0.25
 """The share of the request timeout within which no member times a request out, even
 with the fastest clock and the slowest CPU."""
 
 LOOK_SECONDS: Final = 0.02
-"""Seconds between two checks of a condition."""
+"""Virtual seconds between two checks of the condition in `Cluster.run_until`."""
 
 FIRST_TRANSACTION_CLIENT: Final = 100
 FIRST_LEASE_CLIENT: Final = 200
 FIRST_VISITOR: Final = 1000
-"""The numbers of further clients begin here."""
+"""The first client number for visitors, the one-request clients that faults create."""
 
 EVENT_RANGES: Final = ((ALL_KEYS,), (ACCOUNTS,))
 GRPC_RANGES: Final = (
@@ -99,14 +99,20 @@ GRPC_RANGES: Final = (
     (ACCOUNTS,),
     (KeyRange(b"/a/1", b"/a/3"), KeyRange(b"/k", None)),
 )
-"""What watchers watch, if not all keys: one of these each."""
+"""
+The sets of key ranges from which a gRPC watcher gets one, if it does not watch all
+keys.
+"""
 
 REPLACED: Final = {
     BIT_FLIPPED: "flipped bits detected",
     ROLLED_BACK: "older copies detected",
     CORRUPT_STORE: "members stopped by a corrupt block",
 }
-"""Excuses after which a member is replaced, and the counter of each."""
+"""
+Maps each disk fault after which a stopped member is replaced to the name of the counter
+for such replacements.
+"""
 
 EXPECTED_FAILURES: Final = (
     Crashed,
@@ -122,7 +128,7 @@ EXPECTED_FAILURES: Final = (
 @frozen(slots=True, kw_only=True)
 class Plan:
     """
-    Parameters of a cluster.
+    The parameters from which a simulated cluster is built.
 
     @ivar size: the initial number of members.
     """
@@ -140,6 +146,8 @@ class Plan:
 @define(slots=True, eq=False)
 class Cluster:
     """
+    A simulated cluster with its machines, network, clients, operator and observer.
+
     @ivar counts: events of the run, by name.
     @ivar visitors: clients that a fault has brought, each for a single request.
     @ivar destroyed: members whose data are lost, to be replaced.
@@ -220,7 +228,10 @@ class Cluster:
         )
 
     def _is_premature(self, node: int, sent: float) -> bool:
-        """See `Caller.is_premature`."""
+        """
+        Whether member `node` cannot yet have timed out a request sent at the time
+        `sent`.
+        """
         shortest = PREMATURE_SHARE * self.plan.node.request_timeout
         is_early = self.timeline.now - sent < shortest
         return is_early and self.machines[node].has_served_since(sent)
@@ -313,11 +324,11 @@ class Cluster:
 
     @property
     def all_clients(self) -> Sequence[Client]:
-        """The clients of all kinds."""
+        """The single-key, transaction and lease clients of the simulated cluster."""
         return [*self.clients, *self.transaction_clients, *self.lease_clients]
 
     def moment(self) -> Moment:
-        """The current moment."""
+        """The current virtual time, with the reading of every machine's clock."""
         clocks = {node: one.reactor.peek() for node, one in self.machines.items()}
         return Moment(self.timeline.now, clocks)
 
@@ -360,7 +371,7 @@ class Cluster:
         self.trace(f"machine {node_id} started")
 
     def start_later(self, machine: Machine, delay: float) -> None:
-        """Start a machine in so many seconds."""
+        """Start a machine after `delay` virtual seconds."""
         self.timeline.after(delay, self.start, machine)
 
     def _observe(self, machine: Machine) -> None:
@@ -401,7 +412,10 @@ class Cluster:
         self.start_later(machine, 0.5)
 
     def may_destroy(self) -> bool:
-        """Whether a voter's data may be destroyed: all must be healthy and known."""
+        """
+        Whether a fault may destroy a voter's data now.  That requires at least three
+        voters, all healthy, and no membership change in flight.
+        """
         voters = self.voters()
         if len(voters) < 3 or self.destroyed or self.operator.tasks:
             return False
@@ -462,12 +476,16 @@ class Cluster:
         return core.pending_conf_index > core.log.applied
 
     def members(self) -> list[int]:
-        """The members, as known to the newest node."""
+        """
+        The ids of the members, according to the node that has applied the most entries.
+        """
         node = self.newest()
         return [] if node is None else sorted(node.replica.store.members)
 
     def voters(self) -> list[int]:
-        """The voters, as known to the newest node."""
+        """
+        The ids of the voters, according to the node that has applied the most entries.
+        """
         node = self.newest()
         return [] if node is None else sorted(node.replica.store.conf_state.voters)
 
@@ -479,7 +497,7 @@ class Cluster:
     # Running.
 
     def run_until(self, done: Callable[[], bool], seconds: float) -> None:
-        """Run until `done` returns True, or for so many seconds."""
+        """Run the simulation until `done` returns True, or for at most `seconds`."""
         deadline = self.timeline.now + seconds
         while not done() and self.timeline.now < deadline:
             self.run(self.timeline.now + LOOK_SECONDS)
@@ -519,7 +537,8 @@ def _nothing() -> None:
 @define(slots=True, eq=False)
 class Operator:
     """
-    Changes the membership over HTTP, and retries until it is done or given up.
+    A simulated operator, who changes the membership over HTTP and retries each change
+    until it is done or given up.
 
     @ivar tasks: the number of changes in progress.
     """
@@ -541,7 +560,7 @@ class Operator:
         self._next_id = cluster.plan.size
 
     def add(self) -> None:
-        """Start a new machine and add it as a member."""
+        """Start a new simulated machine, and add it to the cluster as a member."""
         self._next_id += 1
         node_id = self._next_id
         cluster = self.cluster
@@ -551,7 +570,7 @@ class Operator:
         self._until_done(f"/{node_id}", "POST", peer_url(node_id), lambda: None)
 
     def remove(self, node_id: int) -> None:
-        """Remove a member."""
+        """Have the simulated operator remove a member, retrying until that is done."""
         self.cluster.trace(f"the operator removes member {node_id}")
         self._until_done(f"/{node_id}", "DELETE", "", lambda: None)
 
@@ -623,7 +642,10 @@ class Operator:
         self._ask("PUT", f"/_/members/{node_id}", body, "", lambda _: then())
 
     def status_of(self, method: str, path: str, body: str = "") -> int:
-        """Send a request, and run the cluster until it has a status; 0 for none."""
+        """
+        Send a request as the operator, run the simulation until the response arrives,
+        and return its HTTP status, or 0 if there is no response.
+        """
         replies: list[Reply | None] = []
         self._ask(method, path, body, "", replies.append)
         self.cluster.run_until(lambda: bool(replies), 2 * OPERATOR_SECONDS)

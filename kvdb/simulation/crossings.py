@@ -2,8 +2,8 @@
 What operators do beside the faults: they restore backups, move members, start copies of
 machines, and empty full disks.
 
-Rule: each begins among the faults.  What it promises only for a healthy cluster is
-checked once that is at rest (`Cluster.at_rest`).
+Rule: each procedure starts during the phase with faults.  What it promises only for a
+healthy cluster is checked once the cluster has settled (`Cluster.at_rest`).
 """
 
 from __future__ import annotations
@@ -40,16 +40,18 @@ from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.moves import Move, MovesFile
 
 NOTICE_SECONDS: Final = 10.0
-"""Seconds between the operator's looks for members that are left behind."""
+"""
+Seconds between the simulated operator's checks for members that need readdressing.
+"""
 
 PATIENCE: Final = 20.0
-"""Seconds for what a cluster at rest has to do."""
+"""The virtual seconds that a settled cluster gets to complete each checked step."""
 
 COPY_HOST: Final = "10.9.0.1"
 RESTORED_CLUSTER: Final = 0xBAC
 
 MAX_KEYS: Final = 1 << 20
-"""More than a run writes."""
+"""A limit for reading all keys of a store, higher than any simulated run writes."""
 
 
 def _require(cluster: Cluster, condition: Callable[[], bool], what: str) -> None:
@@ -62,7 +64,10 @@ def _require(cluster: Cluster, condition: Callable[[], bool], what: str) -> None
 
 
 def _backup(cluster: Cluster, random: Random) -> bool:
-    """It is read only at the end: nothing that happens meanwhile may be in it."""
+    """
+    Start a backup from a member.  The backup is read only at the end of the run, to
+    check that it contains no later change.
+    """
     intact = [m.node for m in cluster.up() if CORRUPT_STORE not in m.excuses]
     nodes = [node for node in intact if node and node.store.members]
     if not nodes:
@@ -124,7 +129,10 @@ def _restore_member(machine: Machine, data: bytes) -> None:
 
 
 def _urls_updated(cluster: Cluster, random: Random) -> bool:
-    """Then all connections are lost.  Only other faults restart the members."""
+    """
+    Change the members' peer URLs, and then cut all connections between the members.
+    Only other faults restart the members.
+    """
     members = cluster.members()
     hosts = [address(node) for node in members]
     ways = [(a, b) for a in hosts for b in hosts if a != b]
@@ -148,8 +156,9 @@ def _urls_updated(cluster: Cluster, random: Random) -> bool:
 
 def _readdress(cluster: Cluster) -> None:
     """
-    What the procedure requires for a member that was moved in its absence.  It is done
-    only where nothing else helps: for a leader that has joined since.
+    Periodically readdress a member whose URL was changed in its absence, as the
+    documented procedure requires.  The simulated operator does so only where nothing
+    else helps: when the member does not know the leader, which has joined since.
     """
     cluster.timeline.after(NOTICE_SECONDS, _readdress, cluster)
     leader = cluster.leader()
@@ -172,7 +181,10 @@ def _readdress(cluster: Cluster) -> None:
 
 
 def _copied(cluster: Cluster, random: Random) -> bool:
-    """A machine is copied while it runs."""
+    """
+    Copy a running member's disk.  Once the cluster has settled, the copy is started, to
+    check that the original member can still serve afterwards.
+    """
     machines = [
         m for m in cluster.up() if not m.excuses and m.node and m.node.store.members
     ]
@@ -224,7 +236,10 @@ def _start_copy(cluster: Cluster, original: Machine, disk: SimulatedDisk) -> Non
 
 
 def _disks_fill(cluster: Cluster, random: Random) -> bool:
-    """Most disks are within their reserves for a while; clients still delete."""
+    """
+    Fill most disks into their reserves for a while, during which clients must still be
+    able to delete keys.
+    """
     seconds = 8.0 * random.random()
     spare = SPARE_SEGMENTS * cluster.plan.node.segment_bytes
     for machine in cluster.machines.values():
@@ -278,4 +293,7 @@ CROSSINGS: Final[dict[str, Callable[[Cluster, Random], bool]]] = {
     "machine copied": _copied,
     "disks fill": _disks_fill,
 }
-"""By name, like `kvdb.simulation.faults.KINDS`; each at most once in a run."""
+"""
+Maps the name of each operator's procedure to the function that injects it.  Each occurs
+at most once in a run.
+"""

@@ -89,7 +89,11 @@ def _cut(cluster: Cluster, ways: Sequence[tuple[str, str]], seconds: float) -> N
 
 
 def _slow_cpu(cluster: Cluster, machine: Machine, work: float, seconds: float) -> None:
-    """@param work: see `MachineClock.work_seconds`."""
+    """
+    Slow down the CPU of `machine` for `seconds`.
+
+    @param work: the CPU time that passes between two readings of the machine's clock.
+    """
     machine.reactor.work_seconds = work
     cluster.timeline.after(seconds, setattr, machine.reactor, "work_seconds", 0.0)
 
@@ -259,4 +263,4 @@ DEGRADATIONS: Final[dict[str, Callable[[Cluster, Random], bool]]] = {
     "burst of lock requests": _lock_burst,
     "corrupt block": _corrupt_block,
 }
-"""The degradations by name, like `kvdb.simulation.faults.KINDS`."""
+"""Maps the name of each degradation to the function that injects it."""

@@ -36,15 +36,23 @@ from kvdb.wal.segment import Segment, from_place
 Way = tuple[str, str]
 
 CANDIDACY_LOOKS: Final = 2000
-"""How many times, every 2 ms, to check whether a member is a candidate."""
+"""
+How many times, 2 ms apart, a fault checks whether its member has become a candidate.
+"""
 
 Strike = Callable[[Cluster, Random], bool]
-"""Injects a fault; returns whether there was a target."""
+"""
+The type of a function that injects a fault, and returns whether it found a target.
+"""
 
 
 @frozen(slots=True)
 class Fault:
-    """@ivar seed: of its random source."""
+    """
+    One fault in the schedule of a simulated run.
+
+    @ivar seed: the seed of the fault's own random source.
+    """
 
     at: float
     kind: str
@@ -177,7 +185,7 @@ def _reset_connections(cluster: Cluster, random: Random) -> bool:
 
 
 def _of_a_machine(strike: Callable[[Cluster, Machine, Random], None]) -> Strike:
-    """A fault on one running machine, often the leader's."""
+    """Wrap `strike` as a fault that picks one running machine, often the leader's."""
 
     def strike_one(cluster: Cluster, random: Random) -> bool:
         machine = cluster.leader()
@@ -491,7 +499,10 @@ def _remove_member(cluster: Cluster, random: Random) -> bool:
 
 
 def _remove_members_together(cluster: Cluster, random: Random) -> bool:
-    """With one voter down, so that each removal alone is allowed, but not all."""
+    """
+    Stop one voter, and request several removals at once, each of which would be allowed
+    alone, but not all together.
+    """
     voters = cluster.voters()
     up = [m.node_id for m in cluster.up() if m.node_id in voters]
     if len(voters) < 4 or cluster.operator.tasks or cluster.destroyed:
@@ -548,7 +559,7 @@ KINDS: Final[dict[str, Strike]] = {
     "member removed": _remove_member,
     "members removed together": _remove_members_together,
 }
-"""All kinds of faults, by name."""
+"""Maps the name of each kind of fault to the function that injects it."""
 
 
 def draw_schedule(
@@ -570,7 +581,7 @@ def draw_schedule(
 
 
 def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
-    """Schedule the faults."""
+    """Schedule each of `faults` to be injected into `cluster` at its time."""
 
     def strike(fault: Fault) -> None:
         inject = (KINDS | CROSSINGS | DEGRADATIONS)[fault.kind]

@@ -30,15 +30,15 @@ from kvdb.wal.filesystem import (
 )
 
 SECTOR_BYTES: Final = 512
-"""Writes are torn at multiples of this size."""
+"""The simulated sector size: a crash tears writes at multiples of this many bytes."""
 
 
 TOTAL_BYTES: Final = 1 << 30
-"""The reported size of the disk."""
+"""The total size that a simulated disk reports, in bytes."""
 
 
 class Crashed(Exception):
-    """The machine lost power."""
+    """The simulated machine lost power during or before this file operation."""
 
 
 Change = Callable[[bytearray], None]
@@ -66,6 +66,9 @@ def _resize(length: int, *, only_grow: bool) -> Change:
 @define(slots=True, eq=False)
 class _Inode:
     """
+    The content of a simulated file: what is durable, and what changed since the last
+    sync.
+
     @ivar pending: changes since the last sync; a write has its offset and data as
         well, so that it can be torn.
     @ivar synced: the number of changes that are no longer pending.
@@ -82,7 +85,7 @@ class _Inode:
 
     @property
     def changes(self) -> int:
-        """The total number of changes."""
+        """The number of changes ever made to this file, both synced and pending."""
         return self.synced + len(self.pending)
 
     def sync(self, upto: int) -> None:
@@ -119,7 +122,7 @@ class _Inode:
 
 @define(slots=True, eq=False)
 class SimulatedFile:
-    """Implements `File`."""
+    """An open file on a simulated disk, which implements `File`."""
 
     path: str
     _disk: SimulatedFileSystem
@@ -211,12 +214,14 @@ class _SimulatedLock:
 @define(slots=True, eq=False)
 class SimulatedFileSystem:
     """
-    Implements `FileSystem`.
+    A `FileSystem` in memory that simulates slow, full and failing disks, and power
+    loss.
 
     @ivar space: free bytes; None for unlimited.
     @ivar tells_space: whether free space is reported; with a quota it is not.
     @ivar sync_delay: the duration of asynchronous operations, in seconds.
-    @ivar quick_part: the part of syncs that may be waited for which are done at once.
+    @ivar quick_part: of the syncs that a caller may wait for, the fraction that
+        complete at once.
     @ivar hung: while True, no asynchronous operation ends.
     @ivar sync_fails: every sync fails, and its data are lost but can still be read: a
         kernel reports the error once, and keeps the pages.
@@ -251,7 +256,9 @@ class SimulatedFileSystem:
     # Faults.
 
     def operate(self, life: int | None = None) -> None:
-        """Count an operation; the power may be lost at it."""
+        """
+        Count a file operation, and simulate a loss of power if it is number `crash_at`.
+        """
         if life is not None and life != self._life:
             raise Crashed
         self.operations += 1
@@ -269,19 +276,23 @@ class SimulatedFileSystem:
         return bytes(spoilt)
 
     def take_space(self, length: int, path: str) -> None:
-        """@raise DiskFull: there is less space."""
+        """
+        Take `length` bytes of the simulated disk's free space for the file `path`.
+
+        @raise DiskFull: there is not enough free space.
+        """
         if self.space is not None and length > 0:
             if length > self.space:
                 raise DiskFull(f"no space on the disk for {path}")
             self.space -= length
 
     def give_space(self, length: int) -> None:
-        """Free so many bytes."""
+        """Return `length` bytes to the simulated disk's free space."""
         if self.space is not None and length > 0:
             self.space += length
 
     def is_quick(self) -> bool:
-        """Whether a sync that may be waited for is done immediately."""
+        """Draw whether a sync that the caller may wait for completes immediately."""
         is_slow = self.hung or self.sync_delay > QUICK_SECONDS
         return not is_slow and self.random.random() < self.quick_part
 
@@ -323,7 +334,7 @@ class SimulatedFileSystem:
         return {path: bytes(inode.durable) for path, inode in self._durable.items()}
 
     def put_back(self, files: Mapping[str, bytes]) -> None:
-        """Replace all content by `files`, which are durable."""
+        """Replace the whole content of the simulated disk by `files`, durably."""
         self.kill()
         self._renames = []
         self._durable = {
@@ -333,7 +344,10 @@ class SimulatedFileSystem:
         self._files = dict(self._durable)
 
     def kill(self) -> None:
-        """End the process; the kernel keeps its writes."""
+        """
+        Simulate the death of the process: its files close, but the kernel keeps its
+        writes.
+        """
         self._life += 1
         self.crash_at = 0
         self.locks.clear()

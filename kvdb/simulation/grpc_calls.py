@@ -39,7 +39,8 @@ _HEADERS: Final = [
 
 class GrpcConnection(Protocol):
     """
-    A connection; subclasses get the messages and the status of its call.
+    A simulated client's gRPC connection.  Subclasses receive the messages and the
+    status of its current call.
 
     @ivar is_open: whether calls can be made.
     """
@@ -65,17 +66,21 @@ class GrpcConnection(Protocol):
         self._flush()
 
     def heard(self, message: Any) -> None:
-        """A response has arrived."""
+        """
+        Handle a response message of the current gRPC call.  Subclasses implement this.
+        """
         raise NotImplementedError
 
     def ended(self, code: int, text: str) -> None:
-        """The call has ended with a status; not called if the connection is lost."""
+        """
+        Handle the final status of the gRPC call.  A lost connection does not call this.
+        """
         raise NotImplementedError
 
     # The connection.
 
     def connectionMade(self) -> None:
-        """Send the preface."""
+        """Send the HTTP/2 connection preface."""
         self._http2.initiate_connection()
         self._flush()
 
@@ -85,7 +90,7 @@ class GrpcConnection(Protocol):
             self.transport.write(data)  # type: ignore[union-attr]
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass on what has arrived for the call."""
+        """Parse received HTTP/2 frames, and deliver the call's messages and status."""
         try:
             self._http2.receive_data(data)
             events = self._http2.events()
@@ -110,13 +115,17 @@ class GrpcConnection(Protocol):
                 self.ended(*(self._status or reset))
 
     def connectionLost(self, reason: Failure | None = None) -> None:
-        """There will be no response."""
+        """Mark the gRPC connection as closed; its current call will get no response."""
         self.is_open = False
 
 
 @frozen(slots=True)
 class GrpcReply:
-    """@ivar message: the last response; None after an error."""
+    """
+    The result of a gRPC call by a simulated client.
+
+    @ivar message: the last response; None after an error.
+    """
 
     code: int
     text: str
@@ -136,7 +145,7 @@ class GrpcConversation(GrpcConnection):
         self._message: Any = None
 
     def ask(self, method: str, request: Any) -> None:
-        """Make a call."""
+        """Start a gRPC call of `method` with the single message `request`."""
         self._message = None
         self.begin(method)
         self.send(request, is_last=True)

@@ -24,12 +24,13 @@ from kvdb.simulation.watchers import SimulatedWatcher, Told, WatchedRange
 
 ALL_WATCHES = -1
 """
-Stands for all watches of the stream in progress responses, and for none in refusals.
+The watch id that means all watches of the stream in a progress response, and no watch
+in a refusal.
 """
 
 
 class WatchStream(GrpcConnection):
-    """The connection of a watcher."""
+    """The gRPC connection on which a simulated watcher receives its events."""
 
     def __init__(self, watcher: GrpcWatcher) -> None:
         super().__init__()
@@ -52,7 +53,10 @@ class WatchStream(GrpcConnection):
 
 @define(slots=True, eq=False, kw_only=True)
 class GrpcWatcher(SimulatedWatcher):
-    """Each of its ranges has a watch, whose id is the range's number from 1 on."""
+    """
+    A simulated client that watches several key ranges on one gRPC stream.  The watch
+    ids are the ranges' numbers, counted from 1.
+    """
 
     _fragments: dict[int, list[Any]] = field(factory=dict)
 
@@ -76,13 +80,13 @@ class GrpcWatcher(SimulatedWatcher):
             stream.send(WatchRequest(create_request=request))
 
     def ended(self, stream: WatchStream) -> None:
-        """The member cannot continue."""
+        """Reconnect, because the member has ended the watch stream."""
         if stream is self._stream:
             self.counts["gRPC watch streams ended by a member"] += 1
             self.hang_up()
 
     def heard(self, stream: WatchStream, response: WatchResponse) -> None:
-        """Check the next response."""
+        """Check a response on the watch stream against the chronicle of changes."""
         if stream is not self._stream:
             return
         self._hear_something()

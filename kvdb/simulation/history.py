@@ -17,11 +17,11 @@ from typing import Final, TextIO
 from attrs import asdict, define, field
 
 NEVER: Final = math.inf
-"""Return time of an operation without a definite result."""
+"""The return time recorded for an operation whose outcome never became known."""
 
 
 class Kind(enum.Enum):
-    """The kind of an operation."""
+    """The kinds of operation that a simulated client performs on a single key."""
 
     GET = "get"
     PUT = "put"
@@ -29,32 +29,35 @@ class Kind(enum.Enum):
 
 
 class Result(enum.Enum):
-    """The result of an operation."""
+    """The outcomes that a simulated client can observe for an operation."""
 
     PENDING = "pending"
-    """No response yet: treated as `UNKNOWN`."""
+    """The operation has no response yet.  The checkers treat this like `UNKNOWN`."""
     DONE = "done"
     ABSENT = "absent"
-    """The key was not found."""
+    """The operation's result is that the key or lease was not found."""
     CONDITION_FAILED = "condition failed"
     REFUSED = "refused"
-    """It was not done, and never will be."""
+    """The operation was not applied, and never will be."""
     COMPACTED = "compacted"
-    """The requested revision was compacted; nothing was done."""
+    """The operation had no effect, because the requested revision was compacted."""
     UNKNOWN = "unknown"
-    """It may have been done, or may still be."""
+    """The operation may have been applied, or may yet be."""
 
 
 @define(slots=True, eq=False)
 class Operation:
     """
+    One client operation on a single key, with its times and result, as the checkers see
+    it.
+
     @ivar client: the client; it has one operation at a time.
     @ivar node: the member that got the request, the last one after retries.
     @ivar value: the value written or read.
     @ivar expected: the condition of a write: the revision that the key must have, 0
         for no such key; None for no condition.
-    @ivar revision: that of the response: of the record written, deleted or read; after
-        a failed condition the current one of the key, 0 for no such key.
+    @ivar revision: the revision in the response: that of the record written, deleted or
+        read; after a failed condition the current one of the key, 0 for no such key.
     @ivar stale: whether it is a stale read.
     @ivar life: how often the member had been started; used for stale reads only.
     """
@@ -73,7 +76,9 @@ class Operation:
     life: int = 0
 
     def end(self, now: float, result: Result, revision: int | None = None) -> None:
-        """Record the result."""
+        """
+        Record the operation's result, and its return time if the outcome is known.
+        """
         self.result = result
         self.revision = revision
         if result is not Result.UNKNOWN:
@@ -81,7 +86,7 @@ class Operation:
 
     @property
     def is_definite(self) -> bool:
-        """Whether the outcome is known."""
+        """Whether the client knows the outcome of this operation."""
         return self.result not in (Result.PENDING, Result.UNKNOWN)
 
     def __str__(self) -> str:
@@ -104,12 +109,12 @@ class Operation:
 
 @define(slots=True, eq=False)
 class OperationHistory:
-    """Operations, in the order in which they began."""
+    """The single-key operations of a run, in the order in which they began."""
 
     operations: list[Operation] = field(factory=list)
 
     def begin(self, operation: Operation) -> Operation:
-        """Add an operation."""
+        """Append an operation that is starting to the history, and return it."""
         self.operations.append(operation)
         return operation
 
@@ -137,7 +142,9 @@ class OperationHistory:
 
     @classmethod
     def read(cls, lines: Iterable[str]) -> OperationHistory:
-        """Parse the output of `write`."""
+        """
+        Read a history from the lines of JSON that `OperationHistory.write` produces.
+        """
         history = cls()
         for line in lines:
             row = json.loads(line)

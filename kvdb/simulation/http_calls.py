@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 @frozen(slots=True)
 class Reply:
-    """An HTTP response."""
+    """An HTTP response as a simulated client receives it."""
 
     status: int
     headers: dict[bytes, bytes]
@@ -34,7 +34,7 @@ class Conversation(Protocol):
     is_open: bool = True
 
     def ask(self, method: str, path: str, body: bytes, headers: Any) -> None:
-        """Send a request."""
+        """Send an HTTP/1.1 request, whose response goes to the callback `told`."""
         lines = [f"{method} {path} HTTP/1.1", "Host: kvdb"]
         lines += [f"{name}: {value}" for name, value in headers.items()]
         if method in ("PUT", "POST"):
@@ -58,6 +58,6 @@ class Conversation(Protocol):
         self.told(Reply(int(first.split()[1]), headers, body))
 
     def connectionLost(self, reason: Failure | None = None) -> None:
-        """There will be no response."""
+        """Mark the connection as closed, and report None in place of a response."""
         self.is_open = False
         self.told(None)

@@ -1,9 +1,9 @@
 """
 Clients that attach keys to leases, and renew them for a while.
 
-Rules: nobody else changes the keys of a lease, `/l/...`; what is known of a lease is
-what its client knows.  `LeaseBook.check_end` is called for each end of a lease that is
-seen.
+Rules: nobody else changes the keys of a lease, `/l/...`; the checks know about a lease
+only what its client has seen.  `LeaseBook.check_end` is called for each end of a lease
+that is seen.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from kvdb.simulation.transaction_clients import RequestHistory
 from kvdb.store.transaction import PutKey
 
 TIMES: Final = (2, 3, 5)
-"""Times of leases, in seconds."""
+"""The TTLs from which a simulated client draws that of a new lease, in seconds."""
 
 HELD_TIMES: Final = (5, 6, 8)
 """TTLs of the leases that a `LeaseHolder` keeps, in seconds.  They exceed what an
 outage may cost a lease (`kvdb.simulation.outages.CHARGED_SECONDS`)."""
 
 PAUSE_SECONDS: Final = 1.0
-"""The longest time between two requests of a client."""
+"""The longest pause between two requests of a simulated lease client, in seconds."""
 
 _PREFIX: Final = "etcdserverpb.Lease/Lease"
 
@@ -46,7 +46,9 @@ _PREFIX: Final = "etcdserverpb.Lease/Lease"
 @define(slots=True, eq=False)
 class KnownLease:
     """
-    @ivar ttl: its time, in seconds.
+    What a simulated client knows about a lease that it was granted.
+
+    @ivar ttl: the lease's time to live, in seconds.
     @ivar renewed: when its last successful grant or renewal was sent.
     @ivar is_revoked: whether its client has asked for its end.
     """
@@ -59,15 +61,21 @@ class KnownLease:
 
 @define(slots=True, eq=False)
 class LeaseBook:
-    """@ivar by_id: all leases whose grant was acknowledged."""
+    """
+    The record of a run's leases, used to check that none of them ends early.
+
+    @ivar by_id: all leases whose grant was acknowledged.
+    """
 
     by_id: dict[int, KnownLease] = field(factory=dict)
     outages: Outages = field(factory=Outages)
 
     def check_end(self, lease_id: int, ended: Moment) -> None:
         """
-        @param ended: when the lease had ended, at the latest.
-        @raise Violation: it was too early.
+        Check that a lease that was not revoked lasted for its full TTL.
+
+        @param ended: the latest moment at which the lease can have ended.
+        @raise Violation: the lease ended too early.
         """
         lease = self.by_id.get(lease_id)
         if lease is None or lease.is_revoked:
@@ -89,7 +97,12 @@ class LeaseBook:
 
 @define(slots=True, eq=False, kw_only=True)
 class LeaseClient(Client):
-    """@ivar moment: returns the current moment."""
+    """
+    A simulated client that creates leases, attaches keys to them, and renews them for a
+    while.
+
+    @ivar moment: returns the current moment.
+    """
 
     keyspace: Keyspace
     history: RequestHistory
@@ -99,7 +112,10 @@ class LeaseClient(Client):
     _granted: int = 0
 
     def begin(self) -> None:
-        """Send the next request."""
+        """
+        Create a lease if the client has none, or else send a random request for its
+        lease.
+        """
         self.caller.choose()
         lease = self._lease
         if lease is None:
@@ -185,10 +201,15 @@ class LeaseClient(Client):
 
 @define(slots=True, eq=False, kw_only=True)
 class LeaseHolder(LeaseClient):
-    """Keeps trying to renew one lease, as a service that has registered itself does."""
+    """
+    A simulated client that keeps trying to renew one lease, as a service that has
+    registered itself does.
+    """
 
     def begin(self) -> None:
-        """Send the next request."""
+        """
+        Create a lease if the holder has none, or else renew it or attach a key to it.
+        """
         self.caller.choose()
         if self._lease is None:
             self._grant(HELD_TIMES)

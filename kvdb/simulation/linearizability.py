@@ -34,11 +34,14 @@ MAX_STEPS: Final = 400_000
 undecided."""
 
 SHOWN_OPERATIONS: Final = 24
-"""How many operations of a rejected history are shown."""
+"""How many operations are shown when a history is not linearizable."""
 
 
 class Violation(AssertionError):
-    """A rule does not hold; the message says which, with the evidence."""
+    """
+    A simulated run broke a correctness rule.  The message names the rule and the
+    evidence.
+    """
 
 
 @frozen(slots=True)
@@ -157,7 +160,10 @@ class _Search:
         self.steps = 0
 
     def run(self) -> bool:
-        """Whether there is a valid order; a depth-first search with its own stack."""
+        """
+        Search depth first for a linearization of a key's operations, and return whether
+        one was found.
+        """
         first = self._settle(0, _State())
         tried = {first}
         stack = [(first, self._choices(*first))]
@@ -179,8 +185,9 @@ class _Search:
 
     def _open(self, done: int) -> tuple[list[int], float]:
         """
-        The operations that may come next, as no remaining one returned before they
-        were invoked; and the earliest return among the remaining ones.
+        Return the operations that may be linearized next, because no remaining
+        operation returned before they were invoked, and the earliest return time of
+        those remaining.
         """
         ops = self.ops
         bound = NEVER
@@ -194,7 +201,10 @@ class _Search:
         return [i for i in found if ops[i].invoked <= bound], bound
 
     def _choices(self, done: int, state: _State) -> list[tuple[int, _State]]:
-        """The possible next changes; the most promising is last."""
+        """
+        The writes that may come next in the linearization, with the most promising
+        last.
+        """
         found = []
         open_, bound = self._open(done)
         for one in self.spare:
@@ -216,8 +226,8 @@ class _Search:
 
     def _next_seen(self, done: int) -> int | None:
         """
-        The next change whose revision is known: all of these happened, in the order
-        of their revisions.
+        Return the index of the write with the lowest known revision that is not yet
+        linearized, or None.  Writes with a known revision all happened, in that order.
         """
         for index in self.by_revision:
             if not done >> index & 1:
@@ -225,7 +235,10 @@ class _Search:
         return None
 
     def _settle(self, done: int, state: _State) -> tuple[int, _State]:
-        """Take all operations that change nothing and fit the state."""
+        """
+        Add to the linearization every operation that may come next, changes nothing and
+        agrees with `state`.
+        """
         more = True
         while more:
             more = False

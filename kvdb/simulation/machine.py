@@ -36,13 +36,18 @@ PEER_PORT: Final = 2380
 CLIENT_PORT: Final = 80
 DATA: Final = "/data"
 
+# Excuses: injected disk faults for which a member may stop by itself.  A member that
+# stops for one of the last three is replaced.
 SYNC_FAILS: Final = "syncs fail"
 DISK_FULL: Final = "the disk is full"
 BAD_READS: Final = "reads are bad"
 BIT_FLIPPED: Final = "a bit was flipped"
 ROLLED_BACK: Final = "the disk was put back"
 CORRUPT_STORE: Final = "a block of the store is corrupt"
-"""Excuses; a member that stops for one of the last three is replaced."""
+"""
+The excuse that lets a member stop because a block of its store is corrupt.  A member
+that stops for this reason is replaced.
+"""
 
 EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     SYNC_FAILS: ("could not sync",),
@@ -52,8 +57,11 @@ EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     ROLLED_BACK: ("an older copy of itself",),
     CORRUPT_STORE: (CORRUPT_BLOCK,),
 }
-"""For each excuse, texts of which the node's reason to stop must contain one.  A
-full disk does not stop a running node; it only prevents a start."""
+"""
+Maps each injected disk fault to texts, one of which a member's reason to stop must
+contain for the stop to be expected.  A full disk does not stop a running member; it
+only prevents a start.
+"""
 
 EPOCH: Final = 1_800_000_000.0
 """Wall-clock time at virtual time 0, as a Unix timestamp."""
@@ -70,7 +78,7 @@ def peer_url(node_id: int) -> str:
 
 
 class NoFiles:
-    """Implements `Files`: there are none."""
+    """The `Files` of a simulated machine, which has no configuration files to read."""
 
     def stamp(self, path: str) -> object:
         raise FileNotFoundError(errno.ENOENT, "no files on a simulated machine", path)
@@ -90,7 +98,7 @@ class SimulatedDisk:
 @define(slots=True, eq=False, kw_only=True)
 class Machine:
     """
-    Implements `Host`.
+    A simulated machine that runs one real member, and serves as that member's `Host`.
 
     @ivar founders: the cluster's first members.
     @ivar joins: whether the node is started with `--join`.
@@ -140,15 +148,20 @@ class Machine:
 
     @property
     def files(self) -> Files:
-        """None: a simulated node has neither certificates nor users."""
+        """
+        Return an empty `Files`, since a simulated member has no certificates or users.
+        """
         return NoFiles()
 
     def in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
-        """Run it immediately."""
+        """
+        Run `work` immediately instead of in a thread, which keeps the run
+        deterministic.
+        """
         return maybeDeferred(work)
 
     def on_hangup(self, work: Callable[[], None]) -> None:
-        """There is no SIGHUP."""
+        """Ignore the handler `work`, because a simulated process never gets SIGHUP."""
 
     def engines(self, directory: str) -> Engines:
         return self.memory
@@ -171,7 +184,9 @@ class Machine:
         self.timeline.after(0, self._stop, self.reactor.life, why, status, excused)
 
     def notify(self, state: str) -> None:
-        """There is no service manager."""
+        """
+        Ignore the notification, because a simulated machine has no service manager.
+        """
 
     def close(self) -> None:
         pass
@@ -179,17 +194,25 @@ class Machine:
     # The node.
 
     def excuse(self, why: str, seconds: float = math.inf) -> None:
-        """Allow the node to stop for this reason, for so many seconds."""
+        """
+        Allow the member to stop by itself for the reason `why` during the next
+        `seconds`.
+        """
         until = self.timeline.now + seconds
         self.excuses[why] = max(until, self.excuses.get(why, 0.0))
 
     @property
     def is_excused(self) -> bool:
-        """Whether any excuse is in force."""
+        """
+        Whether an injected disk fault currently allows this member to stop by itself.
+        """
         return any(until >= self.timeline.now for until in self.excuses.values())
 
     def _excuses(self, why: str) -> bool:
-        """Whether the node may stop now for that reason."""
+        """
+        Whether an injected disk fault allows the member to stop now with the message
+        `why`.
+        """
         return any(
             until >= self.timeline.now
             and any(part in why for part in EXCUSED[excuse])
@@ -199,7 +222,7 @@ class Machine:
 
     @property
     def is_up(self) -> bool:
-        """Whether the process is running."""
+        """Whether the member's process is running on this simulated machine."""
         return self.service is not None
 
     @property
@@ -208,7 +231,10 @@ class Machine:
         return None if self.service is None else self.service.node_service.node
 
     def has_served_since(self, since: float) -> bool:
-        """Whether one process has run since then, with no reason to drop requests."""
+        """
+        Whether the member has run without a restart since the time `since`, and has had
+        no reason to drop requests.
+        """
         node = self.node
         if node is None or not node.pump.running or self._stopping:
             return False
@@ -234,7 +260,7 @@ class Machine:
         )
 
     def start(self) -> None:
-        """Start the process."""
+        """Start the member's process on this simulated machine."""
         assert self.service is None, f"machine {self.node_id} is already running"
         self.lives += 1
         self.started_at = self.timeline.now
@@ -276,7 +302,10 @@ class Machine:
         self.memory.crash()
 
     def lose_power(self) -> None:
-        """Lose what was not synced; peers get no notice."""
+        """
+        Cut the machine's power: unsynced writes may be lost, and peers are not
+        notified.
+        """
         self.boots += 1
         self.service = None
         self.reactor.power_off(quietly=True)
@@ -289,7 +318,9 @@ class Machine:
         return SimulatedDisk(self.filesystem.durable(), self.memory.copy())
 
     def copy_while_running(self) -> SimulatedDisk:
-        """Copy what a loss of power would leave at least."""
+        """
+        Copy the disk of this running machine, with only the data that are durable.
+        """
         memory = deepcopy(self.memory)
         memory.crash()
         return SimulatedDisk(self.filesystem.durable(), memory)

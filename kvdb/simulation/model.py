@@ -2,7 +2,7 @@
 The model of the store: all keys with their records, and what a request does to them.
 
 It shares the form of requests with the product (`kvdb.store.transaction`), but nothing
-that carries them out.
+that applies them.
 """
 
 from __future__ import annotations
@@ -22,12 +22,14 @@ from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Target
 State = Mapping[bytes, Record]
 
 Found = tuple[bytes, bytes, int, int, int]
-"""A key as it is read: key, value, create and mod revision, version."""
+"""
+A record as the model reads it: key, value, create revision, mod revision, version.
+"""
 
 
 @frozen(slots=True)
 class Read:
-    """Read a range of keys."""
+    """An operation of a modelled request that reads a range of keys."""
 
     keys: KeyRange
     limit: int = 0
@@ -37,7 +39,7 @@ class Read:
 @frozen(slots=True)
 class Page:
     """
-    The result of a `Read`.
+    The result of reading a range of keys (a `Read`) in the model or from a member.
 
     @ivar count: the number of keys in the range; None if the response has none.
     """
@@ -56,11 +58,12 @@ class Request:
     A request for any number of keys, in the form of a transaction, and its response.
 
     @ivar client: the client; it has one request at a time.
-    @ivar revision: of the response: that of the changes, or of the state that was read.
+    @ivar revision: the response's revision: that of the changes, or of the state that
+        was read.
     @ivar at: the revision as of which it reads; None for the newest.
     @ivar is_stale: whether it may read an older state.
-    @ivar results: for each operation that was carried out: None for a put, the number
-        of deleted keys, a `Page`; `OMITTED` if the response lacks it.
+    @ivar results: for each operation that was applied: None for a put, the number of
+        deleted keys, a `Page`; `OMITTED` if the response lacks it.
     @ivar node, life: the member that was asked, and how often it had been started.
     """
 
@@ -81,7 +84,7 @@ class Request:
 
     @property
     def has_changed(self) -> bool:
-        """Whether it changed anything, according to its response."""
+        """Whether this request changed any key, according to its response."""
         steps = self.success if self.succeeded else self.failure
         return any(
             isinstance(step, PutKey) or (isinstance(step, DeleteKeys) and bool(result))
@@ -108,7 +111,7 @@ OMITTED = object()
 
 @frozen(slots=True)
 class Effect:
-    """What a request does, and returns."""
+    """The changes that a request makes in the model of the store, and its results."""
 
     succeeded: bool
     changes: Sequence[KeyChange]
@@ -117,9 +120,9 @@ class Effect:
 
 def carry_out(request: Request, state: State, revision: int) -> Effect:
     """
-    Carry out a request, without changing `state`.
+    Compute the effect of applying `request` to the model, without changing `state`.
 
-    @param revision: that of its changes.
+    @param revision: the revision that the request's changes get.
     """
     succeeded = all(_holds(compare, state) for compare in request.compares)
     after = dict(state)
@@ -185,7 +188,9 @@ def _matches(compare: Compare, record: Record | None) -> bool:
 
 
 def agrees(request: Request, effect: Effect) -> bool:
-    """Whether the response to `request` is the one of the model."""
+    """
+    Whether the real response to `request` matches the `effect` that the model computed.
+    """
     return request.succeeded is effect.succeeded and all(
         result is OMITTED or _is_same(result, expected)
         for result, expected in zip(request.results, effect.results, strict=True)

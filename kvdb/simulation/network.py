@@ -49,7 +49,7 @@ TRANSPORT_BYTES: Final = 2**16
 @implementer(ITCPTransport, IPushProducer)
 class SimulatedTransport:
     """
-    One end of a connection.
+    One end of a simulated TCP connection.
 
     @ivar other: the other end.
     @ivar buffer: bytes written here and not yet delivered there.
@@ -99,7 +99,9 @@ class SimulatedTransport:
         timeline.at(due, self._release)
 
     def _release(self) -> None:
-        """The delay of the oldest delayed write is over."""
+        """
+        Move the oldest delayed write into the send buffer, now that its delay is over.
+        """
         _, data = self._delayed.popleft()
         if not self.lost:
             self.buffer += data
@@ -155,7 +157,9 @@ class SimulatedTransport:
             self.network.timeline.after(0, self.clock.arrange, self._sent)
 
     def _sent(self) -> None:
-        """Everything written has been delivered."""
+        """
+        Once all written bytes are delivered, resume the producer or finish closing.
+        """
         if self.lost or self.buffer or self._delayed:
             return
         if self._producer is not None:
@@ -169,7 +173,7 @@ class SimulatedTransport:
     # The end.
 
     def hear(self, reason: Exception, only_when_read: bool = False) -> None:
-        """The other end, or its machine, has closed the connection."""
+        """Handle the closing of the connection by the other end or its machine."""
         if only_when_read and not self._reading:
             self._unread = reason
         else:
@@ -187,7 +191,9 @@ class SimulatedTransport:
         self._gone(failure)
 
     def vanish(self) -> None:
-        """End without notifying anything."""
+        """
+        Drop this end of the connection without notifying its protocol or the other end.
+        """
         self.lost = True
         self.network.transports.pop(self, None)
 
@@ -269,6 +275,8 @@ class SimulatedTransport:
 @define(slots=True, eq=False)
 class SimulatedNetwork:
     """
+    The network between simulated machines, with latency, partitions and delays.
+
     @ivar cut: pairs of hosts (from, to) between which nothing is delivered.
     @ivar slow: factors by which the latency of such pairs is increased.
     @ivar delays: seconds by which each write between such pairs arrives later.  Unlike
@@ -341,14 +349,14 @@ class SimulatedNetwork:
         return torn
 
     def port_number(self) -> int:
-        """An unused port."""
+        """Allocate a port number that the simulated network has not used yet."""
         self._next_port += 1
         return self._next_port
 
 
 @implementer(IConnector)
 class Connector:
-    """A connection attempt."""
+    """An attempt to open a TCP connection over the simulated network."""
 
     def __init__(
         self, reactor: SimulatedReactor, address: IPv4Address, factory: Any, wait: float
@@ -366,7 +374,9 @@ class Connector:
         network.timeline.after(2 * network.latency(way), self._knock)
 
     def _knock(self) -> None:
-        """The SYN arrives at the server's kernel."""
+        """
+        Simulate the arrival of this connection attempt's SYN at the server's kernel.
+        """
         network, host = self._reactor.network, self._address.host
         own = self._reactor.host
         if (own, host) in network.cut or (host, own) in network.cut:
@@ -431,7 +441,7 @@ class Connector:
         self.stopConnecting()
 
     def connect(self) -> None:
-        """Not supported."""
+        """Raise `NotImplementedError`: a simulated connector cannot connect again."""
         raise NotImplementedError
 
     def getDestination(self) -> IPv4Address:
@@ -441,13 +451,13 @@ class Connector:
 @implementer(IListeningPort)
 @define(slots=True, eq=False)
 class Port:
-    """A listening port."""
+    """A listening TCP port on a simulated machine."""
 
     _network: SimulatedNetwork
     _address: IPv4Address
 
     def startListening(self) -> None:
-        """It already is."""
+        """Do nothing, because a simulated port listens from its creation."""
 
     def stopListening(self) -> Deferred[None]:
         self._network.listeners.pop((self._address.host, self._address.port), None)
@@ -461,7 +471,7 @@ class Port:
 @define(slots=True, eq=False, kw_only=True)
 class SimulatedReactor(MachineClock):
     """
-    The reactor of a machine.
+    The reactor of a simulated machine, with virtual time and simulated TCP.
 
     @ivar host: the machine's address.
     """
@@ -491,7 +501,7 @@ class SimulatedReactor(MachineClock):
         return Connector(self, IPv4Address("TCP", host, port), factory, timeout)
 
     def callWhenRunning(self, work: Callable[..., None], *args: Any) -> None:
-        """The reactor is always running."""
+        """Schedule `work` at once, because a simulated reactor is always running."""
         self.callLater(0, work, *args)
 
     def power_off(self, *, quietly: bool) -> None:
@@ -518,6 +528,9 @@ class SimulatedReactor(MachineClock):
                     )
 
     def power_on(self) -> None:
-        """Become reachable; bytes sent to an earlier life are answered with a reset."""
+        """
+        Make the machine reachable.  Bytes sent on connections from before it stopped
+        get a reset.
+        """
         self.network.up.add(self.host)
         self.network.arrive()

@@ -50,14 +50,19 @@ from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.segment import CorruptLog
 
 Place = tuple[int, int]
-"""An entry's index and term."""
+"""The position of an entry in a Raft log, as (index, term)."""
 
 LEADERLESS_TIMEOUTS: Final = 1.25
-"""Election timeouts for which a member waits for a leader after its start, at least: it
-waits for three, by a clock that may run twice as fast, and counts in whole ticks."""
+"""
+The least time, in election timeouts, that a member waits for a leader after it starts.
+The member waits for three, but its clock may run twice as fast, and it counts whole
+ticks.
+"""
 
 RECOVERY_SECONDS: Final = 2.0
-"""How long after an outage, a start or an election a TTL may still begin again."""
+"""
+Seconds after an outage, start or election during which a lease's TTL may still restart.
+"""
 
 
 @define(slots=True)
@@ -93,13 +98,15 @@ class _Seen:
 
     @property
     def last(self) -> int:
-        """The last index in the log."""
+        """The index of the last entry in the member's log, as last observed."""
         return self.first + len(self.terms) - 1
 
 
 @define(slots=True, eq=False)
 class Observer:
     """
+    Checks Raft's invariants on the simulated machines after every event.
+
     @ivar counts: events by name; see docs/internals/testing.md.
     @ivar trace: called with each line of the trace.
     @ivar change_is_pending: returns whether a membership change is in progress.
@@ -129,7 +136,7 @@ class Observer:
     # After each event.
 
     def look(self, machine: Machine) -> None:
-        """Check `machine` after an event on it."""
+        """Check Raft's invariants on `machine` after an event has run on it."""
         node = machine.node
         if node is None:
             return
@@ -186,7 +193,9 @@ class Observer:
             self._look_at_commit(name, log, seen)
 
     def sends(self, machine: Machine, messages: Sequence[Message]) -> None:
-        """Check messages that `machine` sends."""
+        """
+        Check the Raft messages that `machine` sends against the protocol's invariants.
+        """
         seen = self._seen.get(machine.node_id)
         if seen is None:
             return
@@ -323,7 +332,9 @@ class Observer:
         seen.term, seen.role = core.term, core.role
 
     def _check_durable(self, machine: Machine, term: int, what: str) -> None:
-        """A leader or candidate has its term and its own vote on its disk."""
+        """
+        Check that a leader or candidate has its term and its own vote durably on disk.
+        """
         files = machine.filesystem.durable()
         disk = SimulatedFileSystem(machine.reactor, Random(0))
         disk.put_back(files)
@@ -473,8 +484,8 @@ class Observer:
 
     def lease_ends(self, machine: Machine) -> dict[int, float]:
         """
-        When `machine` ends each of its leases at the latest, if it leads, in virtual
-        time.  Its clock must have the right speed.
+        Map each lease to the virtual time by which `machine`, if it leads, will end it.
+        The machine's clock must run at the normal speed.
         """
         assert machine.node is not None, "a leader runs"
         known = self._seen[machine.node_id].leases

@@ -1,5 +1,6 @@
 """
-The times in which the cluster committed nothing, and what leases are owed for them.
+Tracks the periods in which the cluster committed nothing, and by how much leases must
+be extended for them.
 
 A leader commits an entry every few seconds while there are leases.  So a longer time
 without a commit means that there was no working majority, whatever the cause, and that
@@ -25,7 +26,11 @@ extended.  The rest of it may be an idle time before the outage."""
 
 @define(slots=True, eq=False)
 class Outages:
-    """@ivar gaps: the commits before and after each long time without any."""
+    """
+    The periods of a simulated run in which the cluster committed nothing.
+
+    @ivar gaps: the commits before and after each long time without any.
+    """
 
     gaps: list[tuple[Moment, Moment]] = field(factory=list)
     _last_commit: Moment | None = None

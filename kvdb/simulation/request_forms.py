@@ -48,13 +48,15 @@ _ERRORS: Final = {
     "etcdserver: mvcc: database space exceeded": Result.REFUSED,
     "etcdserver: no leader": Result.REFUSED,
 }
-"""Other errors are known by their code."""
+"""
+Maps the messages of etcd's errors to results.  Other errors are classified by code.
+"""
 
 _UNKNOWN: Final = (Code.UNAVAILABLE, Code.CANCELLED)
 
 
 def result_of(reply: Reply | GrpcReply | None) -> Result:
-    """What a response says, whatever the request was."""
+    """Classify an HTTP or gRPC response as a `Result`.  No response means `UNKNOWN`."""
     if reply is None:
         return Result.UNKNOWN
     if isinstance(reply, Reply):
@@ -72,7 +74,7 @@ def result_of(reply: Reply | GrpcReply | None) -> Result:
 @frozen(slots=True)
 class Form:
     """
-    One of the two ways to send a request.
+    A protocol in which simulated clients send requests: JSON over HTTP/1.1, or gRPC.
 
     @ivar protocol: makes the protocol of a connection, see `Caller`.
     @ivar encode: returns the arguments for the conversation.
@@ -98,7 +100,7 @@ def _only(request: Request) -> Step | None:
 
 def _to_json(request: Request, token: str) -> Sequence[Any]:
     """
-    The arguments of `Conversation.ask`.
+    Encode a request for the HTTP API, as the arguments of `Conversation.ask`.
 
     @param token: the idempotency key; may be empty.
     """
@@ -184,14 +186,17 @@ JSON: Final = Form(Conversation, _to_json, _from_json, reads_ranges=False)
 
 
 def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:
-    """`key` and `range_end`, which stand for a range in the messages of etcd's API."""
+    """Convert a range of keys to the fields `key` and `range_end` of etcd's API."""
     if keys.is_one_key:
         return keys.low, b""
     return keys.low or b"\0", keys.high or b"\0"
 
 
 def _to_grpc(request: Request, token: str) -> Sequence[Any]:
-    """The arguments of `GrpcConversation.ask`; there are no idempotency keys."""
+    """
+    Encode a request for etcd's API, as the arguments of `GrpcConversation.ask`.
+    `token` is unused, because gRPC has no idempotency keys.
+    """
     step = _only(request)
     if isinstance(step, Read):
         reading = _range(step)

@@ -34,28 +34,37 @@ members have applied the same entries, every client has its response, and all
 requested membership changes are done."""
 
 READ_SECONDS: Final = 10.0
-"""Timeout of each final read."""
+"""The timeout in seconds of each read that checks the keys at the end of a run."""
 
 LATE_TICKS: Final = 2
-"""How late a leader may notice that a lease is over (`kvdb.node.lease_expiry`); a new
-one may take `END_RETRY_SECONDS` more."""
+"""
+By how many ticks a leader may be late in noticing that a lease has expired
+(`kvdb.node.lease_expiry`).  A new leader may take `END_RETRY_SECONDS` more.
+"""
 
 COMMIT_SECONDS: Final = 0.3
-"""How long it may take to carry out the end of a lease, with the slowest network."""
+"""
+Seconds that committing and applying the end of a lease may take on the slowest network.
+"""
 
 SHORTEST_SECONDS: Final = 4.0
-"""Cases are not shrunk below this duration."""
+"""The shortest duration, in virtual seconds, to which a failing case is shrunk."""
 
 FEW_RESULTS: Final = "runs with few results"
-"""Counts the runs that show little.  There may be one in 100."""
+"""
+The name of the counter of runs with fewer than `LEAST_OPERATIONS` definite results.
+One run in 100 may be such a run.
+"""
 
 LEAST_OPERATIONS: Final = 10
-"""Definite results of a run that shows something."""
+"""The number of operations with a known outcome that a run needs to be meaningful."""
 
 
 @frozen(slots=True, kw_only=True)
 class Case:
-    """What to run."""
+    """
+    The input of one simulated run: the cluster's plan, the faults and the duration.
+    """
 
     plan: Plan
     faults: Sequence[Fault]
@@ -69,7 +78,7 @@ class RunReport:
 
     @ivar virtual: simulated seconds.
     @ivar real: CPU seconds used.
-    @ivar hash: of all bytes between members and of the clients' history.
+    @ivar hash: a checksum of all bytes between members and of the clients' history.
     @ivar violation: the rule that was violated, or None.
     """
 
@@ -164,7 +173,9 @@ def _is_at_rest(cluster: Cluster) -> bool:
 
 
 def _unrest(cluster: Cluster) -> str | None:
-    """Why the cluster has not settled, or None."""
+    """
+    Describe why the cluster has not yet settled after the faults, or None if it has.
+    """
     if cluster.operator.tasks:
         return "a membership change is under way"
     if any(m.is_up and CORRUPT_STORE in m.excuses for m in cluster.machines.values()):
@@ -193,7 +204,10 @@ def _unrest(cluster: Cluster) -> str | None:
 
 
 def _let_watchers_end(cluster: Cluster) -> None:
-    """Every watcher receives every change, and nothing else."""
+    """
+    Check at the end of a run that every watcher receives every change, and nothing
+    else.
+    """
     leader = cluster.leader()
     assert leader is not None and leader.node is not None, "no leader at rest"
     store = leader.node.replica.store
@@ -212,10 +226,11 @@ def _let_leases_end(
     cluster: Cluster, since: float, ends: MutableMapping[int, float]
 ) -> None:
     """
-    Every lease ends in time, since nobody renews them any more, and its keys with it.
+    Check at the end of a run that every lease, now that nobody renews it, ends in time
+    and that its keys are deleted.
 
-    @param since: from when on there was a leader.
-    @param ends: when each lease was over then.
+    @param since: the virtual time since which there has been a leader.
+    @param ends: the time at which each lease was then due to end.
     """
     leader = cluster.leader()
     assert leader is not None and leader.node is not None, "no leader at rest"
@@ -268,7 +283,7 @@ def _read_together(cluster: Cluster, client: TransactionClient, node_id: int) ->
 
 
 def _compare_stores(cluster: Cluster) -> None:
-    """Members that have applied the same entries hold the same data."""
+    """Check that members that have applied the same entries hold the same data."""
     members = [cluster.machines[node_id] for node_id in cluster.members()]
 
     def digests() -> dict[int, str]:

@@ -13,8 +13,8 @@ is the one to be verified, in a single pass::
                         the request was sent
 
 A request of unknown outcome may explain one revision, or none.  Reads of single keys
-return no revision of their state: each is assigned the lowest possible one, which
-leaves most room for the requests after it.
+return no revision of their state: each is assigned the lowest possible one, which least
+constrains the requests after it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
 
 
 def _write_of(operation: Operation) -> Request:
-    """A write of a single key as a request."""
+    """Convert a write of a single key to the equivalent `Request` of the model."""
     key = b"/" + operation.key.encode()
     step: PutKey | DeleteKeys = DeleteKeys(one_key(key))
     if operation.kind is Kind.PUT:
@@ -58,7 +58,8 @@ def _write_of(operation: Operation) -> Request:
 @define(slots=True, eq=False)
 class _Replay:
     """
-    The model at each revision in turn.
+    Replays the chronicle on the model, revision by revision, and checks the requests
+    against each state.
 
     @ivar writers: requests that have changed something, by revision.
     @ivar by_value: requests that write a value, by that value.
@@ -75,7 +76,7 @@ class _Replay:
     state: dict[bytes, Record] = field(factory=dict)
 
     def add(self, request: Request) -> None:
-        """Add a request."""
+        """Register a request as a writer or reader to be checked during the replay."""
         if request.result is Result.DONE:
             if not request.has_changed:
                 self.readers[request.at or request.revision].append(request)
@@ -94,6 +95,8 @@ class _Replay:
 
     def run(self) -> None:
         """
+        Replay every revision, and check its changes and the reads at that revision.
+
         @raise Violation: a revision or a read is not explained.
         """
         chronicle = self.chronicle
@@ -121,7 +124,10 @@ class _Replay:
                 )
 
     def _explain(self, revision: int, changes: Sequence[KeyChange]) -> None:
-        """Find what has made the changes, and compare it with them."""
+        """
+        Find the request or lease expiry that caused the `changes` of `revision`, and
+        check that the model produces the same changes.
+        """
         request = self.writers.get(revision)
         if request is None:
             request = self._writer_of(revision, changes)
@@ -162,7 +168,10 @@ class _Replay:
         return None
 
     def _explain_deletion(self, revision: int, changes: Sequence[KeyChange]) -> bool:
-        """Whether a lease has ended, or a deletion of unknown outcome was applied."""
+        """
+        Whether the end of a lease, or a deletion of unknown outcome, accounts for the
+        `changes` of `revision`.
+        """
         if any(record is not None for _, record in changes):
             return False
         lease = self.state[changes[0][0]].lease
@@ -182,7 +191,7 @@ class _Replay:
 @define(slots=True, eq=False)
 class Sweep:
     """
-    The requests in the order in which they were sent.
+    Checks in order of sending that each request sees all that was returned before it.
 
     @ivar changes: the revisions at which each key was changed, and whether it existed
         after each.
@@ -200,6 +209,8 @@ class Sweep:
 
     def run(self, requests: Sequence[Operation | Request]) -> None:
         """
+        Check that the revisions of `requests` respect their order in real time.
+
         @raise Violation: a request does not see what was returned before it was sent.
         """
         newest = FIRST_REVISION
@@ -253,7 +264,7 @@ def _check_stale_reads(requests: Iterable[Request]) -> None:
 
 
 def _check_compactions(chronicle: Chronicle, history: RequestHistory) -> None:
-    """Reads of the past fail if that was compacted, and only then."""
+    """Check that reads of past revisions fail if, and only if, those were compacted."""
     for request in history.requests:
         if request.at is None:
             continue
@@ -274,7 +285,8 @@ def check(
     book: LeaseBook,
 ) -> None:
     """
-    Check a whole run, see the head of this module; and that no lease ended early.
+    Check that all requests of a run are strictly serializable in the order of their
+    revisions, and that no lease ended early.
 
     @raise Violation: a rule does not hold.
     """

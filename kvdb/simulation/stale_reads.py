@@ -91,6 +91,8 @@ def _check_member(
     lossy: Sequence[Start],
 ) -> None:
     """
+    Check that none of one member's stale reads goes back behind its earlier responses.
+
     @param answered: the requests that one member answered, in the order of sending.
     @param starts: the starts of that member.
     @param lossy: those of the starts after which it may go back behind `answered`.
@@ -122,7 +124,10 @@ def _check_member(
 
 
 def _check_replayed(sweep: Sweep, read: Operation | Request, start: Start) -> None:
-    """A stale read sees what the member's log knew to be committed at its start."""
+    """
+    Check that a stale read sees what the member's log knew to be committed at its
+    start.
+    """
     if sweep.revision_of(read, start.revision) is None:
         raise Violation(
             f"a stale read was served before member {read.node} had replayed its log,"

@@ -23,7 +23,7 @@ from kvdb.simulation.faults import KINDS, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
 
 SECONDS: Final = 36.0
-"""Duration of the phase with faults, in virtual seconds."""
+"""The default duration of a run's phase with faults, in virtual seconds."""
 
 REACH_SEEDS: Final = 200
 """A set of at least this many seeds must reach all of `REACHED`."""

@@ -26,7 +26,7 @@ Work = Callable[..., Any]
 
 
 ROUNDING_SECONDS: Final = 1e-6
-"""By how much a timer may be early."""
+"""By how many seconds a simulated timer may fire early, to allow for rounding."""
 
 MAX_BUSY_SECONDS: Final = 1.0
 """How far a slow CPU can put a machine's clock ahead of virtual time."""
@@ -34,7 +34,7 @@ MAX_BUSY_SECONDS: Final = 1.0
 
 @implementer(IDelayedCall)
 class Timer:
-    """What a machine's `callLater` returns."""
+    """A delayed call on a simulated machine's clock, as `callLater` returns it."""
 
     __slots__ = ("_args", "_clock", "_kw", "_token", "_work", "called", "time")
 
@@ -50,7 +50,7 @@ class Timer:
         self.called = False
 
     def start(self, delay: float) -> None:
-        """Be due in so many seconds of the machine's clock."""
+        """Schedule this timer to fire after `delay` seconds on its machine's clock."""
         clock = self._clock
         self.time = clock.peek() + delay
         self._token += 1
@@ -106,6 +106,8 @@ class Timer:
 @define(slots=True, eq=False)
 class Timeline:
     """
+    The virtual time of a simulation, and the queue of events of all its machines.
+
     @ivar now: virtual time, in seconds.
     @ivar events: how many have run.
     """
@@ -122,7 +124,7 @@ class Timeline:
         heappush(self._heap, (max(when, self.now), self._count, work, args))
 
     def after(self, delay: float, work: Work, *args: Any) -> None:
-        """Schedule `work` in so many seconds."""
+        """Schedule `work` to run after `delay` virtual seconds."""
         self.at(self.now + delay, work, *args)
 
     def run(self, until: float) -> None:
@@ -145,7 +147,9 @@ class Timeline:
 @define(slots=True, eq=False)
 class MachineClock:
     """
-    @ivar rate: its speed relative to virtual time.
+    The clock and timers of one simulated machine, which can drift, pause and stop.
+
+    @ivar rate: the clock's speed relative to virtual time.
     @ivar life: increases when the machine stops; events of earlier lives are dropped.
     @ivar waiting: events that were due while it was paused.
     @ivar worked: called after each event.
@@ -181,7 +185,10 @@ class MachineClock:
         return self.peek() - self._base - (self.timeline.now - self._since) * self.rate
 
     def run_at(self, rate: float) -> None:
-        """Change the speed; with a higher one, timers already set are late."""
+        """
+        Change this clock's speed.  If it gets faster, timers that are already set fire
+        late.
+        """
         self._base = self.peek()
         self._since = self.timeline.now
         self.rate = rate
@@ -192,7 +199,7 @@ class MachineClock:
         return timer
 
     def getDelayedCalls(self) -> list[Timer]:
-        """Not supported."""
+        """Raise `NotImplementedError`: a simulated clock does not list its timers."""
         raise NotImplementedError
 
     def pause(self) -> None:

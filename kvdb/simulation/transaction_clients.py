@@ -28,15 +28,16 @@ ACCOUNTS: Final = with_prefix(b"/a/")
 ACCOUNT_KEYS: Final = tuple(b"/a/%d" % number for number in range(4))
 
 PAST_REVISIONS: Final = 40
-"""How far reads of the past go back, at most."""
+"""The maximum number of revisions by which a simulated read goes into the past."""
 
 
 @define(slots=True, eq=False)
 class RequestHistory:
     """
-    The requests for several keys, in the order in which they began.
+    The multi-key requests of a simulated run, in the order in which they began.
 
-    @ivar compactions: each acknowledged one: its revision, and when the response came.
+    @ivar compactions: the revision of each acknowledged compaction, and when its
+        response arrived.
     """
 
     requests: list[Request] = field(factory=list)
@@ -45,7 +46,11 @@ class RequestHistory:
 
 @define(slots=True, eq=False, kw_only=True)
 class TransactionClient(Client):
-    """@ivar life_of: returns how often a member was started."""
+    """
+    A simulated client that sends transactions, range reads and compactions.
+
+    @ivar life_of: returns how often a member was started.
+    """
 
     keyspace: Keyspace
     history: RequestHistory
@@ -59,11 +64,11 @@ class TransactionClient(Client):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is in progress."""
+        """Whether this simulated client has no request in flight."""
         return self._request is None and self.caller.is_idle
 
     def begin(self) -> None:
-        """Send the next request."""
+        """Send a randomly drawn request for several keys, or sometimes a compaction."""
         if self.random.random() < self.keyspace.workload.compactions:
             self._compact()
         else:
@@ -110,7 +115,9 @@ class TransactionClient(Client):
         return Request(self.number, now, compares, steps, self._reads())
 
     def _reads(self) -> Sequence[Read]:
-        """Operations that read all accounts."""
+        """
+        Draw the operations with which a transaction reads all the simulated accounts.
+        """
         if self.form.reads_ranges and self.random.random() < 0.7:
             return [Read(ACCOUNTS)]
         if self.form.reads_ranges:
@@ -128,7 +135,7 @@ class TransactionClient(Client):
 
     def do(self, request: Request, node: int = 0) -> None:
         """
-        Send a request.
+        Record `request` in the history, and send it to a member.
 
         @param node: the member to ask; 0 to draw one.
         """
@@ -216,8 +223,8 @@ class TransactionClient(Client):
 
 @define(slots=True, eq=False, kw_only=True)
 class Visitor(TransactionClient):
-    """Sends only the request that it is given with `do`."""
+    """A simulated client that sends only the one request that it is given with `do`."""
 
     def rest(self) -> None:
-        """Close the connection."""
+        """Close the visitor's connection, instead of scheduling another request."""
         self.caller.hang_up()

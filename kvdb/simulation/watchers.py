@@ -34,13 +34,17 @@ from kvdb.simulation.network import SimulatedReactor
 CONNECT_SECONDS: Final = 3.0
 
 SILENCE_SECONDS: Final = 15.0
-"""A watcher reconnects after so long without an event; progress events are more
-frequent."""
+"""
+Seconds without an event after which a simulated watcher reconnects.  Progress events
+are more frequent than that.
+"""
 
 RETRY_SECONDS: Final = 0.5
 
 Told = tuple[bytes, bytes | None, int, int]
-"""An event: key, value, create revision and version; None and zeros for a deletion."""
+"""
+A watch event as (key, value, create revision, version).  A deletion has None and zeros.
+"""
 
 
 def _told(change: KeyChange) -> Told:
@@ -53,7 +57,8 @@ def _told(change: KeyChange) -> Told:
 @define(slots=True, eq=False)
 class WatchedRange:
     """
-    What the watch of a range has delivered.
+    Tracks what the watch of one key range has delivered, and checks it against the
+    chronicle.
 
     @ivar place: everything up to this revision was delivered; None before the start is
         announced.
@@ -64,16 +69,19 @@ class WatchedRange:
     place: int | None = None
 
     def announce(self, revision: int) -> None:
-        """A stream begins: changes after `revision` follow."""
+        """
+        Record that a watch stream starts after `revision`, and check that a resumed
+        watch starts where it had stopped.
+        """
         if self.place is not None and revision != self.place:
             raise Violation(f"a watch from {self.place} begins at {revision}")
         self.place = revision
 
     def deliver(self, revision: int, events: Sequence[Told]) -> None:
         """
-        The events of a revision have arrived, all together.
+        Check the events that the watch delivered for `revision` against the chronicle.
 
-        @raise Violation: they are not the next ones.
+        @raise Violation: the events are not the next changes in the watched range.
         """
         assert self.place is not None, "events before the start"
         following = self.chronicle.following(self.place, self.keys, revision)
@@ -91,7 +99,10 @@ class WatchedRange:
         self.place = revision
 
     def advance(self, revision: int) -> None:
-        """The server says that everything up to `revision` was delivered."""
+        """
+        Check the server's claim that the watch has delivered all changes up to
+        `revision`.
+        """
         assert self.place is not None, "progress before the start"
         missing = self.chronicle.following(self.place, self.keys, revision)
         if missing is not None or revision < self.place:
@@ -103,9 +114,9 @@ class WatchedRange:
 
     def forget(self) -> None:
         """
-        The server says that the next changes were compacted.
+        Check the server's claim that the watch's next changes were compacted.
 
-        @raise Violation: they were not.
+        @raise Violation: those changes were not compacted.
         """
         compacted = self.chronicle.compacted
         if self.place is None or self.place >= compacted - 1:
@@ -116,7 +127,7 @@ class WatchedRange:
         self.place = None
 
     def is_behind(self, revision: int) -> bool:
-        """Whether changes up to `revision` are missing."""
+        """Whether the watch has yet to deliver some change up to `revision`."""
         return (
             self.place is not None
             and self.chronicle.following(self.place, self.keys, revision) is not None
@@ -126,7 +137,8 @@ class WatchedRange:
 @define(slots=True, eq=False, kw_only=True)
 class SimulatedWatcher:
     """
-    What all watchers do: connect, disconnect, and stop reading at times.
+    The base of simulated watchers, which connect, disconnect, and stop reading at
+    times.
 
     @ivar ranges: what it watches.
     @ivar whims: whether it reconnects and stops reading at random times.
@@ -142,17 +154,26 @@ class SimulatedWatcher:
     _silence: Any = None
 
     def start(self) -> None:
-        """Start watching."""
+        """
+        Connect the simulated watcher, and schedule its random disconnections and
+        pauses.
+        """
         self.reactor.power_on()
         self._connect()
         self._have_a_whim()
 
     def make_stream(self) -> Protocol:
-        """Make the protocol of a connection."""
+        """
+        Create the protocol for a new connection of this watcher.  Subclasses implement
+        this.
+        """
         raise NotImplementedError
 
     def connected(self, stream: Any) -> None:
-        """Request the events after the last ones."""
+        """
+        Adopt the new connection `stream`, on which subclasses then resume their
+        watches.
+        """
         self._stream = stream
         self._hear_something()
 
@@ -169,7 +190,10 @@ class SimulatedWatcher:
         self.reactor.callLater(RETRY_SECONDS * self.random.random(), self._connect)
 
     def lost(self, stream: Any) -> None:
-        """The connection is lost."""
+        """
+        Schedule a reconnection if the lost `stream` was the watcher's current
+        connection.
+        """
         if stream is self._stream:
             self._stream = None
             self._connect_later()
@@ -209,7 +233,7 @@ class SimulatedWatcher:
 
 
 class SimulatedWatchStream(Protocol):
-    """The connection of a watcher; parses the event stream."""
+    """The HTTP connection of a simulated watcher, which parses Server-Sent Events."""
 
     def __init__(self, watcher: EventWatcher) -> None:
         self._watcher = watcher
@@ -218,11 +242,11 @@ class SimulatedWatchStream(Protocol):
         self._status = 0
 
     def connectionMade(self) -> None:
-        """Send the request."""
+        """Notify the watcher that it is connected, so that it sends its request."""
         self._watcher.connected(self)
 
     def ask(self, target: str) -> None:
-        """Send the request."""
+        """Send an HTTP GET request for `target` on the watcher's connection."""
         request = f"GET {target} HTTP/1.1\r\nHost: kvdb\r\n\r\n"
         self.transport.write(request.encode())  # type: ignore[union-attr]
 
@@ -252,7 +276,7 @@ class SimulatedWatchStream(Protocol):
             self._watcher.heard(self, lines)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
-        """Reconnect."""
+        """Notify the watcher that its connection is lost, so that it reconnects."""
         self._watcher.lost(self)
 
 
@@ -270,7 +294,7 @@ class EventWatcher(SimulatedWatcher):
 
     @property
     def range(self) -> WatchedRange:
-        """What it watches."""
+        """The single range of keys that this watcher watches."""
         return self.ranges[0]
 
     def make_stream(self) -> SimulatedWatchStream:
@@ -311,7 +335,7 @@ class EventWatcher(SimulatedWatcher):
         self.forgotten = True
 
     def heard(self, stream: SimulatedWatchStream, event: dict[str, str]) -> None:
-        """Check the next event."""
+        """Check a server-sent event of the watch against the chronicle of changes."""
         if stream is not self._stream:
             return
         self._hear_something()
