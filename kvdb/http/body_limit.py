@@ -13,8 +13,10 @@ from kvdb.telemetry.limits import Limit
 @frozen(slots=True)
 class BodyLimit:
     """
+    The maximum length of one kind of request body, and the wording of its error.
+
     @ivar what: what the error calls the body, such as "the value".
-    @ivar hint: names the option that moves the limit; empty if none does.
+    @ivar hint: names the option that changes the limit; empty if none does.
     """
 
     max_bytes: int
@@ -24,7 +26,7 @@ class BodyLimit:
 
     def exceeded(self, size: int, is_whole: bool = True) -> Problem:
         """
-        The error for a body of `size` bytes.
+        Return the 413 error for a body of `size` bytes, which exceeds this limit.
 
         @param is_whole: false if more of the body may follow.
         """
@@ -34,6 +36,6 @@ class BodyLimit:
 
 
 def value_limit(max_bytes: int) -> BodyLimit:
-    """The limit for the value of a key."""
+    """Return the limit for a request body that is the value of a key."""
     hint = "The limit is the server's --max-value-bytes."
     return BodyLimit(max_bytes, "the value", Limit.VALUE_SIZE, hint)

@@ -1,8 +1,8 @@
 """
 The quota for request bodies: how many bytes of them one member holds in memory.
 
-A long body is admitted before it is read, with its full length, and counts until its
-request is answered.  If it exceeds the quota it is not refused: its connection is not
+A long body is admitted before it is read, with its full length, and counts until the
+response is sent.  If it exceeds the quota it is not refused: its connection is not
 read, so that TCP holds the sender back, until other bodies are released.
 
 Rules:
@@ -20,23 +20,25 @@ from typing import Final, Protocol
 from attrs import define, field
 
 MAX_BODIES_BYTES: Final = 32 << 20
-"""Limit for long bodies that are arriving, or whose requests are being handled."""
+"""Bytes of memory that all long request bodies share, from admission to response."""
 
 SHORT_BODY_BYTES: Final = 64 << 10
-"""The longest body that is not counted."""
+"""The longest request body that is read without admission to the body quota."""
 
 
 class BodySender(Protocol):
-    """A connection on which a body arrives."""
+    """A connection or stream on which a request's body arrives."""
 
     def admitted(self) -> None:
-        """The waiting body was admitted: read it."""
+        """Resume reading: the quota now has memory for the body that was waiting."""
 
 
 @define(slots=True, eq=False)
 class BodyQuota:
     """
-    @ivar held_bytes: length of all admitted bodies.
+    Bounds the memory of long request bodies, by making their senders wait in order.
+
+    @ivar held_bytes: the total length of all admitted bodies.
     """
 
     held_bytes: int = 0
@@ -56,13 +58,15 @@ class BodyQuota:
             when it is.
         """
         if self._waiting or not self._fits(length):
+            # Even a body that fits queues behind earlier ones.  Otherwise a stream of
+            # shorter bodies could keep a long one waiting forever.
             self._waiting[sender] = length
             return False
         self._hold(sender, length)
         return True
 
     def release(self, sender: BodySender) -> None:
-        """The request of `sender` was answered, or its connection lost."""
+        """Free the memory of `sender`'s body, and admit waiting bodies that now fit."""
         self._waiting.pop(sender, None)
         self.held_bytes -= self._held.pop(sender, 0)
         while self._waiting:
@@ -74,6 +78,7 @@ class BodyQuota:
             sender.admitted()
 
     def _fits(self, length: int) -> bool:
+        # A lone body always fits, or one above the quota could never be sent.
         return not self._held or self.held_bytes + length <= MAX_BODIES_BYTES
 
     def _hold(self, sender: BodySender, length: int) -> None:

@@ -26,26 +26,27 @@ from kvdb.http.web_pages import Origins
 from kvdb.telemetry.limits import Limit
 
 WITH_BODY: Final = frozenset({b"PUT", b"POST"})
-"""Methods whose bodies are kept; those of others are read and discarded."""
+"""HTTP methods whose bodies are kept.  Bodies of other methods are discarded."""
 
 DRAIN_BYTES: Final = 64 << 20
-"""How much of a body that is too long is read before the error is sent.  Then the
-error is sent and the connection closed; what still arrives is discarded for
-`LINGER_SECONDS`, since many clients read only after they have sent everything."""
+"""Bytes of an oversized body that are read and discarded before the error is sent,
+because many clients read only after they have sent everything.  Beyond this amount the
+error is sent at once and the connection is closed; what still arrives is discarded for
+`LINGER_SECONDS`."""
 
 _TRAILER: Final = Problem(
     400,
     "there are fields after the body, which are not read; nothing was done",
     "Send them before the body.",
 )
-_TOO_MANY: Final = Problem(
+_TOO_MANY_CONNECTIONS: Final = Problem(
     503,
     "too many connections are open on this member",
     "Close connections, use another member, or raise the server's --max-connections.",
     {b"retry-after": b"5"},
     limit=Limit.CONNECTIONS,
 )
-_NO_ROOM: Final = Problem(
+_NO_BODY_MEMORY: Final = Problem(
     503,
     "the memory for request bodies is exhausted; nothing was done",
     "Retry later, or use another member.",
@@ -59,11 +60,12 @@ class BoundedRequest(server.Request):
     A request whose body takes no more memory than its limit, and none if the method
     takes no body.
 
-    All servers share this class.  One class for each would leak: the component
-    registry keeps every class that it has looked up, with all that it refers to.
+    All servers share this class.  A subclass for each server would leak memory: the
+    component registry keeps every class that it has looked up, with all that the class
+    refers to.
 
     @ivar max_body: the longest accepted body, in bytes.
-    @ivar has_trailer: fields followed the body, and had no effect.
+    @ivar has_trailer: whether trailer fields followed the body; they are refused.
     @ivar begun: when the request arrived, by the server's clock.
     @ivar longest_held: how much of the body may be held in memory, in bytes.
     """
@@ -75,10 +77,10 @@ class BoundedRequest(server.Request):
     longest_held = 0
     has_trailer = False
     _early = False  # handled before the body has arrived
-    _whole = False
+    _is_complete = False
     _body: Deferred[bytes] | None = None  # fires with the body
-    _no_room = False
-    _claimed: int | None = None
+    _is_body_dropped = False
+    _content_length: int | None = None
     _body_limit: BodyLimit
     expects_continue = False  # the client waits for 100 Continue
 
@@ -91,8 +93,10 @@ class BoundedRequest(server.Request):
         **kwargs: Any,
     ) -> None:
         """
+        Create a request; twisted.web supplies `args` and `kwargs`.
+
         @param body_limit: returns the limit for a request's method and target.
-        @param origins: those whose pages can read the response.
+        @param origins: the origins whose web pages may read the response.
         """
         super().__init__(*args, **kwargs)
         self._body_limit_of = body_limit
@@ -100,11 +104,13 @@ class BoundedRequest(server.Request):
         self.begun = clock.seconds()
 
     def getRequestHostname(self) -> bytes:
-        """A constant: the router requires a host, and the client's may be invalid."""
+        """
+        Return a fixed name: Klein requires a host, and the client's may be invalid.
+        """
         return b"kvdb"
 
     def gotLength(self, length: int | None) -> None:
-        self._claimed = length
+        self._content_length = length
         channel: Any = self.channel
         self._body_limit = self._body_limit_of(channel._command, channel._path)
         self.max_body = self._body_limit.max_bytes
@@ -130,31 +136,31 @@ class BoundedRequest(server.Request):
     @property
     def claims_too_much(self) -> bool:
         """Whether the announced body is too long to be read to its end."""
-        return self._claimed is not None and self._claimed > DRAIN_BYTES
+        return self._content_length is not None and self._content_length > DRAIN_BYTES
 
     @property
     def is_early(self) -> bool:
-        """Whether it is or was handled, and its body has not fully arrived."""
-        return self._early and not self._whole
+        """Whether the request's handler has started although the body is incomplete."""
+        return self._early and not self._is_complete
 
     @property
     def ignores_body(self) -> bool:
-        """Whether it is or was handled without waiting for the rest of its body."""
+        """Whether the handler has started early and does not wait for the body."""
         return self.is_early and self._body is None
 
     def begin_early(self) -> None:
-        """Handle it before its body has arrived."""
+        """Start handling the request before its body has arrived."""
         self._early = True
         channel = self.channel
         super().requestReceived(channel._command, channel._path, channel._version)
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        """The body has arrived."""
-        self._whole = True
+        """Handle the now complete request, or pass its body to the waiting handler."""
+        self._is_complete = True
         if not self._early:
             super().requestReceived(command, path, version)
-        elif self._no_room:
-            self._fail_body(_NO_ROOM)
+        elif self._is_body_dropped:
+            self._fail_body(_NO_BODY_MEMORY)
         elif self.has_trailer:
             self._fail_body(_TRAILER)
         elif self._body is not None:
@@ -162,6 +168,7 @@ class BoundedRequest(server.Request):
             body.callback(self.content.getvalue())
 
     def read_body(self) -> Deferred[bytes]:
+        """Fire with the complete body, after sending `100 Continue` if expected."""
         if not self.is_early:
             return succeed(self.content.getvalue())
         self._body = Deferred()
@@ -177,37 +184,41 @@ class BoundedRequest(server.Request):
             body.errback(problem)
 
     def write(self, data: bytes) -> None:
-        """Close the connection after a response that precedes the end of the body."""
+        """
+        Write part of the response.  If the request's body is still incomplete, the
+        connection closes afterwards, so that the rest need not be read.
+        """
         if self.is_early and not self.startedWriting and not self._disconnected:
             self.setHeader(b"connection", b"close")
             self.channel.persistent = False
         super().write(data)
 
     def _too_large(self) -> Problem:
-        if self._claimed is not None:
-            return self._body_limit.exceeded(self._claimed)
-        return self._body_limit.exceeded(self.received, self._whole)
+        if self._content_length is not None:
+            return self._body_limit.exceeded(self._content_length)
+        return self._body_limit.exceeded(self.received, self._is_complete)
 
     def drop_body(self) -> None:
         """Discard the body as it arrives, and then respond with 503."""
-        self._no_room = True
+        self._is_body_dropped = True
         self.longest_held = 0
         self.content = io.BytesIO()
 
     def process(self) -> None:
         origin = self.getHeader(b"origin")
-        shown = None if origin is None else origin.decode("latin-1")
-        for name, value in self._origins.headers(shown).items():
+        origin_text = None if origin is None else origin.decode("latin-1")
+        for name, value in self._origins.headers(origin_text).items():
             self.setHeader(name, value)
         channel: Any = self.channel
         if channel.refuses is not None:
+            # A spare connection serves one request, and then frees its slot.
             self.setHeader(b"connection", b"close")
             channel.persistent = False
         if channel.refuses is not None and channel.refuses(self.uri):
-            self._refuse(_TOO_MANY)
-        elif self._no_room:
-            self._refuse(_NO_ROOM)
-        elif max(self.received, self._claimed or 0) > self.max_body:
+            self._refuse(_TOO_MANY_CONNECTIONS)
+        elif self._is_body_dropped:
+            self._refuse(_NO_BODY_MEMORY)
+        elif max(self.received, self._content_length or 0) > self.max_body:
             self._refuse(self._too_large())
         elif self.has_trailer:
             self._refuse(_TRAILER)
@@ -215,7 +226,7 @@ class BoundedRequest(server.Request):
             super().process()
 
     def _refuse(self, problem: Problem) -> None:
-        """Respond with an error, without a resource."""
+        """Respond with `problem` directly, without routing the request to a handler."""
         channel: Any = self.channel
         channel.site.limit_hits.hit(problem.limit)
         self.write(send(self, problem.response()))

@@ -23,18 +23,20 @@ IF_MATCH: Final = "if-match"
 IF_NONE_MATCH: Final = "if-none-match"
 IDEMPOTENCY_KEY: Final = "idempotency-key"
 
-_NOT_HERE: Final = "this address does not support {}; nothing was done"
-_NO_PARTS: Final = "a value can only be written as a whole: {} is not supported"
+_UNSUPPORTED_HERE: Final = "this address does not support {}; nothing was done"
+_NO_PARTIAL_WRITES: Final = (
+    "a value can only be written as a whole: {} is not supported"
+)
 
 _MODIFIERS: Final[Mapping[str, tuple[int, str, str]]] = {
     # RFC 9110, section 14.5.
     "content-range": (
         400,
-        _NO_PARTS,
+        _NO_PARTIAL_WRITES,
         "Send all of it, without this header (curl: without -C).",
     ),
-    # RFC 9110, section 14.2, has it ignored, which would change more than was meant.
-    "range": (400, _NO_PARTS, "Omit this header (curl: -r)."),
+    # RFC 9110, section 14.2, says to ignore it, but that overwrites the whole value.
+    "range": (400, _NO_PARTIAL_WRITES, "Omit this header (curl: -r)."),
     # RFC 9110, section 8.4.
     "content-encoding": (
         415,
@@ -48,32 +50,34 @@ _MODIFIERS: Final[Mapping[str, tuple[int, str, str]]] = {
         "Send them before the body.",
     ),
     # RFC 9110, section 13.1.
-    IF_MATCH: (400, _NOT_HERE, ""),
-    IF_NONE_MATCH: (400, _NOT_HERE, ""),
+    IF_MATCH: (400, _UNSUPPORTED_HERE, ""),
+    IF_NONE_MATCH: (400, _UNSUPPORTED_HERE, ""),
     "if-unmodified-since": (
         400,
         "the times of changes are no condition: {} is not supported",
         'Use If-Match: "REVISION".',
     ),
-    IDEMPOTENCY_KEY: (400, _NOT_HERE, ""),
+    IDEMPOTENCY_KEY: (400, _UNSUPPORTED_HERE, ""),
 }
-"""Headers that change what a request does, or what its body is: status, detail and hint
-where they have no effect."""
+"""Headers that change what a request does or what its body means.  Each maps to the
+status, detail and hint of the error at an address that does not support the header."""
 
-_OF_BODIES: Final = frozenset({"content-encoding", "content-range", "trailer"})
+_BODY_HEADERS: Final = frozenset({"content-encoding", "content-range", "trailer"})
 
 
 def check_modifiers(request: ApiRequest, heeded: Collection[str]) -> None:
     """
-    Refuse a header that would change what the request does, but is not supported here.
+    Refuse a request with a header that would change its meaning but is not supported at
+    its address.  Ignoring such a header could write what the client did not mean.
 
-    @param heeded: those that are.
+    @param heeded: the names of such headers that the address supports.
     """
     names = _MODIFIERS.keys() - heeded
     if request.method in READS:
-        names &= {IF_MATCH}  # without the others, a read returns more than required
+        # Ignoring the other headers is harmless: a read just returns more than needed.
+        names &= {IF_MATCH}
     elif request.method == b"DELETE":
-        names -= _OF_BODIES
+        names -= _BODY_HEADERS
     for name in sorted(names):
         value = request.header(name)
         if value is None or (name, value) == ("content-encoding", "identity"):
@@ -83,13 +87,13 @@ def check_modifiers(request: ApiRequest, heeded: Collection[str]) -> None:
 
 
 def check_host(host: str | None) -> None:
-    """Refuse an invalid Host (RFC 9112, section 3.2)."""
+    """Refuse a request whose Host header is malformed (RFC 9112, section 3.2)."""
     if host is not None and not _HOST.fullmatch(host.strip()):
         raise Problem(400, "the Host header is not a valid host")
 
 
 def check_expect(expect: str | None) -> None:
-    """Refuse an unsupported expectation (RFC 9110, section 10.1.1)."""
+    """Refuse an Expect header other than `100-continue` (RFC 9110, section 10.1.1)."""
     if expect is None:
         return
     if {one.strip().lower() for one in expect.split(",")} != {"100-continue"}:
@@ -98,8 +102,10 @@ def check_expect(expect: str | None) -> None:
 
 def check_plus(method: bytes, query: bytes) -> None:
     """
-    Refuse a bare `+` in the query of a deletion.  It stands for a space, as in forms,
-    but who types an address means a plus, and other keys would be gone.
+    Refuse a bare `+` in the query of a DELETE.
+
+    A `+` is decoded as a space, as in forms, but a person who types the URL may mean a
+    plus sign.  The request would then delete the wrong keys.
     """
     if method == b"DELETE" and b"+" in query:
         raise Problem(
@@ -110,7 +116,7 @@ def check_plus(method: bytes, query: bytes) -> None:
 
 
 def check_query(args: Mapping[bytes, Sequence[bytes]], known: Collection[str]) -> None:
-    """Refuse a parameter that is unknown, or given more than once."""
+    """Refuse a query parameter that is not in `known`, or is given more than once."""
     for raw, values in args.items():
         name = raw.decode("utf-8", "replace")
         if name not in known:
@@ -125,7 +131,7 @@ def check_query(args: Mapping[bytes, Sequence[bytes]], known: Collection[str]) -
 
 
 def entity_tags(value: str, header: str) -> list[str]:
-    """The entity tags of a header's list, without their quotes."""
+    """Parse the entity tags in `value`, and return them without their quotes."""
     tags = []
     for item in value.split(","):
         match = _ETAG.fullmatch(item)

@@ -4,7 +4,7 @@ Responses compressed with gzip, for clients that accept it.
 Rules:
 
 * Only complete bodies of at least `MIN_BYTES` are compressed.  Streams are not, since
-  their events would wait for more, nor the values of keys: they are sent as stored.
+  their events would wait for more, and the values of keys are sent as stored.
 * One turn of the reactor compresses `SLICE_BYTES` at a time, while it has time left.
 * At most `MAX_TOGETHER` responses are being compressed; further ones are sent as they
   are.
@@ -23,16 +23,17 @@ from kvdb.http.responses import VARY, Response
 from kvdb.http.turns import Turns
 
 MIN_BYTES: Final = 2048
-"""The shortest body that is compressed: shorter ones fit into one or two packets."""
+"""The shortest response body that is compressed; shorter ones fit into two packets."""
 
 SLICE_BYTES: Final = 64 << 10
-"""How much is compressed without a check of the time: about half a millisecond."""
+"""Bytes compressed between two checks of the turn's time: about half a millisecond."""
 
 MAX_TOGETHER: Final = 16
 """How many responses are compressed at the same time; each takes 256 KiB for zlib."""
 
 LEVEL: Final = 1
-"""The fastest: on lists of keys, the best one saves a tenth more in twice the time."""
+"""The zlib compression level, which is the fastest.  On lists of keys, the highest
+level saves a tenth more and takes twice the time."""
 
 _GZIP: Final = 16 + zlib.MAX_WBITS
 
@@ -48,32 +49,38 @@ def accepts_gzip(accept_encoding: str) -> bool:
 
 @define(slots=True, eq=False)
 class Compression:
-    """@ivar running: how many responses are being compressed."""
+    """
+    Compresses responses with gzip, in slices so that the reactor is not blocked.
+
+    @ivar running: how many responses are being compressed.
+    """
 
     turns: Turns
     running: int = 0
 
-    def pays_for(self, made: object, accept_encoding: str) -> bool:
-        """Whether to compress a response for a client."""
+    def pays_for(self, response: object, accept_encoding: str) -> bool:
+        """Whether `response` is long, the client accepts gzip, and a slot is free."""
         return (
-            isinstance(made, Response)
-            and len(made.body) >= MIN_BYTES
+            isinstance(response, Response)
+            and len(response.body) >= MIN_BYTES
             and self.running < MAX_TOGETHER
             and accepts_gzip(accept_encoding)
         )
 
     @inlineCallbacks
-    def compress(self, made: Response) -> Generator[Deferred[None], Any, Response]:
-        """The same response, compressed."""
+    def compress(self, response: Response) -> Generator[Deferred[None], Any, Response]:
+        """Fire with a copy of `response` whose body is compressed with gzip."""
         self.running += 1
         try:
             packer = zlib.compressobj(LEVEL, wbits=_GZIP)
             parts = []
-            for start in range(0, len(made.body), SLICE_BYTES):
+            for start in range(0, len(response.body), SLICE_BYTES):
                 yield self.turns.turn()
-                parts.append(packer.compress(made.body[start : start + SLICE_BYTES]))
+                parts.append(
+                    packer.compress(response.body[start : start + SLICE_BYTES])
+                )
             parts.append(packer.flush())
         finally:
             self.running -= 1
-        headers = {**made.headers, b"content-encoding": b"gzip", b"vary": VARY}
-        return evolve(made, body=b"".join(parts), headers=headers)
+        headers = {**response.headers, b"content-encoding": b"gzip", b"vary": VARY}
+        return evolve(response, body=b"".join(parts), headers=headers)

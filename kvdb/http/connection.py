@@ -29,12 +29,12 @@ Rules:
   `bufferSize`) and one response.
 * In one turn of the reactor a connection gets at most `TURN_BYTES` and one response, or
   `TURN_SECONDS` of twisted.web's time and one request.  Then it waits for its next turn
-  (`kvdb.http.turns`); so do reads once a long value was sent.
+  (`kvdb.http.turns`).  Reads also wait once a turn that sent a long value is over.
 * A long body is read once it is admitted (`kvdb.http.body_quota`); the time until then
   does not count against the client's time limit.
 * A connection that begins with the preface of HTTP/2 is passed on (`Site.switch`).
 * No timestamps are taken for each request: `Site` checks periodically whether a
-  connection still does the same (`doing_so_for`).
+  connection is still in the same activity (`seconds_in_activity`).
 """
 
 from __future__ import annotations
@@ -50,26 +50,27 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import http
 
-from kvdb.http.body_quota import SHORT_BODY_BYTES
+from kvdb.http.body_quota import SHORT_BODY_BYTES, BodyQuota
 from kvdb.http.responses import Problem, plain_response
-from kvdb.http.turns import TURN_SECONDS
+from kvdb.http.turns import TURN_SECONDS, Turns
+from kvdb.http.unsent import UnsentQuota
 from kvdb.telemetry.histogram import Histogram
-from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.http")
 
 _TLS_RECORD: Final = b"\x16\x03"
-"""The first bytes of a TLS connection; no request begins with them."""
+"""The first bytes of a TLS handshake.  No HTTP request begins with these bytes."""
 
 _NO_TLS: Final = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n"
-"""The response to a client that speaks TLS."""
+"""The response to a client that begins a TLS handshake on a plain HTTP port."""
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""What an HTTP/2 connection begins with (RFC 9113, section 3.4)."""
+"""The bytes that a client sends first on an HTTP/2 connection (RFC 9113, 3.4)."""
 
 MAX_REQUEST_LINE_BYTES: Final = 52 << 10
-"""Room for two of the longest keys with every byte percent-encoded, as the prefix and
-the start of a page, and for the rest of the line."""
+"""The longest request line.  A list request needs this much for its `prefix` and
+`start` if both are keys of the maximum length with every byte percent-encoded."""
 
 MAX_LENGTH_DIGITS: Final = 100
 """The most digits of a `Content-Length`.  Twisted passes it to `int`, which raises an
@@ -80,76 +81,109 @@ _LONG_LENGTH: Final = re.compile(
 )
 
 MAX_PIPELINED_BYTES: Final = 1 << 16
-"""How much of pipelined requests is buffered, plus one read of the socket."""
+"""Bytes of pipelined requests that a connection buffers before it stops reading its
+socket.  One read of the socket may exceed the limit."""
 
 TURN_BYTES: Final = 2 << 20
-"""Responses to one connection in one turn of the reactor, not counting the last."""
+"""Bytes of responses that one connection gets in one turn of the reactor before it must
+wait for a later turn.  The last response may exceed the limit."""
 
 Counted = tuple[str, str, int]
-"""Labels by which requests are counted: route, method, status."""
+"""The labels under which metrics count a request: route, method and status."""
 
 PlainRequest = tuple[bool, bytes, bool, int, int, int]
-"""Whether it is a write, its path, whether a read may be stale, the start and end of
-its body in the data, and a number by which the fast path recognizes its access rules.
-"""
+"""A GET or PUT that the fast path has recognized: `(is_write, path, allows_stale,
+body_start, body_end, rules_id)`.  The body's offsets refer to the received data, and
+`rules_id` identifies the access rules that allowed the request.  For speed this is a
+bare tuple: creating a named tuple would add a call to every request."""
 
 
 class FastPath(Protocol):
     """
-    Handles plain requests, which most are, without a request object.
+    Handles plain requests (simple GETs and PUTs of a key) without creating a request
+    object, which saves CPU time.
 
-    @ivar latency: of a sample of the requests, from their arrival to the response.
+    @ivar latency: the time from arrival to response, for a sample of the requests.
     """
 
     latency: Histogram
 
     def counts(self) -> Counter[Counted]:
-        """The number of requests handled, by route, method and status."""
+        """
+        Return how many requests the fast path served, by route, method and status.
+        """
 
     def match(self, data: bytes) -> PlainRequest | None:
-        """The plain request that `data` begins with, or None."""
+        """Return the plain request at the start of `data`, or None if there is none."""
 
     def start(self, request: PlainRequest, data: bytes, client: HTTPConnection) -> None:
         """
-        Begin a write, or the read barrier of a linearizable read.  `client.callback` is
-        called, perhaps immediately, with the outcome of the write, or None for a read.
-        Sets `client.begun` if the latency is measured.
+        Begin a write, or the read barrier of a linearizable read.
+
+        `client.callback` is called, perhaps immediately, with the outcome of the write,
+        or with None for a read.  If the request's latency is sampled, `client.begun` is
+        set to the current time.
         """
 
     def read(self, request: PlainRequest) -> bytes:
-        """The response to a read, from the local store."""
+        """Read the requested key from the local store; return the encoded response."""
 
     def written(self, result: Any) -> bytes:
-        """The response to a write."""
+        """Return the encoded response to a write whose outcome is `result`."""
 
     def failed(self, error: BaseException, writes: bool) -> bytes:
-        """The response to a request that failed."""
+        """Return the encoded response to a read or write that failed with `error`."""
 
     def send(self, transport: Any, response: bytes) -> None:
-        """Write a response, immediately or with its batch."""
+        """Write a response now, or at the end of the batch of outcomes in progress."""
 
     def observe(self, begun: float) -> None:
         """Record the latency of a request that began at `begun`."""
 
 
 class HTTP2(Protocol):
-    """Serves connections of HTTP/2, see `kvdb.http2.server`."""
+    """The server for HTTP/2 connections (`kvdb.http2.server`), as `Site` uses it."""
 
     def accept(self) -> Any:
         """
-        A protocol for a new connection, which begins with the preface.  It has what
-        `Site` uses of `HTTPConnection`.
+        Return the protocol object for a new HTTP/2 connection.  The object has the
+        attributes and methods of `HTTPConnection` that `Site` uses.
         """
 
     def check(self) -> None:
-        """Apply the limits on time; called every `SWEEP_SECONDS`."""
+        """Enforce the time limits of all HTTP/2 connections, every `SWEEP_SECONDS`."""
 
     def stop(self) -> None:
-        """Take no more requests."""
+        """Make all HTTP/2 connections refuse new requests, because the server stops."""
+
+
+class ConnectionSite(Protocol):
+    """The parts of `kvdb.http.site.Site` that an `HTTPConnection` uses."""
+
+    turns: Turns
+    intake: BodyQuota
+    unsent: UnsentQuota
+    limit_hits: LimitHits
+    http2: HTTP2 | None
+
+    def speaks_tls(self, peer: Any) -> None:
+        """Log that the client at `peer` began a TLS handshake on a plain HTTP port."""
+
+    def switch(self, channel: HTTPConnection, data: bytes) -> None:
+        """Pass the connection `channel` to HTTP/2, with the data received so far."""
 
 
 class State(enum.Enum):
-    """The state of a connection; see the diagram above."""
+    """
+    What an HTTP/1.1 connection is doing with its current request.
+
+    @ivar READING: the connection waits for a request, or for the rest of a plain one.
+    @ivar ASKED: a plain request is in flight in the database.
+    @ivar DUE: a plain read is ready, and waits for a later turn of the reactor.
+    @ivar DELEGATED: twisted.web is receiving a request.
+    @ivar HANDLING: twisted.web has a complete request, and has not responded yet.
+    @ivar CLOSING: the connection is closing, and discards what it receives.
+    """
 
     READING = enum.auto()
     ASKED = enum.auto()
@@ -171,20 +205,22 @@ _TAKES_MORE: Final = (READING, DELEGATED, HANDLING)
 
 class HTTPConnection(http.HTTPChannel):
     """
-    See the module's docstring.
+    One client's HTTP/1.1 connection.  It serves one request at a time: simple GETs and
+    PUTs of a key through the fast path, and all others through twisted.web.
 
-    @ivar fast_path: None if it is disabled.
-    @ivar refuses: `Site.refuses`, if this is a spare connection.
+    @ivar fast_path: None if the fast path is disabled, or the connection is spare.
+    @ivar refuses: on a spare connection (one beyond `--max-connections`), returns
+        whether a request's target is refused; otherwise None.
     @ivar held_bytes: length of the received data that was not processed yet.
     @ivar begun: when the last plain request began, if its latency is measured; else 0.
-    @ivar waiting: a body waits to be admitted, and is not read.
+    @ivar waiting: whether reading is paused until the body quota admits a body.
     """
 
     MAX_LENGTH = MAX_REQUEST_LINE_BYTES
 
     transport: Any
     requests: list[Any]
-    site: Any
+    site: ConnectionSite  # set by twisted.web, which creates the connection
     fast_path: FastPath | None = None
     refuses: Callable[[bytes], bool] | None = None
     state = READING
@@ -192,22 +228,22 @@ class HTTPConnection(http.HTTPChannel):
     held_bytes = 0
     begun = 0.0
     _held: list[bytes]
-    _needed_bytes = 0  # until the current plain request is complete
-    _plain: PlainRequest = (False, b"", False, 0, 0, 0)  # the last one
+    _needed_bytes = 0  # the length of the plain request that is arriving
+    _plain: PlainRequest = (False, b"", False, 0, 0, 0)  # the latest plain request
     _full = False  # the transport holds more than its bound
     _queued = False  # the next request waits for a later turn
     _taking = False  # `_take_held` is running
-    _counted = False  # a body is admitted or waits for that
-    _no_room = False  # the body of the next request is to be discarded
-    _unread = False  # the last response preceded the end of its request
-    _spent = 0.0  # of this turn's share, in bytes
+    _counted = False  # a body is admitted to the quota, or waits for admission
+    _discards_next_body = False  # the body of the next request is to be discarded
+    _has_unread_input = False  # the last response preceded the end of its request
+    _spent = 0.0  # how much of this turn's `TURN_BYTES` is used
     _header_count = 0  # of the request that twisted.web is reading
-    _written = 0  # length of the last write
-    _responded = 0  # plain requests answered
-    _responded_before = 0
-    _whole = 0  # complete requests that twisted.web got
-    _doing: tuple[bool, bool, bool, int] = (False, False, False, 0)
-    _since = 0.0
+    _last_write_bytes = 0
+    _plain_count = 0  # plain requests that got their response
+    _plain_count_at_timeout = 0
+    _delegated_count = 0  # complete requests that twisted.web got
+    _activity: tuple[bool, bool, bool, int] = (False, False, False, 0)
+    _activity_since = 0.0
 
     def __init__(self) -> None:
         super().__init__()
@@ -220,7 +256,7 @@ class HTTPConnection(http.HTTPChannel):
 
     @property
     def closing(self) -> bool:
-        """Whether nothing is received any more."""
+        """Whether the connection is closing, and so discards what it receives."""
         return self.state is CLOSING
 
     @property
@@ -232,7 +268,7 @@ class HTTPConnection(http.HTTPChannel):
 
     @property
     def unread(self) -> bool:
-        """Whether it waits for the client to read, before it takes a request."""
+        """Whether the next request must wait until the client reads its responses."""
         return self._full and self.state is READING
 
     @property
@@ -240,21 +276,24 @@ class HTTPConnection(http.HTTPChannel):
         """Whether a body is arriving that will be discarded."""
         return bool(self.requests) and bool(self.requests[-1].ignores_body)
 
-    def doing_so_for(self, now: float) -> float:
+    def seconds_in_activity(self, now: float) -> float:
         """
-        For how many seconds the connection has been doing the same, as far as periodic
-        calls can tell: being idle, receiving or handling one request, waiting for a
-        body to be admitted, or closing.
+        Return for how many seconds the connection has been in its current activity:
+        being idle, receiving or handling one request, waiting for a body to be
+        admitted, or closing.
+
+        The time counts from the first periodic call that saw the activity, so that
+        requests need not read the clock.
         """
-        done = self._responded + self._whole
+        done = self._plain_count + self._delegated_count
         doing = (self.arriving, self.waiting, self.state is CLOSING, done)
-        if doing != self._doing:
-            self._doing, self._since = doing, now
-        return now - self._since
+        if doing != self._activity:
+            self._activity, self._activity_since = doing, now
+        return now - self._activity_since
 
     @property
     def arrived_bytes(self) -> int:
-        """How much has arrived of the current body, up to the longest accepted."""
+        """Bytes received of the current request's body, capped at the body's limit."""
         if not self.requests:
             return self.held_bytes
         request = self.requests[-1]
@@ -271,30 +310,30 @@ class HTTPConnection(http.HTTPChannel):
         state = self.state
         if state is READING:
             if self._full or self._queued:
-                self._hold_ahead(data)
+                self._hold_pipelined(data)
             elif self._held:
                 self._hold(data)
                 self._take_held()
-                self._pause_without_room()
+                self._pause_if_body_waits()
             else:
                 self._process(data)
         elif state is DELEGATED:
             super().dataReceived(data)
-            self._pause_without_room()
+            self._pause_if_body_waits()
         elif state is not CLOSING:
-            self._hold_ahead(data)
+            self._hold_pipelined(data)
 
     def _hold(self, data: bytes) -> None:
         self._held.append(data)
         self.held_bytes += len(data)
 
-    def _hold_ahead(self, data: bytes) -> None:
-        """Buffer data that follows a request which is not answered yet."""
+    def _hold_pipelined(self, data: bytes) -> None:
+        """Buffer data that arrives before the connection can take another request."""
         self._hold(data)
-        self._regulate()
+        self._regulate_reading()
 
-    def _regulate(self) -> None:
-        """Pause or resume reading from the socket."""
+    def _regulate_reading(self) -> None:
+        """Pause reading while too much is buffered or a body waits; else resume it."""
         if self.state is CLOSING:
             return
         # The rest of an admitted body must be read, or the request would never end.
@@ -305,7 +344,7 @@ class HTTPConnection(http.HTTPChannel):
             self.transport.resumeProducing()
 
     def _take_held(self) -> None:
-        """Process buffered data, as far as possible now."""
+        """Process buffered requests until one is incomplete or has to wait."""
         self._taking = True
         while (
             self._held
@@ -323,7 +362,7 @@ class HTTPConnection(http.HTTPChannel):
         self._taking = False
 
     def _process(self, data: bytes) -> None:
-        """Process data that begins with a request."""
+        """Pass the request at the start of `data` to the fast path or twisted.web."""
         fast_path = self.fast_path
         plain = None if fast_path is None else fast_path.match(data)
         if plain is None:
@@ -332,6 +371,8 @@ class HTTPConnection(http.HTTPChannel):
         assert fast_path is not None, "a plain request without a fast path"
         end = plain[4]
         if len(data) < end:
+            # The body is incomplete.  Remember the request's length, so that the buffer
+            # is not joined and parsed again for every piece that arrives.
             self._hold(data)
             self._needed_bytes = end
             self._admit(end - plain[3])
@@ -348,7 +389,7 @@ class HTTPConnection(http.HTTPChannel):
     # Turns.
 
     def _wait_for_turn(self) -> None:
-        """Continue in a later turn."""
+        """Postpone this connection's next request to a later turn of the reactor."""
         if not self._queued and self.state is not CLOSING:
             self._queued = True
             self.site.turns.wait(self)
@@ -361,18 +402,22 @@ class HTTPConnection(http.HTTPChannel):
             self._read()
             return
         self._take_held()
-        self._regulate()
+        self._regulate_reading()
 
     # Admission of long bodies.
 
     def _admit(self, length: int) -> None:
-        """Ask for the admission of a body of `length` bytes."""
+        """
+        Ask the body quota to admit `length` bytes, and pause reading if it cannot.
+        """
         if length > SHORT_BODY_BYTES:
+            # Short bodies skip the quota: they are no longer than one read of the
+            # socket, so pausing would save no memory.
             self._counted = True
             self.waiting = not self.site.intake.admit(self, length)
-            self._pause_without_room()
+            self._pause_if_body_waits()
 
-    def _pause_without_room(self) -> None:
+    def _pause_if_body_waits(self) -> None:
         if self.waiting:
             self.transport.pauseProducing()
 
@@ -382,15 +427,18 @@ class HTTPConnection(http.HTTPChannel):
             self.transport.resumeProducing()
 
     def not_admitted(self) -> None:
-        """Not admitted in time: discard the body as it arrives, and then respond."""
+        """
+        Give up on a body that waited too long for memory: discard the body as it
+        arrives, and then respond with 503.
+        """
         self._release()
         if self.state is READING:
             held = b"".join(self._held)
             self._held.clear()
             self.held_bytes = self._needed_bytes = 0
-            self._no_room = True
+            self._discards_next_body = True
             self._delegate(held)
-            self._no_room = False
+            self._discards_next_body = False
         elif self.state is DELEGATED:
             self.requests[-1].drop_body()
         # Else the body has arrived nevertheless, and its request is being handled.
@@ -398,7 +446,7 @@ class HTTPConnection(http.HTTPChannel):
             self.transport.resumeProducing()
 
     def _release(self) -> None:
-        """Release the body's part of the quota."""
+        """Return the memory of the current request's body to the body quota."""
         self._counted = self.waiting = False
         self.site.intake.release(self)
 
@@ -419,9 +467,11 @@ class HTTPConnection(http.HTTPChannel):
             self._respond(self.fast_path.failed(error, self._plain[0]))
 
     def _read(self) -> None:
-        """Answer a read, now or in a later turn."""
+        """Respond to the current plain read, in a later turn if this turn is over."""
         turns = self.site.turns
         if turns.measured and turns.is_over():
+            # One read barrier can release many reads of long values.  Serving them all
+            # in one turn would delay every other client and Raft's messages.
             self.state = DUE
             turns.wait(self)
         else:
@@ -430,7 +480,7 @@ class HTTPConnection(http.HTTPChannel):
 
     def _respond(self, response: bytes) -> None:
         self.state = READING
-        self._responded += 1
+        self._plain_count += 1
         if self._counted:
             self._release()
         fast_path = self.fast_path
@@ -438,11 +488,12 @@ class HTTPConnection(http.HTTPChannel):
         if self.begun:
             fast_path.observe(self.begun)
             self.begun = 0.0
-        size = self._written = len(response)
+        size = self._last_write_bytes = len(response)
         self._spent += size
         try:
             if self._held:
-                # Not batched: the next response may follow immediately.
+                # Bypass the batch: the response to the next pipelined request may be
+                # written directly, and must not overtake this one.
                 self.transport.write(response)
             else:
                 fast_path.send(self.transport, response)
@@ -452,7 +503,7 @@ class HTTPConnection(http.HTTPChannel):
                 self._wait_for_turn()
             if self._held and not self._taking:
                 self._take_held()
-                self._regulate()
+                self._regulate_reading()
         except Exception:
             # As Twisted does if a protocol raises an exception.
             log.failure("a connection failed unexpectedly")
@@ -463,16 +514,21 @@ class HTTPConnection(http.HTTPChannel):
     def _delegate(self, data: bytes) -> None:
         """Pass the connection to twisted.web until it has responded."""
         if data.startswith(_TLS_RECORD):
+            # Log the cause, which the client's own TLS error does not explain.
             self.site.speaks_tls(self.transport.getPeer())
             self.reject(_NO_TLS)
             return
-        if self.site.http2 is not None and not (self._responded or self._whole):
+        if self.site.http2 is not None and not (
+            self._plain_count or self._delegated_count
+        ):
             if data.startswith(PREFACE):
+                # The HTTP/2 connection has its own timeouts and flow control.
                 self.setTimeout(None)
                 self.transport.unregisterProducer()
                 self.site.switch(self, data)
                 return
             if PREFACE.startswith(data):
+                # Too few bytes have arrived to distinguish HTTP/2 from HTTP/1.1.
                 self._hold(data)
                 self._needed_bytes = len(data) + 1
                 return
@@ -503,7 +559,7 @@ class HTTPConnection(http.HTTPChannel):
             self._refuse_head(Problem(414, detail, limit=Limit.REQUEST_LINE_SIZE))
 
     def headerReceived(self, line: bytes) -> bool:
-        """Take a header; return whether it is valid."""
+        """Process a header line, and return false if the request was refused for it."""
         self._header_count += 1
         if self._header_count > self.maxHeaders:
             detail = f"the request has more than {self.maxHeaders} headers"
@@ -517,27 +573,32 @@ class HTTPConnection(http.HTTPChannel):
     def _refuse_head(self, problem: Problem) -> None:
         if self.state is not CLOSING:
             self.site.limit_hits.hit(problem.limit)
-            self._unread = True
+            self._has_unread_input = True
             self.reject(plain_response(problem.response()))
 
     def allHeadersReceived(self) -> None:
-        """The head of a request has arrived."""
+        """Decide from a request's head whether to read, postpone or drop its body."""
         super().allHeadersReceived()
         request = self.requests[-1]
         expects = request.requestHeaders.hasHeader(b"expect")
-        if self._no_room:
+        if self._discards_next_body:
             request.drop_body()
         elif self.length != 0 and (expects or request.claims_too_much):
+            # Validate the head now: the client waits for `100 Continue`, or announces a
+            # body that is too long to read and discard.
             request.begin_early()
-        if self.requests and not self._no_room:
+        if self.requests and not self._discards_next_body:
             self._admit(request.longest_held)
 
     def _send100Continue(self) -> None:
-        """Postponed until the head was checked: `ask_for_body`."""
+        """
+        Note that the client expects `100 Continue`.  `ask_for_body` sends it after the
+        head was validated, so that a refused client does not upload its body.
+        """
         self.requests[-1].expects_continue = True
 
     def ask_for_body(self) -> None:
-        """Send `100 Continue`: the head was checked."""
+        """Send `100 Continue`, so that the client begins to send the request's body."""
         super()._send100Continue()
 
     def rawDataReceived(self, data: bytes) -> None:
@@ -545,10 +606,12 @@ class HTTPConnection(http.HTTPChannel):
             super().rawDataReceived(data)
 
     def allContentReceived(self) -> None:
-        """A complete request has arrived."""
+        """
+        Let twisted.web handle a complete request, and charge the time to this turn.
+        """
         if not self.requests:
-            return  # it was already answered
-        self._whole += 1
+            return  # the request got its response before its body ended
+        self._delegated_count += 1
         # Twisted reads the fields after a chunked body, and offers them nowhere.
         if getattr(self._transferDecoder, "_trailerHeaders", None):
             self.requests[-1].has_trailer = True
@@ -562,8 +625,8 @@ class HTTPConnection(http.HTTPChannel):
             self._wait_for_turn()
 
     def requestDone(self, request: Any) -> None:
-        """twisted.web has responded: take the connection back."""
-        self._unread = request.is_early
+        """Take the connection back from twisted.web, which has finished a response."""
+        self._has_unread_input = request.is_early
         if self._counted:
             self._release()
         # Data that follows the request.
@@ -581,42 +644,44 @@ class HTTPConnection(http.HTTPChannel):
         if self._held:
             if not self._taking:
                 self._take_held()
-            self._regulate()
+            self._regulate_reading()
 
     def write(self, data: bytes) -> None:
-        self._written = len(data)
-        self._spent += self._written
+        self._last_write_bytes = len(data)
+        self._spent += self._last_write_bytes
         super().write(data)
 
     def writeSequence(self, iovec: Any) -> None:
-        self._written = sum(map(len, iovec))
-        self._spent += self._written
+        self._last_write_bytes = sum(map(len, iovec))
+        self._spent += self._last_write_bytes
         super().writeSequence(iovec)
 
     # The transport: flow control and closing.
 
     def pauseProducing(self) -> None:
         self._full = True
-        self.site.unsent.hold(self, self._written)
-        self._written = 0
+        self.site.unsent.hold(self, self._last_write_bytes)
+        self._last_write_bytes = 0
         super().pauseProducing()
 
     def resumeProducing(self) -> None:
         was_full, self._full = self._full, False
         self.site.unsent.release(self)
         super().resumeProducing()
-        self._regulate()
+        self._regulate_reading()
         if was_full and self._held and self.state in (READING, DELEGATED):
+            # Pipelined requests were left in the buffer while the transport was full.
+            # No further data may arrive to trigger their processing.
             self._wait_for_turn()
 
     def loseConnection(self) -> Any:
         """Close the connection once the written data was sent."""
         self.state = CLOSING
-        if self._unread:
+        if self._has_unread_input:
             # Closing a socket with unread data resets the connection, and the client
             # may lose the response: close only our half.  In-memory transports (tests)
             # cannot.
-            self._unread = False
+            self._has_unread_input = False
             half = getattr(self.transport, "loseWriteConnection", None)
             if half is not None:
                 self.transport.unregisterProducer()
@@ -634,10 +699,16 @@ class HTTPConnection(http.HTTPChannel):
         super().connectionLost(reason)
 
     def timeoutConnection(self) -> None:
-        """Close an idle connection; one with requests since then gets more time."""
+        """
+        Close the connection if it was idle for the whole timeout.
+
+        For speed, plain requests do not reset Twisted's timer, so the timer is
+        restarted here if the connection is busy or has served one since the last
+        timeout.
+        """
         busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
-        if busy or self._responded != self._responded_before:
-            self._responded_before = self._responded
+        if busy or self._plain_count != self._plain_count_at_timeout:
+            self._plain_count_at_timeout = self._plain_count
             self.setTimeout(self.timeOut)
         else:
             super().timeoutConnection()

@@ -18,16 +18,15 @@ BACKLOG: Final = 1024
 QUIET_SECONDS: Final = 30
 PROBE_SECONDS: Final = 15
 DEAD_SECONDS: Final = 120
-"""A quiet connection is probed after `QUIET_SECONDS`, and then every `PROBE_SECONDS`.
-It is closed when the client has acknowledged nothing for `DEAD_SECONDS`.
-
+"""TCP keep-alive closes a connection whose client has acknowledged nothing for this
+long.  Probes begin after `QUIET_SECONDS` of silence, and repeat every `PROBE_SECONDS`.
 With data in flight, the kernel's `tcp_retries2` applies instead; see tcp(7).
-`TCP_USER_TIMEOUT` would shorten that, but it also closes the connection of a live
+`TCP_USER_TIMEOUT` would shorten that wait, but it also closes the connection of a live
 client whose receive window stays zero, such as a paused process with a watch."""
 
 
 class ImmediateWriteServer(tcp.Server):
-    """An accepted connection."""
+    """An accepted TCP connection that sends at once, not in the reactor's next turn."""
 
     def write(self, data: bytes) -> None:
         if rest := send_now(self, data):
@@ -46,19 +45,21 @@ class ImmediateWriteServer(tcp.Server):
 
 
 class ImmediateWritePort(tcp.Port):
-    """A listening port for `ImmediateWriteServer`."""
+    """A listening TCP port whose connections send at once and use TCP keep-alive."""
 
     transport = ImmediateWriteServer
 
     def createInternetSocket(self) -> socket.socket:
-        """Accepted connections inherit its options."""
-        made: socket.socket = super().createInternetSocket()
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        """
+        Create the listening socket with keep-alive, which its connections inherit.
+        """
+        listener: socket.socket = super().createInternetSocket()
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in (
             ("TCP_KEEPIDLE", QUIET_SECONDS),
             ("TCP_KEEPINTVL", PROBE_SECONDS),
             ("TCP_KEEPCNT", (DEAD_SECONDS - QUIET_SECONDS) // PROBE_SECONDS),
         ):
             if hasattr(socket, name):  # Linux has them
-                made.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-        return made
+                listener.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        return listener

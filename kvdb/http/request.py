@@ -16,15 +16,19 @@ from kvdb.access.rules import UNRESTRICTED, Principal
 @frozen(slots=True)
 class ApiRequest:
     """
-    @ivar path: as it was sent, without the query.
-    @ivar headers: the values of each, separated by commas, by lower-case name.
-    @ivar read: fires with the body once it has arrived.  Check the head before calling
-        it: a client that waits for `100 Continue` gets it now, and sends the body.
+    An HTTP request as its handler sees it, independent of twisted.web.
+
+    @ivar path: the path as it was sent, without the query.
+    @ivar headers: maps each lower-case name to its values, joined by commas.
+    @ivar read: fires with the body once it has arrived.  Validate the head before
+        calling `read`, which makes a client that waits for `100 Continue` send the
+        body.
     @ivar address: the client's IP address.
-    @ivar require: raises a `Problem` if the client lacks a right.  For those that the
-        table of endpoints cannot give, as they depend on the body or on the store.
-    @ivar principal: the client, when its request was accepted.
-    @ivar principal_now: returns the same by the present rules, see `Guard.known`.
+    @ivar require: raises a `Problem` if the client lacks a permission.  Handlers call
+        it for permissions that depend on the body or on the store.
+    @ivar principal: the client's user and permissions when the request was accepted.
+    @ivar principal_now: returns the client's user and permissions under the current
+        access rules; see `Guard.known`.
     """
 
     method: bytes
@@ -40,5 +44,5 @@ class ApiRequest:
     )
 
     def header(self, name: str) -> str | None:
-        """A header's value."""
+        """Return the value of the header with the lower-case `name`; None if absent."""
         return self.headers.get(name)

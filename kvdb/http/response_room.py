@@ -2,11 +2,11 @@
 Lets long responses on HTTP/2 take turns, so that they stay within `kvdb.http.unsent`.
 
 One connection can ask for thousands of long values at once.  Each response reserves its
-length here until it has been passed to its stream, and waits if there is no room.
+length here until it has been passed to its stream, and waits if too much is reserved.
 
 Rules:
 
-* Responses of one connection get room in the order in which they asked.
+* Responses of one connection get their reservations in the order in which they asked.
 * A connection without a reservation always gets one, so that a client that reads
   nothing cannot stop those on other connections.
 """
@@ -20,14 +20,16 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 
 MAX_RESERVED_BYTES: Final = 32 << 20
-"""Room for long responses of all connections together.  It is half of
-`kvdb.http.unsent.MAX_UNSENT_BYTES`, which they share with the events of watches."""
+"""Bytes that long HTTP/2 responses may reserve, on all connections together.  This is
+half of `kvdb.http.unsent.MAX_UNSENT_BYTES`, which events of watches also use."""
 
 
 @define(slots=True, eq=False)
 class Reservation:
     """
-    @ivar granted: fires when the response has room.
+    One long HTTP/2 response's claim to `length` bytes of memory.
+
+    @ivar granted: fires when the memory is reserved and the response may be written.
     """
 
     connection: Hashable
@@ -37,21 +39,24 @@ class Reservation:
 
 @define(slots=True, eq=False)
 class ResponseRoom:
-    """The reservations of one site.  The limits on streams bound those that wait."""
+    """
+    Bounds the memory of one server's long HTTP/2 responses, by making them wait for a
+    reservation.  The limits on open streams bound how many can wait.
+    """
 
     reserved_bytes: int = 0
     _granted: dict[Hashable, set[Reservation]] = field(factory=dict)
     _waiting: dict[Hashable, dict[Reservation, None]] = field(factory=dict)
 
     def reserve(self, connection: Hashable, length: int) -> Reservation:
-        """Ask for room, which may be granted immediately."""
+        """Request `length` bytes for a response; they may be granted immediately."""
         reservation = Reservation(connection, length)
         self._waiting.setdefault(connection, {})[reservation] = None
         self._grant(connection)
         return reservation
 
     def release(self, reservation: Reservation) -> None:
-        """Give up room, or the wait for it."""
+        """Free a granted reservation, or withdraw one that is still waiting."""
         connection = reservation.connection
         granted = self._granted.get(connection, set())
         if reservation in granted:
@@ -69,6 +74,8 @@ class ResponseRoom:
             first = next(iter(self._waiting[connection]))
             fits = self.reserved_bytes + first.length <= MAX_RESERVED_BYTES
             if not fits and connection in self._granted:
+                # Only a connection that already has a reservation waits.  Otherwise a
+                # client that reads nothing could block all other connections.
                 return
             self._stop_waiting(first)
             self._granted.setdefault(connection, set()).add(first)

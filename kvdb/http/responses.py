@@ -4,8 +4,8 @@ Responses, and how errors are reported (RFC 9457).
 Every error is `application/problem+json` with `type`, `title`, `status`, `detail`, and
 a `hint` if the client can do something about it.
 
-Rules: the status tells the outcome of a write.  It was not carried out if the status is
-below 500, 503 or 507; the outcome is unknown if it is 504.
+Rules: the status of an error shows the outcome of a write.  The write was not applied
+if the status is 4xx, 503 or 507.  Its outcome is unknown if the status is 504.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
 _NAMES: Final = {b"etag": b"ETag"}
 
 VARY: Final = b"Accept-Encoding, Origin"
-"""`Vary` of responses that depend on a header of the request: the same for all, so that
-each place that sets it is right for the others."""
+"""The value of `Vary` in every response that depends on a request header.  There is
+only one value, so that compression and CORS cannot overwrite each other's."""
 
 log = Logger(namespace="kvdb.rest")
 
@@ -54,7 +54,7 @@ _TITLES = {status.value: status.phrase for status in HTTPStatus} | {
 }
 
 REASONS = {status: title.encode() for status, title in _TITLES.items()}
-"""The reason phrases of status lines."""
+"""The reason phrase of each HTTP status code, such as `Not Found` for 404."""
 
 
 @frozen(slots=True)
@@ -71,21 +71,24 @@ class Response:
 
 
 def uncached(response: Response) -> Response:
-    """For a read: without this, caches guess how long it is fresh (RFC 9111, 4.2.2)."""
+    """
+    Add `Cache-Control: no-cache` to a response that has no such header.  Without it,
+    caches guess how long the result of a read is fresh (RFC 9111, section 4.2.2).
+    """
     return evolve(response, headers={b"cache-control": b"no-cache", **response.headers})
 
 
 def json_response(
     status: int, value: Any, headers: Mapping[bytes, bytes] | None = None
 ) -> Response:
-    """A response whose body is JSON."""
+    """Return a response whose body is `value` encoded as JSON."""
     body = json.dumps(value, ensure_ascii=False).encode() + b"\n"
     return Response(status, body, {b"content-type": JSON_TYPE, **(headers or {})})
 
 
 class Problem(Exception):
     """
-    An error response: what is wrong, and a hint what to do.
+    An exception that becomes an HTTP error response, with what is wrong and a hint.
 
     @ivar limit: the limit that the request has hit, if that is why it failed.
     """
@@ -100,7 +103,11 @@ class Problem(Exception):
         *,
         limit: Limit | None = None,
     ) -> None:
-        """@param more: further fields (RFC 9457, section 3.2)."""
+        """
+        Create an error with an HTTP status and a sentence that says what is wrong.
+
+        @param more: further fields of the JSON body (RFC 9457, section 3.2).
+        """
         super().__init__(detail)
         self.status = status
         self.hint = hint
@@ -109,7 +116,7 @@ class Problem(Exception):
         self.headers = dict(headers or {})
 
     def response(self) -> Response:
-        """The response to send."""
+        """Return this error as an `application/problem+json` response."""
         value = {
             "type": "about:blank",
             "title": _TITLES[self.status],
@@ -147,8 +154,10 @@ def problem_of(error: DatabaseError) -> Problem:
 
 def drop_tracebacks(failure: Failure) -> None:
     """
-    For a refusal.  Its frames hold the body of the request, and often the error again:
-    such a cycle would stay until the garbage collector runs.
+    Remove the tracebacks from an expected failure, so that memory is freed at once.
+
+    The frames hold the body of the request, and often the error itself.  Such a cycle
+    would stay until the garbage collector runs.
     """
     failure.tb = None
     error = failure.value
@@ -158,7 +167,7 @@ def drop_tracebacks(failure: Failure) -> None:
 
 
 def response_to(failure: Failure, limit_hits: LimitHits) -> Response:
-    """The response to a request that failed.  Counts the limit that it hit, if any."""
+    """Return the response to a failed request, and count the limit it hit, if any."""
     error = failure.value
     if isinstance(error, Problem | DatabaseError):
         drop_tracebacks(failure)
@@ -189,7 +198,7 @@ def encode_response(response: Response, date: bytes) -> bytes:
 
 
 def plain_response(made: Response) -> bytes:
-    """An encoded response without a request, after which the connection closes."""
+    """Encode a response with `Connection: close`, for use without a request object."""
     headers = {**made.headers, b"connection": b"close"}
     return encode_response(evolve(made, headers=headers), b"")
 

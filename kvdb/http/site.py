@@ -9,7 +9,7 @@ Rules, checked once per `SWEEP_SECONDS` for each connection:
   `HTTP_UNREAD_SECONDS`.
 * When the number of connections nears its limit, idle ones are closed early.
 * Connections beyond that limit are *spare*: they serve only probes and operators, and
-  do not stay.  The newest always gets in.
+  are closed afterwards.  A new spare connection displaces an old one if necessary.
 
 The number of connections is limited by `--max-connections`, bodies by
 `kvdb.http.bounded_request` and `kvdb.http.body_quota`, unsent responses by
@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from functools import partial
 from heapq import nsmallest
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -31,7 +31,13 @@ from twisted.logger import Logger
 from twisted.web import server
 
 from kvdb.http.body_quota import BodyQuota
-from kvdb.http.connection import HTTP2, Counted, FastPath, HTTPConnection
+from kvdb.http.connection import (
+    HTTP2,
+    ConnectionSite,
+    Counted,
+    FastPath,
+    HTTPConnection,
+)
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
@@ -42,54 +48,63 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 log = Logger(namespace="kvdb.rest")
 
 MAX_CONNECTIONS: Final = 16_384
+"""The default of `--max-connections`: open client connections of one member."""
 SERVER_IDLE_SECONDS: Final = 620
-"""After how long an idle connection is closed.  Later than by proxies, which otherwise
-send requests on connections that are being closed; Google's balancers take 600 s."""
+"""How long a client's connection may be idle before the server closes it.  Proxies must
+close first, or they would send requests on connections that are being closed; Google's
+load balancers wait for 600 s."""
 
 SWEEP_SECONDS: Final = 1.0
-"""How often connections are checked."""
+"""The interval at which all client connections are checked against the time limits."""
 
 ARRIVE_SECONDS: Final = 20.0
-"""How long a request may take to arrive, plus a second for each `ARRIVE_BYTES` that
-have arrived of its body."""
+"""How long an HTTP/1.1 request may take to arrive.  Each `ARRIVE_BYTES` received of its
+body add one second."""
 
 ARRIVE_BYTES: Final = 16 << 10
+"""Bytes of a request's body that earn the client one more second to send the rest."""
 
 SCARCE_SECONDS: Final = 5.0
-"""The same while other bodies wait to be admitted, with `SCARCE_BYTES`."""
+"""How long a request may take to arrive while other bodies wait for memory.  Each
+`SCARCE_BYTES` received of its body add one second."""
 
 SCARCE_BYTES: Final = 128 << 10
+"""Bytes of a body that earn one more second while other bodies wait for memory."""
 
 ROOM_SECONDS: Final = 10.0
-"""How long a body may wait to be admitted, see `kvdb.http.body_quota`."""
+"""How long a request's body may wait for memory (`kvdb.http.body_quota`) before the
+request is refused with 503."""
 
 LINGER_SECONDS: Final = 60.0
-"""How long a client may take to read the last response of a connection."""
+"""How long a closing connection waits for the client to read the last response."""
 
 HTTP_UNREAD_SECONDS: Final = 120.0
-"""How long a client may take to read a response before its next request."""
+"""How long a client may leave a long response unread before the server aborts the
+connection, or the stream in the case of HTTP/2."""
 
 CROWDED: Final = 0.9
-"""The part of `--max-connections` from which on idle connections are closed, those
-first that have been idle for longest, and at least for `CROWDED_SECONDS`."""
+"""The fraction of `--max-connections` above which the server closes idle connections
+early, beginning with those that have been idle for longest."""
 
 CROWDED_SECONDS: Final = 5.0
+"""How long a connection must be idle before a crowded server may close it."""
 
 SPARE_CONNECTIONS: Final = 128
-"""Beyond `--max-connections`; with one more, the oldest is closed."""
+"""Connections accepted beyond `--max-connections`, for probes and operators only.  When
+one more arrives, the oldest is aborted, preferably one that is not being served."""
 
 FINISH_SECONDS: Final = 2.0
 """How long requests may take to finish when the server stops."""
 
 FINISH_STEP: Final = 0.02
-"""How often that is checked, in seconds."""
+"""Seconds between checks whether all requests have finished, while the server stops."""
 
 HTTP_METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 """Methods with a label of their own in metrics; all others are `other`."""
 
 
 class Calls(Protocol):
-    """Counts calls of gRPC, see `kvdb.etcd.rpc`."""
+    """The statistics of gRPC calls that metrics report; `kvdb.etcd.rpc` keeps them."""
 
     started: Counter[str]
     received_bytes: int
@@ -97,27 +112,35 @@ class Calls(Protocol):
 
     @property
     def counts(self) -> Mapping[tuple[str, Any], int]:
-        """The number of calls that have ended, by method and status."""
+        """The number of gRPC calls that have ended, by method and status."""
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Their durations, by method."""
+        """Yield each gRPC method's name with the histogram of its calls' durations."""
 
 
 class Site(server.Site):
     """
-    There is no access log: it would cost a quarter of the throughput.
+    The HTTP server of one member: it accepts clients' connections, and enforces the
+    limits on their number, memory and time.
+
+    There is no access log, because one would cost a quarter of the throughput.
 
     @ivar open: all open connections.
-    @ivar counts: requests answered by twisted.web.
+    @ivar counts: the number of requests that twisted.web has responded to.
+    @ivar intake: the memory quota for the bodies of requests.
+    @ivar unsent: the memory quota for responses that clients have not read yet.
+    @ivar unsent_streams: the quota for responses that wait for a full HTTP/2 stream.
+        It is separate from `unsent`, so that exceeding it ends a stream and not a whole
+        connection.
     @ivar http2: serves connections that begin with the preface of HTTP/2; None if they
         are refused like other invalid requests.
-    @ivar unsent_streams: counts responses that wait for room in a stream of HTTP/2.
-        It is apart from `unsent`, so that they cannot cost a whole connection.
-    @ivar calls: counts the calls of gRPC, if it is served.
-    @ivar is_urgent: whether a request's target is served on a spare connection.
+    @ivar calls: the statistics of gRPC calls; None if gRPC is not served.
+    @ivar is_urgent: returns whether a request's target is served even on a spare
+        connection, which is one beyond `--max-connections`.
     @ivar limit_hits: counts the limits that this member's clients hit.
     @param label_of: maps a request's target to its route label in metrics.
     @param streams: labels of routes whose durations are not measured.
+    @param make_http2: is given this site, and returns its `http2`.
     """
 
     noisy = False
@@ -132,6 +155,9 @@ class Site(server.Site):
         streams: Collection[str],
         limit_hits: LimitHits,
         *args: Any,
+        is_urgent: Callable[[bytes], bool] = lambda _: False,
+        calls: Calls | None = None,
+        make_http2: Callable[[Site], HTTP2] | None = None,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -141,22 +167,23 @@ class Site(server.Site):
         self._max_connections = max_connections
         self._clock: IReactorTime = kwargs["reactor"]
         self._warnings = RateLimitedLog(self._clock, log)
-        self._sweeping: IDelayedCall | None = None
+        self._next_sweep: IDelayedCall | None = None
         self.intake = BodyQuota()
-        self.http2: HTTP2 | None = None
-        self.calls: Calls | None = None
+        self.calls = calls
         self.turns = turns
         self.limit_hits = limit_hits
         self.unsent = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
         self.unsent_streams = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
         self.open: dict[Any, None] = {}
-        self.is_urgent: Callable[[bytes], bool] = lambda _: False
+        self.is_urgent = is_urgent
         self._spare: dict[Any, None] = {}
         self.counts: Counter[Counted] = Counter()
         self._durations: dict[str, Histogram] = {}
+        # This comes last, because the HTTP/2 server uses the site's quotas.
+        self.http2 = None if make_http2 is None else make_http2(self)
 
     def refuses(self, target: bytes) -> bool:
-        """Whether a request on a spare connection is refused."""
+        """Whether a connection beyond `--max-connections` must refuse `target`."""
         return not self.is_urgent(target)
 
     def _abort(self, channel: Any, limit: Limit) -> None:
@@ -164,7 +191,7 @@ class Site(server.Site):
         channel.transport.abortConnection()
 
     def speaks_tls(self, peer: Any) -> None:
-        """Log that a client speaks TLS to this server, which does not."""
+        """Log that the client at `peer` began a TLS handshake on a plain HTTP port."""
         self._warnings.warn(
             "TLS",
             f"{getattr(peer, 'host', peer)} speaks TLS to the client port, which serves"
@@ -172,23 +199,28 @@ class Site(server.Site):
         )
 
     def buildProtocol(self, addr: Any) -> Any:
-        """Register the connection until it is lost."""
-        if self._sweeping is None:
-            self._sweeping = self._clock.callLater(SWEEP_SECONDS, self._sweep)
+        """Create and register a connection; beyond the limit, it is a spare one."""
+        if self._next_sweep is None:
+            self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         channel: Any = super().buildProtocol(addr)
         if len(self.open) - len(self._spare) < self._max_connections:
             channel.fast_path = self._fast_path
         else:
             channel.refuses = self.refuses
             if len(self._spare) >= SPARE_CONNECTIONS:
-                oldest = min(self._spare, key=_is_served)
+                oldest = min(self._spare, key=_is_being_served)
                 del self._spare[oldest], self.open[oldest]
                 self._abort(oldest, Limit.CONNECTIONS)
         self._register(channel, channel)
         return channel
 
     def _register(self, channel: Any, connection: Any) -> None:
-        """`connection` is open until that of `channel` is lost, its transport's own."""
+        """
+        Count `connection` as open until the transport reports its loss to `channel`.
+
+        `channel` is the transport's own protocol.  The two arguments are the same
+        object unless the client has switched to HTTP/2.
+        """
         self.open[connection] = None
         if channel.refuses is not None:
             connection.refuses = channel.refuses
@@ -198,9 +230,9 @@ class Site(server.Site):
         def connection_lost(reason: Any) -> None:
             self.open.pop(connection, None)
             self._spare.pop(connection, None)
-            if not self.open and self._sweeping is not None:
-                self._sweeping.cancel()
-                self._sweeping = None
+            if not self.open and self._next_sweep is not None:
+                self._next_sweep.cancel()
+                self._next_sweep = None
             lost(reason)
 
         channel.connectionLost = connection_lost
@@ -217,14 +249,18 @@ class Site(server.Site):
         connection.dataReceived(data)
 
     def _sweep(self) -> None:
-        self._sweeping = self._clock.callLater(SWEEP_SECONDS, self._sweep)
+        """
+        Enforce the time limits on all connections, and close idle ones if crowded.
+        """
+        self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         if self.http2 is not None:
             self.http2.check()
         now = self._clock.seconds()
         idle: list[tuple[float, int, Any]] = []
         for channel in list(self.open):
-            seconds = channel.doing_so_for(now)
+            seconds = channel.seconds_in_activity(now)
             if seconds < CROWDED_SECONDS:
+                # No limit below is shorter than this, so skip the other checks.
                 continue
             if channel.waiting:
                 if seconds >= ROOM_SECONDS:
@@ -232,6 +268,7 @@ class Site(server.Site):
             elif channel.arriving:
                 longest = ARRIVE_SECONDS + channel.arrived_bytes / ARRIVE_BYTES
                 if self.intake.is_full:
+                    # Slow senders hold memory for which other clients are waiting.
                     longest = SCARCE_SECONDS + channel.arrived_bytes / SCARCE_BYTES
                 if seconds >= longest:
                     self.limit_hits.hit(Limit.ARRIVAL_TIME)
@@ -242,6 +279,7 @@ class Site(server.Site):
             elif channel.unread and seconds >= HTTP_UNREAD_SECONDS:
                 self._abort(channel, Limit.UNREAD_TIME)
             elif not channel.busy and channel in self._spare:
+                # Free the spare slot for the next probe or operator.
                 channel.loseConnection()
             elif not channel.busy:
                 idle.append((-seconds, len(idle), channel))
@@ -253,7 +291,7 @@ class Site(server.Site):
 
     @inlineCallbacks
     def finish(self, clock: Any) -> Generator[Deferred[Any], Any, None]:
-        """Close all connections, with `FINISH_SECONDS` for requests in progress."""
+        """Close all connections, giving requests in flight `FINISH_SECONDS` to end."""
         if self.http2 is not None:
             self.http2.stop()
         for _ in range(int(FINISH_SECONDS / FINISH_STEP)):
@@ -267,7 +305,7 @@ class Site(server.Site):
             channel.transport.abortConnection()
 
     def log(self, request: Any) -> None:
-        """Count a request that was answered."""
+        """Record a finished request in the metrics; twisted.web calls this method."""
         label = self._label_of(request.uri)
         method = request.method.decode("latin-1")
         if method not in HTTP_METHODS:
@@ -278,18 +316,23 @@ class Site(server.Site):
             seconds.observe(self._clock.seconds() - request.begun)
 
     def counted(self) -> Iterator[tuple[Counted, int]]:
-        """The number of requests answered, by route, method and status."""
+        """Yield the number of finished requests for each route, method and status."""
         plain = Counter() if self._fast_path is None else self._fast_path.counts()
         yield from (self.counts + plain).items()
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Durations of requests by route; those of the fast path have their own."""
+        """Yield each route's histogram of request durations, and the fast path's."""
         yield from self._durations.items()
         if self._fast_path is not None:
             yield "key, plain", self._fast_path.latency
 
 
-def _is_served(connection: Any) -> bool:
+if TYPE_CHECKING:
+    # twisted.web sets `HTTPConnection.site` without types, so mypy checks the fit here.
+    _SITE_OF_CONNECTIONS: type[ConnectionSite] = Site
+
+
+def _is_being_served(connection: Any) -> bool:
     return bool(connection.busy and not connection.arriving)
 
 

@@ -5,8 +5,9 @@ A handler returns a `StreamingResponse`: headers, and a function that starts the
 The function gets a `Sink` to write to, and returns a `Source`, which is paused and
 resumed as the client reads.
 
-Rules: an incomplete body is aborted, never ended like a complete one; so is the
-connection of a client that does not read the rest after the end.
+Rules: an incomplete body aborts the connection, so that the client cannot take it for a
+complete one.  The connection is also aborted if the body has ended and the client does
+not read the rest.
 """
 
 from __future__ import annotations
@@ -20,20 +21,23 @@ from twisted.internet.interfaces import IPushProducer, IReactorTime
 from zope.interface import implementer
 
 STREAM_LINGER_SECONDS: Final = 15.0
-"""How long the client may take to read the rest after the end."""
+"""How long a client may take to read the rest of a streaming response that has
+ended."""
 
 
 class Source(Protocol):
-    """The producer of a body."""
+    """The producer of a streaming response's body, such as a watch or a backup."""
 
     def pause(self) -> None:
-        """The client reads too slowly: what is written now is held in memory."""
+        """
+        Stop writing: the client reads too slowly, so more would pile up in memory.
+        """
 
     def resume(self) -> None:
-        """The client has caught up."""
+        """Continue writing the body, because the client has caught up."""
 
     def stop(self) -> None:
-        """The body has ended, or the client is gone.  Called once."""
+        """Release resources: the body has ended or the client is gone.  Called once."""
 
 
 @frozen(slots=True)
@@ -42,8 +46,8 @@ class StreamingResponse:
     A response whose body is written in pieces.
 
     @ivar begin: starts the body; called once with the sink, and may write immediately.
-    @ivar drop: called instead if no body is sent: for a HEAD, or because access was
-        revoked in the meantime.
+    @ivar drop: called instead of `begin` if no body is sent: for a HEAD request, or
+        because access was revoked in the meantime.
     """
 
     headers: Mapping[bytes, bytes]
@@ -56,7 +60,8 @@ class StreamingResponse:
 @define(slots=True, eq=False)
 class Sink:
     """
-    Writes the body of one response.
+    Writes the body of one streaming response, and pauses the body's `Source` while the
+    client reads too slowly.
 
     @ivar done: fires when the body was written; cancelled if the client disconnects.
     """
@@ -65,43 +70,47 @@ class Sink:
     _clock: IReactorTime
     done: Deferred[bytes] = field(init=False)
     _source: Source | None = None
-    _full: bool = False
+    _is_paused: bool = False
     _ended: bool = False
 
     def __attrs_post_init__(self) -> None:
         self.done = Deferred()
 
     def start(self, stream: StreamingResponse) -> Deferred[bytes]:
-        """Start the body."""
+        """
+        Start the producer of `stream`; the result fires when the body is complete.
+        """
         gone: Deferred[None] = self._request.notifyFinish()
-        gone.addBoth(self._gone)
+        gone.addBoth(self._on_request_end)
         self._request.registerProducer(self, True)
+        # `begin` may end the body or fill the transport before the source is known, so
+        # the source is stopped or paused afterwards.
         source = stream.begin(self)
         self._source = source
         if self._ended:
             source.stop()
-        elif self._full:
+        elif self._is_paused:
             source.pause()
         return self.done
 
     def write(self, data: bytes) -> None:
-        """Write the next piece."""
+        """Write the next piece of the response's body, unless the body has ended."""
         if not self._ended:
             self._request.write(data)
 
     def finish(self) -> None:
-        """End the body."""
+        """End the response's body as complete, and stop its producer."""
         if self._ended:
             return
         self._end()
-        if self._full:
+        if self._is_paused:
             abort = self._request.transport.abortConnection
             self._clock.callLater(STREAM_LINGER_SECONDS, abort)
         self._request.unregisterProducer()
         self.done.callback(b"")
 
     def abort(self) -> None:
-        """The body cannot be completed: abort the connection."""
+        """Abort the connection, so that the client sees that the body is incomplete."""
         if not self._ended:
             self._request.transport.abortConnection()
 
@@ -110,20 +119,20 @@ class Sink:
         if self._source is not None:
             self._source.stop()
 
-    def _gone(self, _: object) -> None:
-        """The request has finished, or its connection was lost."""
+    def _on_request_end(self, _: object) -> None:
+        """Stop the producer, as the request has finished or its connection was lost."""
         if not self._ended:
             self._end()
 
     # IPushProducer: called by the connection.
 
     def pauseProducing(self) -> None:
-        self._full = True
+        self._is_paused = True
         if not self._ended and self._source is not None:
             self._source.pause()
 
     def resumeProducing(self) -> None:
-        self._full = False
+        self._is_paused = False
         if not self._ended and self._source is not None:
             self._source.resume()
 

@@ -1,7 +1,7 @@
 """
 Fair sharing of the reactor's time between connections.
 
-A connection with more pipelined requests than one turn of the reactor may answer
+A connection with more pipelined requests than one turn of the reactor may serve
 continues in a later turn, in the order of waiting.
 
 Rules:
@@ -10,7 +10,7 @@ Rules:
 * Each gets its share (`kvdb.http.connection.TURN_BYTES`), and then queues again.  So a
   client that pipelines many requests delays the others by no more than that.
 * Expensive work that many may request at the same time waits for its turn too
-  (`Turns.turn`), and so do reads once a long value was sent (`Turns.measured`).
+  (`Turns.turn`), and so do reads after a long value was sent (`Turns.measured`).
 """
 
 from __future__ import annotations
@@ -23,21 +23,23 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 TURN_SECONDS: Final = 0.001
-"""How long one turn of the reactor may serve waiting connections.  A write needs about
-five turns of the leader, and waits in each."""
+"""How long one turn of the reactor may serve waiting connections.  It is short because
+a write needs about five turns of the leader, and is delayed in each."""
 
 
 T = TypeVar("T")
 
 Steps: TypeAlias = Generator[Any, Any, T]
-"""The body of `inlineCallbacks`: it yields what it waits for, and returns a `T`."""
+"""The return type of an `inlineCallbacks` generator whose result is a `T`."""
 
 
 class Waiting(Protocol):
-    """A connection or other work that waits for a turn."""
+    """A connection or other work that waits for a later turn of the reactor."""
 
     def next_turn(self) -> None:
-        """Continue."""
+        """
+        Continue the postponed work, because a turn of the reactor has time for it.
+        """
 
 
 @define(slots=True, eq=False)
@@ -51,35 +53,41 @@ class _Turn:
 @define(slots=True, eq=False)
 class Turns:
     """
-    @ivar measured: whether this turn's time is being measured, as it has done something
-        expensive.
+    Shares the reactor's time: work that finds the current turn used up waits here, and
+    continues in order in later turns.
+
+    @ivar measured: whether the current turn is being timed.  For speed, timing begins
+        only once a turn does something expensive.
     """
 
     clock: IReactorTime
     measured: bool = False
     _waiting: dict[Waiting, None] = field(factory=dict)
-    _call: IDelayedCall | None = None
-    _until: float = 0.0
+    _next_turn_call: IDelayedCall | None = None
+    _deadline: float = 0.0
 
     def is_over(self) -> bool:
-        """Whether this turn has used up its time; starts measuring it."""
-        if self._call is None:
-            self._begin()
-        return self.clock.seconds() >= self._until
+        """
+        Whether the reactor's turn has used up its time.  The first call in a turn
+        starts the measurement.
+        """
+        if self._next_turn_call is None:
+            self._start_measuring()
+        return self.clock.seconds() >= self._deadline
 
-    def _begin(self) -> None:
-        self._until = self.clock.seconds() + TURN_SECONDS
-        self._call = self.clock.callLater(0, self._next)
+    def _start_measuring(self) -> None:
+        self._deadline = self.clock.seconds() + TURN_SECONDS
+        self._next_turn_call = self.clock.callLater(0, self._serve_waiting)
         self.measured = True
 
     def wait(self, connection: Waiting) -> None:
-        """Have `connection` continue in a later turn."""
+        """Call `connection.next_turn` in a later turn of the reactor."""
         self._waiting[connection] = None
-        if self._call is None:
-            self._begin()
+        if self._next_turn_call is None:
+            self._start_measuring()
 
     def turn(self) -> Deferred[None]:
-        """Fires when a turn has time left, perhaps immediately."""
+        """Fire as soon as a turn of the reactor has time left, perhaps immediately."""
         if not self.is_over():
             return succeed(None)
         turn = _Turn(Deferred(lambda _: self.forget(turn)))
@@ -87,19 +95,19 @@ class Turns:
         return turn.done
 
     def forget(self, connection: Waiting) -> None:
-        """Remove a connection that was lost."""
+        """Remove `connection` from the queue of work that waits for a turn."""
         self._waiting.pop(connection, None)
-        if not self._waiting and self._call is not None:
-            self._call.cancel()
-            self._call = None
+        if not self._waiting and self._next_turn_call is not None:
+            self._next_turn_call.cancel()
+            self._next_turn_call = None
             self.measured = False
 
-    def _next(self) -> None:
-        """Begin a turn."""
-        self._call = None
+    def _serve_waiting(self) -> None:
+        """Let waiting work continue, in order, until the new turn is used up."""
+        self._next_turn_call = None
         self.measured = False
         for connection in list(self._waiting):
-            # An earlier one may have closed it.
+            # Work that ran earlier in this loop may have closed the connection.
             if connection in self._waiting:
                 if self.is_over():
                     break

@@ -21,18 +21,18 @@ from typing import Final, Protocol
 from attrs import define, field
 
 MAX_UNSENT_BYTES: Final = 64 << 20
-"""Limit for unsent responses of all full connections together."""
+"""Bytes of unsent responses that a member holds for all slow clients together."""
 
 
 class AbortableTransport(Protocol):
-    """A transport that can be aborted."""
+    """A transport that `UnsentQuota` can abort in order to free its unsent data."""
 
     def abortConnection(self) -> None:
         """Close the connection and discard unsent data."""
 
 
 class FullConnection(Protocol):
-    """A connection whose transport is full."""
+    """A connection whose transport holds more unsent data than its buffer's bound."""
 
     transport: AbortableTransport
 
@@ -40,6 +40,9 @@ class FullConnection(Protocol):
 @define(slots=True, eq=False)
 class UnsentQuota:
     """
+    Bounds the memory of responses that slow clients have not read, by aborting the
+    connections that have been full for longest.
+
     @ivar held_bytes: unsent bytes of all full connections.
     @param warn: called before a connection is aborted.
     """
@@ -49,7 +52,7 @@ class UnsentQuota:
     _held: dict[FullConnection, int] = field(factory=dict)
 
     def hold(self, connection: FullConnection, length: int) -> None:
-        """Count `length` bytes that were written to `connection`, which is full."""
+        """Count `length` more unsent bytes; over the quota, abort other connections."""
         self._held[connection] = self._held.get(connection, 0) + length
         self.held_bytes += length
         while self.held_bytes > MAX_UNSENT_BYTES and len(self._held) > 1:
@@ -59,9 +62,9 @@ class UnsentQuota:
             oldest.transport.abortConnection()
 
     def recount(self, connection: FullConnection, length: int) -> None:
-        """`length` bytes are unsent on `connection`, whatever was counted before."""
+        """Set the count of unsent bytes of `connection` to `length`."""
         self.hold(connection, length - self._held.get(connection, 0))
 
     def release(self, connection: FullConnection) -> None:
-        """All data was sent, or the connection lost."""
+        """Stop counting `connection`, which has sent all its data or was lost."""
         self.held_bytes -= self._held.pop(connection, 0)

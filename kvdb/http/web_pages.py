@@ -1,11 +1,11 @@
 """
 Which requests of web pages a server accepts.
 
-A browser sends a page's requests with its user's rights: to servers that only this
+A browser sends a page's requests on its user's behalf: to servers that only this
 machine can reach, and with the user's secrets.  Two checks protect a server from pages
 that its operator does not know:
 
-* `Hosts`: the Host names this server.  An attacker can point a name at this machine,
+* `Hosts`: the Host must name this server.  An attacker can point a name at its address,
   and the browser then treats it as part of the attacker's site (DNS rebinding).
 * `Origins`: a page of another origin may read and write only if its origin is allowed,
   by the CORS protocol (https://fetch.spec.whatwg.org/#http-cors-protocol).
@@ -32,10 +32,10 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, VARY, Problem
 
 ANY: Final = "*"
-"""Stands for all names, or all origins."""
+"""The wildcard that allows all host names, or all origins."""
 
 PREFLIGHT_SECONDS: Final = 600
-"""How long a browser may remember which requests are allowed."""
+"""How long a browser may cache the response to a CORS preflight request."""
 
 EXPOSED: Final = (
     b"Allow, ETag, Retry-After, X-Kvdb-Cluster-Id, X-Kvdb-Leader, X-Kvdb-Lease,"
@@ -43,7 +43,7 @@ EXPOSED: Final = (
 )
 """The headers of responses that pages of allowed origins can read."""
 
-_CHANGING: Final = frozenset({b"PUT", b"POST", b"DELETE", b"PATCH"})
+_WRITE_METHODS: Final = frozenset({b"PUT", b"POST", b"DELETE", b"PATCH"})
 _HOST_AND_PORT: Final = re.compile(
     r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]+))(?::[0-9]*)?"
 )
@@ -73,9 +73,10 @@ def _names(names: Iterable[str]) -> frozenset[str]:
 
 def parse_host(text: str) -> str:
     """
-    An allowed host: a name, `*.NAME` for all names below it, or `*`.
+    Validate and normalize an item of `--allowed-hosts`: a name, `*.NAME` for all names
+    below NAME, or `*`.
 
-    @raise ValueError: it is none of these.
+    @raise ValueError: `text` has none of these forms.
     """
     name = _normalized(text)
     if name != ANY and not _HOST_NAME.fullmatch(name):
@@ -88,9 +89,9 @@ def parse_host(text: str) -> str:
 
 def parse_origin(text: str) -> str:
     """
-    An allowed origin as browsers send it, or `*`.
+    Validate an item of `--allowed-origins`, and return it as browsers send it.
 
-    @raise ValueError: it is none.
+    @raise ValueError: `text` is neither an origin nor `*`.
     """
     if text == ANY:
         return text
@@ -109,22 +110,23 @@ def parse_origin(text: str) -> str:
 @frozen(slots=True)
 class Hosts:
     """
-    The host names that requests may use.  IP addresses and `localhost` (RFC 6761,
-    section 6.3) are always accepted, as they cannot be abused.
+    The names that a request's Host header may have, as a defence against DNS rebinding.
+    IP addresses and `localhost` (RFC 6761, section 6.3) are always accepted, because an
+    attacker cannot rebind them.
 
-    @ivar names: see `parse_host`.
+    @ivar names: host names, patterns like `*.NAME`, or `*`.
     """
 
     names: frozenset[str] = field(converter=_names)
 
     def check(self, host: str | None) -> None:
-        """@raise Problem: the Host is another name."""
+        """Raise a 421 `Problem` if the Host header `host` is not an allowed name."""
         bare = (host or "").strip()
         if not bare:
             return
         match = _HOST_AND_PORT.fullmatch(bare)
         name = "" if match is None else _normalized(match[1] or match[2])
-        if not (is_literal(name) or self._has(name)):
+        if not (is_literal(name) or self._allows(name)):
             raise Problem(
                 421,
                 f"this server does not accept the host name {bare[:253]!r}",
@@ -132,7 +134,7 @@ class Hosts:
                 " --allowed-hosts.",
             )
 
-    def _has(self, name: str) -> bool:
+    def _allows(self, name: str) -> bool:
         if name == "localhost" or name in self.names or ANY in self.names:
             return True
         above = [one[1:] for one in self.names if one.startswith("*.")]
@@ -142,19 +144,19 @@ class Hosts:
 @frozen(slots=True)
 class Origins:
     """
-    The other origins whose pages may read and write.
+    The foreign origins whose web pages may read and write through the API (CORS).
 
-    @ivar names: see `parse_origin`.
+    @ivar names: origins such as `https://app.example.org`, or `*`.
     """
 
     names: Collection[str] = ()
 
     def check(self, request: ApiRequest) -> None:
-        """@raise Problem: a page of another origin may not send this request."""
+        """Raise a 403 `Problem` for a write from a page whose origin is not allowed."""
         origin = request.header("origin")
-        if origin is None or request.method not in _CHANGING:
+        if origin is None or request.method not in _WRITE_METHODS:
             return
-        if origin in self.names or _is_own(origin, request.header("host")):
+        if origin in self.names or _is_same_origin(origin, request.header("host")):
             return
         if ANY not in self.names:
             raise Problem(
@@ -174,7 +176,7 @@ class Origins:
             )
 
     def headers(self, origin: str | None) -> Mapping[bytes, bytes]:
-        """The headers of every response to a request with this `Origin`."""
+        """Return the CORS headers for any response to a request from `origin`."""
         if not self.names:
             return {}
         headers = {b"vary": VARY}
@@ -190,10 +192,11 @@ class Origins:
 
     def preflight(self, request: ApiRequest, methods: bytes) -> Mapping[bytes, bytes]:
         """
-        Further headers of the response to `OPTIONS`, by which a browser asks whether
-        it may send a request; none if the origin is not allowed.
+        Return the extra headers for the response to a CORS preflight, the `OPTIONS` by
+        which a browser asks whether it may send a request.  There are none if the
+        origin is not allowed.
 
-        @param methods: those of the address, separated by commas.
+        @param methods: the methods that the address supports, separated by commas.
         """
         allowed = request.header("origin") in self.names or ANY in self.names
         if not allowed or request.header("access-control-request-method") is None:
@@ -208,8 +211,8 @@ class Origins:
         return headers
 
 
-def _is_own(origin: str, host: str | None) -> bool:
-    """Whether a page of `origin` is this server's own."""
+def _is_same_origin(origin: str, host: str | None) -> bool:
+    """Whether a page of `origin` came from the server that the Host header names."""
     try:
         netloc = urlsplit(origin).netloc.lower()
     except ValueError:

@@ -1,17 +1,18 @@
 """
-Mends the authority that some clients send.
+Replaces the invalid `:authority` header that some gRPC clients send.
 
-Clients for Go send what they were given as `:authority`: `http://HOST:PORT`, or
-`#initially=[...]`.  etcd takes any, but the engine resets the stream (RFC 9113, section
-8.3.1).  The server does not use the authority, so a hyphen replaces it before the
-engine sees it: each time that it is spelled out, which happens again whenever the
-client's table of headers has dropped it.
+Go clients send what they were given as `:authority`: `http://HOST:PORT`, or
+`#initially=[...]`. etcd accepts any value, but the engine resets the stream (RFC 9113,
+section 8.3.1).  The server does not use the authority, so a hyphen replaces it before
+the engine sees it.  This is done each time that the value is sent as a literal, which
+happens again whenever the client's HPACK table has dropped it.
 
-The engine's table then has a shorter entry than the client's, and keeps old ones
-longer.  That is harmless: they are counted from the newest (RFC 7541, section 2.3.3).
+The engine's table then has a shorter entry than the client's, and keeps old entries
+longer.  That is harmless, because entries are indexed from the newest (RFC 7541,
+section 2.3.3).
 
 Rules: nothing else is changed; at most one frame is held; a connection whose first
-authority is valid is not looked at again.
+authority is valid is not examined again.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ _HEADERS: Final = 1
 _PADDED, _PRIORITY = 0x08, 0x20
 
 _MAX_FIELDS: Final = 8
-"""Among so many the authority is: pseudo-headers come first."""
+"""Header fields searched for `:authority`.  Pseudo-headers come first, so a few
+suffice."""
 
 _MAX_INTEGER_BYTES: Final = 4
 
@@ -39,20 +41,24 @@ _HYPHEN: Final = b"\x01-"
 @define(slots=True, eq=False)
 class AuthorityMender:
     """
-    For one connection.
+    Rewrites the input of one HTTP/2 connection, replacing an invalid `:authority`
+    header with a hyphen so that the engine accepts the requests.
 
-    @param is_valid: whether the engine takes an authority, as HPACK encodes it.
-    @ivar is_needed: None until the first request.  Once false, `mend` must not be
-        called again.
+    @param is_valid: returns whether the engine accepts an HPACK-encoded authority.
+    @ivar is_needed: whether the first request had an invalid authority; None until that
+        request.  Once it is false, `mend` must not be called again.
     """
 
     _is_valid: Callable[[bytes], bool]
     is_needed: bool | None = None
     _held: bytes = b""
-    _next_frame: int = _PREFACE_BYTES  # its offset in what comes
+    _next_frame: int = _PREFACE_BYTES  # the next frame's offset in the coming data
 
     def mend(self, data: bytes) -> bytes:
-        """What the engine gets for the client's next bytes."""
+        """
+        Return the client's next bytes with any literal `:authority` replaced.  An
+        incomplete HEADERS frame is held back until the next call.
+        """
         data = self._held + data
         parts: list[bytes] = []
         passed, start = 0, self._next_frame
@@ -64,6 +70,7 @@ class AuthorityMender:
                     break
                 parts += (data[passed:start], self._mend_frame(data[start:end]))
                 if not self.is_needed:
+                    # The first authority is valid, so nothing needs to be replaced.
                     return data
                 passed = end
             start = end
@@ -86,9 +93,10 @@ class AuthorityMender:
 
 def _find_authority(frame: bytes) -> tuple[int, int]:
     """
-    Where its encoded value begins and ends (RFC 7541, section 6).
+    Return the start and end of the encoded `:authority` value in a HEADERS frame (RFC
+    7541, section 6).
 
-    @raise LookupError: it is not spelled out here.
+    @raise LookupError: the frame has no literal value for that header.
     """
     at = _HEAD_BYTES + bool(frame[4] & _PADDED) + 5 * bool(frame[4] & _PRIORITY)
     for _ in range(_MAX_FIELDS):
@@ -105,7 +113,7 @@ def _find_authority(frame: bytes) -> tuple[int, int]:
 
 
 def _integer(data: bytes, at: int, mask: int) -> tuple[int, int]:
-    """An integer, and where it ends (RFC 7541, section 5.1)."""
+    """Decode the HPACK integer at `at`; return it and its end (RFC 7541, 5.1)."""
     number = data[at] & mask
     if number < mask:
         return number, at + 1

@@ -17,11 +17,11 @@ Rules:
 * A connection whose transport is full is neither read nor written.  It then holds what
   its streams send; `Stream.is_full` asks them to stop.
 * What clients make the server hold is counted, and bounded for all connections
-  together: by `HTTP2Server.hold` what arrives, by the quotas of the site long messages
-  and unsent responses.
+  together: `HTTP2Server.hold` bounds buffered input, and the site's quotas bound long
+  messages and unsent responses.
 * The acknowledgement of a PING waits for other output, up to `ACKNOWLEDGE_SECONDS`, and
   follows it.  Clients made with gRPC's library for Go send a PING for each response
-  that arrives while none is under way, to measure the bandwidth.
+  that arrives while none is in flight, to measure the bandwidth.
 * A stream beyond the limits is refused alone, with the reason.
 * A connection with a response in progress stays open however long its client reads
   nothing: the handler decides how long to wait, and a watch waits indefinitely.
@@ -55,14 +55,15 @@ from kvdb.http2.stream import (
 from kvdb.telemetry.limits import Limit
 
 INPUT_PIECE_BYTES: Final = 8 << 10
-"""How much of a read is processed at once."""
+"""Bytes of a connection's input that are processed between checks of the turn's
+time."""
 
 WRITE_BYTES: Final = 64 << 10
-"""The longest single write."""
+"""The most bytes that an HTTP/2 connection passes to its transport in one write."""
 
 MAX_HTTP2_UNSENT_BYTES: Final = 32 << 20
-"""Unsent responses of one connection, beyond which it is closed.  Handlers stop at
-`CONNECTION_FULL_BYTES`."""
+"""Bytes of unsent responses above which an HTTP/2 connection is aborted.  Handlers
+normally stop writing much earlier, at `CONNECTION_FULL_BYTES`."""
 
 MAX_SERVED_STREAMS: Final = 24_000
 """Open streams of a connection; further ones are refused.  Some clients open a stream
@@ -77,47 +78,52 @@ UNCOUNTED_STREAMS: Final = 64
 few clients cannot lock out the others."""
 
 MAX_CHECKED: Final = 32
-"""Streams that are checked together whether their response was sent."""
+"""The most streams that one pass examines for a response that was sent completely while
+the client is still sending its request."""
 
 SHORT_BYTES: Final = STREAM_WINDOW
-"""The longest message that arrives without being admitted."""
+"""The longest message that a client may send without admission to the body quota."""
 
 REQUEST_SECONDS: Final = 60.0
-"""How long a request may take to end if no message is arriving, unless its response has
-begun."""
+"""How long a stream may stay open with an unfinished request, no message arriving and
+no response begun, before it is reset."""
 
 ARRIVE_SECONDS: Final = 20.0
-"""How long a message may take to arrive, plus a second for each `ARRIVE_BYTES`."""
+"""How long a message may take to arrive on a stream.  Each `ARRIVE_BYTES` received add
+one second."""
 
 ARRIVE_BYTES: Final = 16 << 10
 
 ROOM_SECONDS: Final = 10.0
-"""How long a long message may wait to be admitted."""
+"""How long a long message may wait for memory before its stream is reset."""
 
 UNREAD_SECONDS: Final = 60.0
-"""How long a client may read nothing while its transport is full, or send nothing while
-responses wait for its windows, unless a response is still in progress."""
+"""How long an HTTP/2 client may leave output unread, or its flow-control windows
+closed, before its connection is closed.  The limit does not apply while a response,
+such as a watch, is still in progress."""
 
 
 PING_BYTES: Final = 17
 """Length of a PING frame (RFC 9113, section 6.7)."""
 
 PING: Final = 6
-"""Its type."""
+"""The frame type of PING in HTTP/2 (RFC 9113, section 6.7)."""
 
 _EXHAUSTED: Final[Headers] = [
     (b":status", b"200"),
     (b"content-type", b"application/grpc"),
     (b"grpc-status", b"8"),
 ]
-"""gRPC's RESOURCE_EXHAUSTED.  A reset of the stream could not carry a reason."""
+"""The headers that refuse a gRPC call with RESOURCE_EXHAUSTED.  They are used instead
+of a reset of the stream, which could not carry a reason."""
 
 _UNAVAILABLE: Final[Headers] = [
     (b":status", b"503"),
     (b"content-type", b"application/problem+json"),
     (b"retry-after", b"5"),
 ]
-"""The same for other requests, whose clients would take 200 for a success."""
+"""The headers that refuse a request other than gRPC when too many streams are open.
+Such a client would take gRPC's status 200 for a success."""
 
 _UNAVAILABLE_BODY: Final = (
     b'{"type": "about:blank", "title": "Service Unavailable", "status": 503,'
@@ -126,7 +132,7 @@ _UNAVAILABLE_BODY: Final = (
 
 
 class _Closed:
-    """The handler of closed streams."""
+    """The handler of streams that are closed.  It ignores all events."""
 
     def received(self, data: bytes) -> None: ...
 
@@ -144,11 +150,13 @@ _CLOSED: Final = _Closed()
 
 class ServedStream:
     """
-    Implements `kvdb.http2.stream.Stream`.
+    One request and its response on an HTTP/2 connection, with the accounting of their
+    memory and time.  It implements `kvdb.http2.stream.Stream`.
 
-    @ivar is_plain: data goes directly to the handler.
-    @ivar has_response: its response has begun.
-    @ivar is_counted: it counts against `MAX_COUNTED_STREAMS`.
+    @ivar is_plain: whether data can go directly to the handler, because the stream is
+        not paused and expects no more of a message.
+    @ivar has_response: whether the response has begun.
+    @ivar is_counted: whether the stream counts against `MAX_COUNTED_STREAMS`.
     """
 
     handler: StreamHandler = _CLOSED
@@ -157,18 +165,18 @@ class ServedStream:
     is_counted = False
     has_trailers = False
     _half_closed = False
-    _over = False
-    _since = 0.0  # when it began, or its message
+    _is_closed = False
+    _since = 0.0  # when the stream or its current message began
     _paused = False
     _held: list[bytes] | None = None  # arrived while paused
-    _ends = False  # the client has half closed while paused
-    _missing = 0  # of the message that is arriving
-    _arrived = 0  # of it, since `expect`
-    _waits = False  # for its admission
+    _half_close_pending = False  # the client has half closed while paused
+    _missing_bytes = 0  # of the message that is arriving
+    _arrived_bytes = 0  # of the arriving message, since `expect`
+    _waits = False  # the arriving message waits for admission to the quota
     _admitted = False
     _window = STREAM_WINDOW
-    _counted = 0  # bytes that count as held
-    _message = 0  # of these, for the message
+    _held_bytes = 0  # charged to `HTTP2Server.hold`
+    _message_bytes = 0  # the arriving message's part of `_held_bytes`
 
     def __init__(
         self, connection: HTTP2Connection, number: int, headers: Headers
@@ -199,38 +207,38 @@ class ServedStream:
     @property
     def is_full(self) -> bool:
         connection = self._connection
-        if self._over or not connection.is_full_for(self.number, FULL_BYTES):
+        if self._is_closed or not connection.is_full_for(self.number, FULL_BYTES):
             return False
         connection.full_streams[self] = None
         return True
 
     @property
     def is_congested(self) -> bool:
-        if self._over or not self._connection.is_congested:
+        if self._is_closed or not self._connection.is_congested:
             return False
         self._connection.full_streams[self] = None
         return True
 
     def inform(self, headers: Headers) -> None:
-        if not self._over:
+        if not self._is_closed:
             self._connection.engine.inform(self.number, headers)
             self._connection.written(0)
 
     def respond(self, headers: Headers) -> None:
-        if not self._over:
+        if not self._is_closed:
             self.has_response = True
-            if self._message:
-                self.count_message(-self._message)
+            if self._message_bytes:
+                self.count_message(-self._message_bytes)
             self._connection.engine.respond(self.number, headers, False)
             self._connection.written(0)
 
     def send(self, data: bytes) -> None:
-        if not self._over:
+        if not self._is_closed:
             self._connection.engine.send(self.number, data)
             self._connection.written(len(data))
 
     def end(self, trailers: Headers) -> None:
-        if self._over:
+        if self._is_closed:
             return
         connection = self._connection
         if self.has_response:
@@ -243,7 +251,7 @@ class ServedStream:
         connection.written(0)
 
     def respond_whole(self, headers: Headers, body: bytes, trailers: Headers) -> None:
-        if self._over:
+        if self._is_closed:
             return
         connection = self._connection
         connection.engine.respond_whole(self.number, headers, body, trailers)
@@ -253,19 +261,19 @@ class ServedStream:
         connection.written(len(body))
 
     def reset(self, code: int) -> None:
-        if not self._over:
+        if not self._is_closed:
             self._connection.engine.reset(self.number, code)
             self.close()
             self._connection.written(0)
 
     def close(self) -> StreamHandler:
         """
-        Release what the stream holds.
+        Remove the stream from its connection, and release its share of all quotas.
 
-        @return: its handler, which gets no further calls.  The stream drops it: a cycle
-            would leave both to the garbage collector.
+        @return: the stream's handler, which gets no further calls.  The stream drops
+            its reference, because a cycle would leave both to the garbage collector.
         """
-        self._over = True
+        self._is_closed = True
         connection = self._connection
         connection.streams.pop(self.number, None)
         if connection.full_streams:
@@ -275,31 +283,33 @@ class ServedStream:
         if self.is_counted:
             self.is_counted = False
             connection.server.counted_streams -= 1
-        if self._counted:
-            self.count(-self._counted)
+        if self._held_bytes:
+            self.count(-self._held_bytes)
         self._held = None
         handler, self.handler = self.handler, _CLOSED
         return handler
 
     def count(self, change: int) -> None:
-        """Change how many bytes count as held."""
-        self._counted += change
+        """
+        Add `change` to the request bytes that this stream is charged for buffering.
+        """
+        self._held_bytes += change
         self._connection.server.hold(self._connection, change)
 
     # The request.
 
     def receive(self, data: bytes) -> None:
-        """Data has arrived while `is_plain` was false."""
+        """Buffer data for a paused stream, or count it and pass it to the handler."""
         if self._paused:
             if self._held is None:
                 self._held = []
             self._held.append(data)
             self.count(len(data))
             return
-        if self._missing:
-            self._arrived += len(data)
-            self._missing = max(self._missing - len(data), 0)
-            self.is_plain = not self._missing
+        if self._missing_bytes:
+            self._arrived_bytes += len(data)
+            self._missing_bytes = max(self._missing_bytes - len(data), 0)
+            self.is_plain = not self._missing_bytes
             if self._waits:
                 self.count_message(len(data))
         elif not self.has_response:
@@ -307,22 +317,24 @@ class ServedStream:
         self.handler.received(data)
 
     def half_close(self) -> None:
-        """The client has sent everything."""
+        """
+        Notify the handler that the request has ended; if paused, do so on resuming.
+        """
         if self._paused:
-            self._ends = True
+            self._half_close_pending = True
         else:
             self._half_closed = True
-            if self._message:
-                self.count_message(-self._message)
+            if self._message_bytes:
+                self.count_message(-self._message_bytes)
             self.handler.half_closed()
 
     def pause(self) -> None:
-        if not (self._over or self._paused):
+        if not (self._is_closed or self._paused):
             self._paused = True
             self._regulate()
 
     def resume(self) -> None:
-        if self._over or not self._paused:
+        if self._is_closed or not self._paused:
             return
         self._paused = False
         self._since = self._connection.server.now
@@ -330,22 +342,22 @@ class ServedStream:
         for place, data in enumerate(held):
             self.count(-len(data))
             self.receive(data)
-            if self._over:
+            if self._is_closed:
                 return
             if self._paused:
                 self._held = held[place + 1 :]
                 return
         self._regulate()
-        if self._ends:
+        if self._half_close_pending:
             self.half_close()
 
     def expect(self, length: int, arrived: int = 0) -> None:
-        if self._over:
+        if self._is_closed:
             return
         self._since = self._connection.server.now
-        self._missing, self._arrived = length - arrived, 0
-        if self._message:
-            self.count_message(-self._message)
+        self._missing_bytes, self._arrived_bytes = length - arrived, 0
+        if self._message_bytes:
+            self.count_message(-self._message_bytes)
         intake = self._connection.server.intake
         if self._waits or self._admitted:
             self._waits = self._admitted = False
@@ -358,21 +370,24 @@ class ServedStream:
         self._regulate()
 
     def admitted(self) -> None:
-        """The message was admitted."""
+        """Let the client send the long message that the body quota has now admitted."""
         self._waits, self._admitted = False, True
-        self.count_message(-self._message)
+        self.count_message(-self._message_bytes)
         self._since = self._connection.server.now
         self._regulate()
 
     def count_message(self, change: int) -> None:
-        """Change how many bytes of the message count as held."""
-        self._message += change
+        """Add `change` to the bytes that are charged for the arriving message."""
+        self._message_bytes += change
         self.count(change)
 
     def _regulate(self) -> None:
-        """Let the client send what may arrive now."""
-        self.is_plain = not (self._paused or self._missing)
-        window = min(max(self._missing, STREAM_WINDOW), CONNECTION_WINDOW)
+        """
+        Set the stream's flow-control window: zero while the stream is paused or waits
+        for memory, and otherwise wide enough for the arriving message.
+        """
+        self.is_plain = not (self._paused or self._missing_bytes)
+        window = min(max(self._missing_bytes, STREAM_WINDOW), CONNECTION_WINDOW)
         if self._paused or self._waits:
             window = 0
         if window != self._window:
@@ -387,8 +402,8 @@ class ServedStream:
             return
         if self._waits:
             self._abort(ENHANCE_YOUR_CALM, Limit.BODY_MEMORY)
-        elif self._missing:
-            if seconds >= ARRIVE_SECONDS + self._arrived / ARRIVE_BYTES:
+        elif self._missing_bytes:
+            if seconds >= ARRIVE_SECONDS + self._arrived_bytes / ARRIVE_BYTES:
                 self._abort(CANCEL, Limit.ARRIVAL_TIME)
         elif not self.has_response and seconds >= REQUEST_SECONDS:
             self._abort(CANCEL, Limit.ARRIVAL_TIME)
@@ -402,16 +417,17 @@ class ServedStream:
 
 class HTTP2Connection(Protocol):
     """
-    See the module's docstring.
+    One client's HTTP/2 connection.  It moves bytes between the transport and the
+    `Engine`, and gives each request a `ServedStream` with a handler.
 
-    @ivar streams: those that are being served, by their number.
-    @ivar full_streams: those whose handlers wait until they are `writable`.
-    @ivar ended_early: those whose response ended before their request; the client is
-        told to send no more.
-    @ivar unsent: how much of responses the engine holds.
-    @ivar held_bytes: see `HTTP2Server.hold`.
-    @ivar closing: nothing is received any more.
-    @ivar is_cut: it was aborted, and will be lost soon.
+    @ivar streams: the streams that are being served, by their number.
+    @ivar full_streams: the streams whose handlers wait for a call of `writable`.
+    @ivar ended_early: the numbers of streams whose response ended before their request.
+        Each is reset once its response is sent.
+    @ivar unsent: bytes of response bodies that the engine holds.
+    @ivar held_bytes: bytes of request data that the connection's streams buffer.
+    @ivar closing: whether the connection is closing, and ignores what it receives.
+    @ivar is_cut: whether the connection was aborted, and will be lost soon.
     """
 
     transport: Any
@@ -420,16 +436,16 @@ class HTTP2Connection(Protocol):
     unsent = 0
     held_bytes = 0
     closing = False
-    waiting = arriving = unread = False  # of requests of HTTP/1, see `Site`
+    waiting = arriving = unread = False  # `Site` reads these; only HTTP/1 sets them
     is_cut = False
-    _stopped = False  # reading from the socket
+    _is_reading_paused = False
     _full = False  # the transport holds more than its bound
     _dirty = False  # there may be output, and it will be flushed
-    _rest = b""  # received, and not processed yet
-    _queued = False  # the rest waits for a later turn
-    _counts = False  # in the quota for unsent responses
-    _heard = True  # something was received since the last check
-    _since = 0.0  # the connection is idle, or its transport full
+    _unprocessed = b""  # received, and not processed yet
+    _queued = False  # the connection waits for a later turn
+    _is_in_unsent_quota = False
+    _has_received = True  # something was received since the last check
+    _since = 0.0  # when the connection became idle, full or closing
     refuses: Callable[[bytes], bool] | None = None  # see `kvdb.http.site.Site`
     _acknowledgement = b""  # of a PING, not sent yet
 
@@ -441,7 +457,9 @@ class HTTP2Connection(Protocol):
         self.ended_early: dict[int, None] = {}
 
     def connectionMade(self) -> None:
-        """Send the settings."""
+        """
+        Note the addresses, register for flow control, and queue the SETTINGS frame.
+        """
         self._since = self.server.now
         self.address = str(getattr(self.transport.getPeer(), "host", ""))
         self.local_address = self.transport.getHost()
@@ -456,56 +474,58 @@ class HTTP2Connection(Protocol):
 
     @property
     def is_congested(self) -> bool:
-        """Whether the transport holds more than its bound."""
+        """Whether the transport's buffer is full, so that no stream can send now."""
         return self._full
 
     @property
     def busy(self) -> bool:
-        """Whether a stream is open, or a response unsent."""
-        return bool(self.streams or self.unsent or self._rest)
+        """Whether a stream is open, a response is unsent, or input is unprocessed."""
+        return bool(self.streams or self.unsent or self._unprocessed)
 
     # Receiving.
 
     def dataReceived(self, data: bytes) -> None:
         if self.closing:
             return
-        self._heard = True
+        self._has_received = True
         self._dirty = True
-        if self._rest or len(data) > INPUT_PIECE_BYTES:
-            self._rest += data
-            self._process_rest()
+        if self._unprocessed or len(data) > INPUT_PIECE_BYTES:
+            self._unprocessed += data
+            self._process_input()
         else:
             self.engine.receive(data)
         self._flush()
 
-    def _process_rest(self) -> None:
-        """Process what was received, as far as this turn allows."""
-        data, start = self._rest, 0
+    def _process_input(self) -> None:
+        """Feed buffered input to the engine, until the reactor's turn is used up."""
+        data, start = self._unprocessed, 0
         while start < len(data) and not (self._queued or self._full or self.closing):
             self.engine.receive(data[start : start + INPUT_PIECE_BYTES])
             start += INPUT_PIECE_BYTES
             if start < len(data) and self.server.turns.is_over():
                 self._queued = True
                 self.server.turns.wait(self)
-        self._rest = data[start:]
+        self._unprocessed = data[start:]
         self._regulate()
 
     def _regulate(self) -> None:
-        """Pause or resume reading from the socket."""
-        stop = self._full or bool(self._rest)
-        if stop == self._stopped or self.closing:
+        """
+        Pause reading while the transport is full or input is left; else resume it.
+        """
+        stop = self._full or bool(self._unprocessed)
+        if stop == self._is_reading_paused or self.closing:
             return
-        self._stopped = stop
+        self._is_reading_paused = stop
         if stop:
             self.transport.pauseProducing()
         else:
             self.transport.resumeProducing()
 
     def next_turn(self) -> None:
-        """Continue in a new turn."""
+        """Continue the input and output that were postponed to this reactor turn."""
         self._queued = False
         self._dirty = True
-        self._process_rest()
+        self._process_input()
         self._flush()
 
     # Events of the engine.
@@ -522,6 +542,7 @@ class HTTP2Connection(Protocol):
         handler = self.server.service(stream)
         if number in self.streams:  # not ended yet
             stream.handler = handler
+        # A stream can stay open for long, and its headers count against no quota.
         stream.headers = ()
 
     def _admit(self, stream: ServedStream) -> bool:
@@ -548,6 +569,7 @@ class HTTP2Connection(Protocol):
         stream = self.streams.get(number)
         if stream is not None:
             if stream.is_plain:
+                # For speed, the usual case bypasses `ServedStream.receive`.
                 if not (is_last or stream.has_response):
                     stream.count_message(len(data))
                 stream.handler.received(data)
@@ -576,14 +598,16 @@ class HTTP2Connection(Protocol):
     # Sending.
 
     def written(self, length: int) -> None:
-        """The engine has output, with `length` bytes of a response's body."""
+        """
+        Schedule a flush for new output, which has `length` bytes of response body.
+        """
         self.unsent += length
         if not self._dirty:
             self._dirty = True
             self.server.flush_later(self)
 
     def flush(self) -> None:
-        """Write what the engine has, unless that was done in the meantime."""
+        """Write the engine's pending output to the transport, if there may be any."""
         if self._dirty:
             self._flush()
 
@@ -595,24 +619,31 @@ class HTTP2Connection(Protocol):
         while not (self._full or self.closing):
             data = engine.to_send(WRITE_BYTES)
             if data and len(data) < WRITE_BYTES:  # it ends with a frame
-                data = self._hold_back(data)
+                data = self._delay_ping_reply(data)
             if data:
                 self.transport.write(data)
-            if len(data) < WRITE_BYTES and not (self.ended_early and self._cut_short()):
+            if len(data) < WRITE_BYTES and not (
+                self.ended_early and self._reset_finished_streams()
+            ):
                 break
         if self.unsent:
             self.unsent = engine.unsent()
-        if self.unsent > FULL_BYTES or self._counts:
+        if self.unsent > FULL_BYTES or self._is_in_unsent_quota:
             self._count_unsent()
         if self.full_streams:
-            self._wake()
+            self._wake_handlers()
         if engine.is_closed:
             if engine.is_flooded:
                 self.server.limit_hits.hit(Limit.HTTP2_FRAMES)
             self._close()
 
-    def _hold_back(self, data: bytes) -> bytes:
-        """What is sent now of the rest of the output."""
+    def _delay_ping_reply(self, data: bytes) -> bytes:
+        """
+        Return the bytes to write now, given the engine's last output `data`.
+
+        A lone reply to a PING is held back and appended to the next output.  That saves
+        a write, and Go's gRPC clients send no further PING in the meantime.
+        """
         held = self._acknowledgement
         if held:
             self._acknowledgement = b""
@@ -624,22 +655,23 @@ class HTTP2Connection(Protocol):
         return data
 
     def acknowledge(self) -> None:
-        """Send an acknowledgement that has waited for other output."""
-        if self._full:  # perhaps within a frame
+        """Send the reply to a PING that has waited in vain for other output to join."""
+        if self._full:  # the output so far may end in the middle of a frame
             self.server.acknowledge_later(self)
         elif self._acknowledgement and not self.closing:
             self.transport.write(self._acknowledgement)
             self._acknowledgement = b""
 
-    def _cut_short(self) -> bool:
+    def _reset_finished_streams(self) -> bool:
         """
-        Tell the client to send no more of requests whose responses were sent (RFC 9113,
-        section 8.1).
+        Reset streams whose response is sent but whose request has not ended, so that
+        the client stops sending (RFC 9113, section 8.1).  Return whether any was reset.
         """
         found = False
         for number in list(islice(self.ended_early, MAX_CHECKED)):
             del self.ended_early[number]
             if self.engine.is_sent(number):
+                # An earlier reset would have dropped the unsent part of the response.
                 self.engine.reset(number, NO_ERROR)
                 found = True
             else:
@@ -651,26 +683,32 @@ class HTTP2Connection(Protocol):
         if self.unsent > MAX_HTTP2_UNSENT_BYTES:
             self.server.cut(self, Limit.UNSENT_MEMORY)
         elif self.unsent > FULL_BYTES:
-            self._counts = True
+            self._is_in_unsent_quota = True
             quota.recount(self, self.unsent)
         else:
-            self._counts = False
+            self._is_in_unsent_quota = False
             quota.release(self)
 
     def is_full_for(self, number: int, most: int) -> bool:
-        """Whether more than `most` bytes of a stream are unsent, or too many of all."""
+        """
+        Whether stream `number` has more than `most` unsent bytes, or the connection has
+        more than `CONNECTION_FULL_BYTES`.
+        """
         return self.unsent > most and (
             self.unsent > CONNECTION_FULL_BYTES or self.engine.unsent(number) > most
         )
 
-    def _wake(self) -> None:
-        """Have handlers go on that have room again, as far as this turn allows."""
+    def _wake_handlers(self) -> None:
+        """
+        Notify the handlers of streams that are no longer full, until the turn ends.
+        """
         for stream in list(self.full_streams):
             if self.unsent > CONNECTION_FULL_BYTES or self.closing:
                 return
             if stream not in self.full_streams:
                 continue  # an earlier handler has ended it
             if not self.is_full_for(stream.number, FULL_BYTES // 2):
+                # Waiting until half is sent lets the handler write more than a little.
                 del self.full_streams[stream]
                 stream.handler.writable()
                 if self.full_streams and self.server.turns.is_over():
@@ -682,21 +720,21 @@ class HTTP2Connection(Protocol):
     # The transport.
 
     def pauseProducing(self) -> None:
-        """The transport holds more than its bound."""
+        """Stop reading and writing, because the transport's buffer is full."""
         self._full = True
         self._since = self.server.now
         self._regulate()
 
     def resumeProducing(self) -> None:
-        """The transport has sent everything."""
+        """Resume reading and writing, because the transport has sent its buffer."""
         self._full = False
         self._since = self.server.now
         self._dirty = True
-        self._process_rest()
+        self._process_input()
         self._flush()
 
     def stopProducing(self) -> None:
-        """The connection is lost; see `connectionLost`."""
+        """Do nothing: `connectionLost` cleans up after a lost connection."""
 
     def loseConnection(self) -> None:
         """Close the connection once the written data was sent."""
@@ -704,7 +742,9 @@ class HTTP2Connection(Protocol):
         self._close()
 
     def go_away(self) -> None:
-        """Take no more requests; the client sends them elsewhere."""
+        """
+        Send GOAWAY so that no new requests come, and ask open-ended streams to end.
+        """
         if not self.closing:
             self.engine.goaway()
             for stream in list(self.streams.values()):
@@ -721,14 +761,14 @@ class HTTP2Connection(Protocol):
         self.transport.loseConnection()
 
     def cut(self) -> None:
-        """Close the connection without sending the rest."""
+        """Abort the connection, discarding its unsent output."""
         self.closing = self.is_cut = True
         self.server.held_bytes -= self.held_bytes
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.closing = True
-        self._rest = b""
+        self._unprocessed = b""
         self.server.forget(self)
         for stream in list(self.streams.values()):
             if stream.number in self.streams:  # no earlier handler has ended it
@@ -736,22 +776,23 @@ class HTTP2Connection(Protocol):
 
     # Periodic checks.
 
-    def doing_so_for(self, now: float) -> float:
-        """For how many seconds it has been idle, or closing."""
-        return 0.0 if self._heard and not self.closing else now - self._since
+    def seconds_in_activity(self, now: float) -> float:
+        """Return for how many seconds the connection has been idle, or closing."""
+        return 0.0 if self._has_received and not self.closing else now - self._since
 
     def check(self, now: float) -> None:
-        """Apply the limits on time."""
+        """Close the connection or reset its streams if they exceed a time limit."""
         if self.closing:
             return
         if self._full:
             if now - self._since < UNREAD_SECONDS:
                 return
             if not any(stream.has_response for stream in self.streams.values()):
+                # With a response in progress, its handler decides how long to wait.
                 self.server.cut(self, Limit.UNREAD_TIME)
                 return
-        elif self._heard or self.streams:
-            self._heard = False
+        elif self._has_received or self.streams:
+            self._has_received = False
             self._since = now
         else:
             longest = UNREAD_SECONDS if self.unsent else self.server.idle_seconds

@@ -38,39 +38,40 @@ from kvdb.http2.authority import AuthorityMender
 from kvdb.http2.stream import ENHANCE_YOUR_CALM, INTERNAL_ERROR, Headers
 
 MAX_STREAMS: Final = 32_768
-"""Open streams of a connection, as announced to the client; one more closes it.  A
-client that reaches this number makes its further calls wait, without an error.  So the
-connection refuses streams well before, at `MAX_SERVED_STREAMS`."""
+"""The limit on a connection's open streams that is announced to the client; exceeding
+it closes the connection.  A client that reaches the limit makes further calls wait
+without an error, so kvdb refuses streams well before, at `MAX_SERVED_STREAMS`."""
 
 STREAM_WINDOW: Final = 64 << 10
-"""How many bytes a client may send ahead on a stream at first, and normally."""
+"""The default flow-control window of a stream: bytes that a client may send ahead."""
 
 CONNECTION_WINDOW: Final = 16 << 20
-"""How many bytes may be under way on all streams of a connection.  No bound for memory:
-what arrives is acknowledged immediately."""
+"""Bytes that a client may have in flight on all streams of a connection.  This does not
+bound memory, because what arrives is acknowledged immediately."""
 
 MAX_HEADER_BYTES: Final = 60 << 10
-"""The headers of a request, decompressed, with 32 bytes for each (RFC 9113, section
-6.5.2).  Longer ones close the connection, as do more than `MAX_HEADERS`.  There is room
-for the longest request line that is accepted over HTTP/1.1, and 8 KiB of headers."""
+"""The limit on a request's decompressed headers, counting 32 extra bytes for each (RFC
+9113, section 6.5.2).  Exceeding it, or `MAX_HEADERS`, closes the connection.  The
+longest request line that HTTP/1.1 accepts fits, with 8 KiB of other headers."""
 
 MAX_HEADERS: Final = 256
 
 RESETS: Final = (MAX_STREAMS, 1_000)
-"""How many streams a client may reset: at once, and each second from then on.  Honest
-clients cancel requests whose time is over, or all their watches together."""
+"""The rate limit on streams that a client resets, as (burst, per second).  The burst is
+large because honest clients may cancel all their watches together."""
 
 GLITCHES: Final = (10_000, 330)
-"""The same for frames without an effect, such as empty ones."""
+"""The rate limit on a client's frames that have no effect, such as empty ones, as
+(burst, per second)."""
 
 MAX_CONTINUATIONS: Final = 8
-"""Frames in which the rest of one header section may arrive."""
+"""The most CONTINUATION frames that may follow one HEADERS frame."""
 
 MAX_SETTINGS: Final = 32
-"""Entries of one SETTINGS frame."""
+"""The most entries that a client's SETTINGS frame may have."""
 
 MAX_ACKNOWLEDGEMENTS: Final = 1_000
-"""Unsent responses to PING and SETTINGS frames."""
+"""The most acknowledgements of PING and SETTINGS frames that may wait to be sent."""
 
 _CONFIGURATION: Final = Configuration(
     stream_reset_rate_limit=RESETS,
@@ -83,8 +84,11 @@ _CONFIGURATION: Final = Configuration(
 )
 
 
-def _takes_authority(encoded: bytes) -> bool:
-    """Whether a request with this authority begins, on a connection of its own."""
+def _accepts_authority(encoded: bytes) -> bool:
+    """
+    Whether libnghttp2 accepts an HPACK-encoded `:authority`.  A made-up request is fed
+    to a throwaway connection to find out.
+    """
     block = b"\x83\x86\x84\x01" + encoded  # POST, http, /
     trial = Connection(Role.SERVER, _CONFIGURATION)
     trial.initiate_connection({})
@@ -99,38 +103,47 @@ def _takes_authority(encoded: bytes) -> bool:
 
 
 class Listener(Protocol):
-    """Gets the events of a connection, in their order."""
+    """Receives the events of one HTTP/2 connection, in order, by stream number."""
 
     def begun(self, number: int, headers: Headers) -> None:
-        """The headers of a request have arrived."""
+        """Handle a new request, whose headers have arrived on stream `number`."""
 
     def data(self, number: int, data: bytes, is_last: bool) -> None:
-        """A part of its body, never empty; if `is_last`, `half_closed` follows."""
+        """
+        Handle a nonempty part of a request's body.  If `is_last` is true, `half_closed`
+        is called next.
+        """
 
     def trailers(self, number: int) -> None:
-        """Fields have followed the body; `half_closed` follows."""
+        """
+        Note that trailers followed a request's body; `half_closed` is called next.
+        """
 
     def half_closed(self, number: int) -> None:
-        """The client has sent all of a request."""
+        """Note that the client has sent the whole request on stream `number`."""
 
     def gone(self, number: int) -> None:
-        """A stream is closed: by the client, by an error, or as its response ended."""
+        """
+        Note that a stream was closed by the client, an error or its response's end.
+        """
 
 
 @define(slots=True, eq=False)
 class Engine:
     """
-    The server's side of one connection.
+    The server's side of the HTTP/2 protocol for one connection, without I/O.
 
-    @ivar is_closed: the connection is to be closed.
-    @ivar is_flooded: the reason is that the client has exceeded a limit on frames.
+    @ivar is_closed: whether the caller must close the connection.
+    @ivar is_flooded: whether it must because the client exceeded a limit on frames.
     """
 
     _listener: Listener
     is_closed: bool = False
     is_flooded: bool = False
     _connection: Connection = field(init=False)
-    _mender: AuthorityMender = field(factory=lambda: AuthorityMender(_takes_authority))
+    _mender: AuthorityMender = field(
+        factory=lambda: AuthorityMender(_accepts_authority)
+    )
 
     def __attrs_post_init__(self) -> None:
         self._connection = Connection(Role.SERVER, _CONFIGURATION)
@@ -155,9 +168,9 @@ class Engine:
             self.is_flooded = isinstance(error, DenialOfServiceError)
             self.is_closed = True
             return
-        self._tell()
+        self._deliver_events()
 
-    def _tell(self) -> None:
+    def _deliver_events(self) -> None:
         listener = self._listener
         for event in self._connection.events():
             if isinstance(event, RequestReceived):
@@ -185,13 +198,13 @@ class Engine:
                 self.is_closed = True
 
     def to_send(self, most: int) -> bytes:
-        """At most `most` bytes for the client; less if there are no more now."""
+        """Return up to `most` bytes to send; fewer mean that no more is ready now."""
         try:
             data = self._connection.data_to_send(most)
         except NGH2Error:
             self.is_closed = True
             return b""
-        self._tell()
+        self._deliver_events()
         return data
 
     def inform(self, number: int, headers: Headers) -> None:
@@ -202,7 +215,7 @@ class Engine:
             pass  # closed
 
     def respond(self, number: int, headers: Headers, is_last: bool) -> None:
-        """Begin the response of a stream; if `is_last`, end it as well."""
+        """Send the response's headers on a stream, and end the stream if `is_last`."""
         try:
             self._connection.send_response(number, headers, end_stream=is_last)
         except NGH2Error:
@@ -216,7 +229,7 @@ class Engine:
             pass  # closed
 
     def end(self, number: int, trailers: Headers) -> None:
-        """End the response after its body."""
+        """End the response on stream `number`, with `trailers` if there are any."""
         try:
             if trailers:
                 self._connection.send_trailers(number, trailers)
@@ -228,7 +241,7 @@ class Engine:
     def respond_whole(
         self, number: int, headers: Headers, body: bytes, trailers: Headers
     ) -> None:
-        """`respond`, `send` and `end`."""
+        """Send a complete response on a stream: headers, body and trailers."""
         connection = self._connection
         try:
             connection.send_response(number, headers)
@@ -238,7 +251,7 @@ class Engine:
             pass  # closed
 
     def reset(self, number: int, code: int) -> None:
-        """Abort a stream.  What is unsent of it is dropped."""
+        """Abort stream `number` with an error code, and drop its unsent data."""
         try:
             self._connection.reset_stream(number, code)
         except NGH2Error:
@@ -252,13 +265,15 @@ class Engine:
             pass  # closed
 
     def unsent(self, number: int | None = None) -> int:
-        """How much of the responses' bodies waits here, of one stream or all."""
+        """Return the bytes of response bodies queued for one stream, or for all."""
         return self._connection.queued_body_size(number)
 
     def is_sent(self, number: int) -> bool:
         """
-        Whether an ended response was sent to its end, if `to_send` has no more now.
-        May be false for too long, if the client's window is used up exactly.
+        Whether a response that was ended has left the engine completely.
+
+        Call this only after `to_send` has returned all that it can.  The result may
+        stay false for too long if the client's window is used up exactly.
         """
         connection = self._connection
         if connection.queued_body_size(number):
@@ -270,7 +285,7 @@ class Engine:
             return True
 
     def goaway(self) -> None:
-        """Take no more streams, and tell the client which was the last one."""
+        """Send GOAWAY, which refuses new streams and names the last accepted one."""
         try:
             self._connection.send_goaway()
         except NGH2Error:

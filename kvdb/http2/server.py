@@ -27,15 +27,15 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 log = Logger(namespace="kvdb.http2")
 
 MAX_HELD_REQUEST_BYTES: Final = 64 << 20
-"""Limit for parts of short messages, and data that arrived for streams that take none
-now; long messages have their own quota."""
+"""Bytes of request data that all HTTP/2 connections together may buffer: incomplete
+short messages, and data for paused streams.  Long messages have their own quota."""
 
 ACKNOWLEDGE_SECONDS: Final = 0.005
 """How long the acknowledgement of a PING may wait for other output."""
 
 
 class Connection(Protocol):
-    """See `kvdb.http2.connection`."""
+    """What `HTTP2Server` uses of a `kvdb.http2.connection.HTTP2Connection`."""
 
     address: str
     held_bytes: int
@@ -54,53 +54,60 @@ C = TypeVar("C", bound=Connection)
 
 
 class Turns(Protocol):
-    """See `kvdb.http.turns`."""
+    """
+    Shares the reactor's time between connections; `kvdb.http.turns` implements it.
+    """
 
     def is_over(self) -> bool:
-        """Whether this turn has used up its time."""
+        """Whether the current turn of the reactor has used up its time."""
 
     def wait(self, connection: Connection) -> None:
-        """Call `next_turn` in a later turn."""
+        """Call `connection.next_turn` in a later turn of the reactor."""
 
     def forget(self, connection: Connection) -> None:
-        """The connection is lost."""
+        """Remove a lost connection from the queue of those that wait for a turn."""
 
 
 class Sender(Protocol):
-    """A stream on which a long message arrives."""
+    """A stream on which a long message arrives, once the memory quota admits it."""
 
     def admitted(self) -> None:
-        """The waiting message was admitted."""
+        """Let the client send: the quota now has memory for the waiting message."""
 
 
 class Intake(Protocol):
-    """See `kvdb.http.body_quota`."""
+    """The memory quota for long incoming messages (`kvdb.http.body_quota`)."""
 
     def admit(self, sender: Sender, length: int) -> bool:
         """Whether a message is admitted now; else `Sender.admitted` is called later."""
 
     def release(self, sender: Sender) -> None:
-        """The message takes up no more memory."""
+        """Return the memory of `sender`'s message to the quota."""
 
 
 class Unsent(Protocol):
-    """See `kvdb.http.unsent`."""
+    """
+    The memory quota for responses that clients have not read (`kvdb.http.unsent`).
+    """
 
     def recount(self, connection: Connection, length: int) -> None:
-        """`length` bytes of a connection are unsent."""
+        """Set the count of unsent bytes of `connection` to `length`."""
 
     def release(self, connection: Connection) -> None:
-        """All was sent, or the connection lost."""
+        """Stop counting `connection`, which has sent its data or was lost."""
 
 
 @define(slots=True, eq=False)
 class HTTP2Server(Generic[C]):
     """
-    @ivar protocol: makes a connection.
+    The state that all HTTP/2 connections of a member share.  It batches their output,
+    and bounds the memory that their clients take up.
+
+    @ivar protocol: creates a connection.
     @ivar service: serves all streams.
-    @ivar idle_seconds: after how long an idle connection is closed.
-    @ivar now: the time of the last check, so that streams need no clock.
-    @ivar held_bytes: the sum of what clients make this server hold.
+    @ivar idle_seconds: how long a connection may be idle before it is closed.
+    @ivar now: the time of the last check, so that streams need not read the clock.
+    @ivar held_bytes: the request data that all connections buffer.
     @ivar counted_streams: the open streams that count against `MAX_COUNTED_STREAMS`.
     """
 
@@ -126,21 +133,23 @@ class HTTP2Server(Generic[C]):
         self._warnings = RateLimitedLog(self.clock, log)
 
     def cut(self, connection: Connection, limit: Limit) -> None:
-        """Close a connection that has exceeded `limit`, and log whose it was."""
+        """
+        Abort a connection that has exceeded `limit`, and log its client's address.
+        """
         self.limit_hits.hit(limit)
         text = f"closed a connection from {connection.address} (limit {limit.label})"
         self._warnings.warn(limit.label, text)
         connection.cut()
 
     def accept(self) -> C:
-        """A protocol for a new connection, which begins with the preface."""
+        """Create and register the protocol object for a new HTTP/2 connection."""
         self.now = self.clock.seconds()
         connection = self.protocol(self)
         self._open[connection] = None
         return connection
 
     def forget(self, connection: Connection) -> None:
-        """A connection is lost."""
+        """Remove a lost connection from this server, its queue and its quota."""
         self._open.pop(connection, None)
         self.turns.forget(connection)
         self.unsent.release(connection)
@@ -155,7 +164,7 @@ class HTTP2Server(Generic[C]):
         self._flush()
 
     def flush_later(self, connection: Connection) -> None:
-        """Flush a connection at the end of the batch, or of the turn."""
+        """Write a connection's output when the batch of outcomes or the turn ends."""
         self._dirty.append(connection)
         if not self._in_batch and self._end_of_turn is None:
             self._end_of_turn = self.clock.callLater(0, self._turn_ends)
@@ -170,7 +179,9 @@ class HTTP2Server(Generic[C]):
             connection.flush()
 
     def acknowledge_later(self, connection: Connection) -> None:
-        """Call `Connection.acknowledge` soon."""
+        """
+        Make `connection` send its delayed PING reply within `ACKNOWLEDGE_SECONDS`.
+        """
         if not self._acknowledging:
             self.clock.callLater(ACKNOWLEDGE_SECONDS, self._acknowledge)
         self._acknowledging[connection] = None
@@ -183,8 +194,12 @@ class HTTP2Server(Generic[C]):
     # Memory.
 
     def hold(self, connection: Connection, change: int) -> None:
-        """Change how many bytes a client makes this server hold."""
+        """
+        Add `change` to the request bytes that `connection` buffers.  If the total then
+        exceeds `MAX_HELD_REQUEST_BYTES`, abort the connection that buffers most.
+        """
         if connection.is_cut:
+            # `cut` has already subtracted all of this connection's bytes.
             return
         connection.held_bytes += change
         self.held_bytes += change
@@ -196,12 +211,12 @@ class HTTP2Server(Generic[C]):
     # Calls of the site.
 
     def check(self) -> None:
-        """Apply the limits on time; to be called about once a second."""
+        """Enforce the time limits of all connections; call this about once a second."""
         self.now = self.clock.seconds()
         for connection in list(self._open):
             connection.check(self.now)
 
     def stop(self) -> None:
-        """Take no more requests."""
+        """Send GOAWAY on all connections, so that clients send no new requests."""
         for connection in list(self._open):
             connection.go_away()

@@ -30,20 +30,20 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final, Protocol
 
 Headers = Sequence[tuple[bytes, bytes]]
-"""Names, in lower case, and values."""
+"""HTTP/2 header fields as (name, value) tuples, with the names in lower case."""
 
 FULL_BYTES: Final = 64 << 10
-"""A stream is full if more of its response is unsent."""
+"""Unsent bytes of one response above which its stream is full and its handler waits."""
 
 CONNECTION_FULL_BYTES: Final = 8 << 20
-"""All streams of a connection are full if more is unsent of all their responses."""
+"""Unsent bytes of a connection above which all of its streams count as full."""
 
 NO_ERROR: Final = 0x0
 INTERNAL_ERROR: Final = 0x2
 REFUSED_STREAM: Final = 0x7
 CANCEL: Final = 0x8
 ENHANCE_YOUR_CALM: Final = 0xB
-"""Some codes for `Stream.reset` (RFC 9113, section 7)."""
+"""The HTTP/2 error code for a client that causes too much load (RFC 9113, 7)."""
 
 
 def is_grpc(headers: Headers) -> bool:
@@ -57,34 +57,36 @@ def is_grpc(headers: Headers) -> bool:
 
 
 class StreamHandler(Protocol):
-    """Serves one stream.  Its methods may not raise."""
+    """Serves the request on one HTTP/2 stream.  Its methods must not raise."""
 
     def received(self, data: bytes) -> None:
-        """The next part of the request's body, never empty."""
+        """Handle the next part of the request's body, which is never empty."""
 
     def half_closed(self) -> None:
-        """The client has sent everything."""
+        """Handle the end of the request: the client sends no more on this stream."""
 
     def gone(self) -> None:
-        """The client has reset the stream, or the connection is lost.  Called once."""
+        """
+        Clean up, once: the client has reset the stream, or the connection is lost.
+        """
 
     def writable(self) -> None:
-        """There is room again, after `Stream.is_full` was true."""
+        """Continue the response: the stream was full, and now accepts data again."""
 
     def stopping(self) -> None:
-        """The server is stopping: a stream without an end of its own must end now."""
+        """End an open-ended stream, such as a watch, because the server is stopping."""
 
 
 class Stream(Protocol):
     """
-    One request and its response.
+    One HTTP/2 request and its response, as a handler sees them.
 
-    @ivar headers: of the request, with its pseudo headers (`:path` and so on); empty
-        once the service has returned its handler, which keeps what it needs.
+    @ivar headers: the request's headers, with pseudo-headers such as `:path`.  They are
+        cleared once the service has returned the handler, which keeps what it needs.
     @ivar address: the client's IP address.
     @ivar certificate_name: the common name in the client's certificate, if one was
         required and verified; else None.
-    @ivar has_trailers: fields have followed the request's body.
+    @ivar has_trailers: whether trailer fields have followed the request's body.
     """
 
     @property
@@ -106,11 +108,13 @@ class Stream(Protocol):
 
     @property
     def local_address(self) -> Any:
-        """The address at which the client connected, as `getHost` returns it."""
+        """
+        The server's address to which the client connected, as `getHost` returns it.
+        """
 
     @property
     def connection(self) -> Hashable:
-        """A value that is equal for the streams of one connection."""
+        """A key that identifies the stream's connection, equal for all its streams."""
 
     @property
     def is_congested(self) -> bool:
@@ -130,35 +134,44 @@ class Stream(Protocol):
 
     def end(self, trailers: Headers) -> None:
         """
-        End the response with trailers, if any.  Without `respond` before, they are the
-        only headers of the response, and start with `:status`.
+        End the response, with `trailers` if there are any.  If `respond` was not
+        called, `trailers` are the response's only headers, and must start with
+        `:status`.
         """
 
     def respond_whole(self, headers: Headers, body: bytes, trailers: Headers) -> None:
-        """The same as `respond`, `send` and `end`, at less cost."""
+        """Send a complete response, at less cost than `respond`, `send` and `end`."""
 
     def reset(self, code: int) -> None:
         """Abort the stream with an error code of HTTP/2."""
 
     def pause(self) -> None:
-        """Take no more of the request: the client is held back by its window."""
+        """Stop delivering the request's body, and close the client's window for it."""
 
     def resume(self) -> None:
-        """Take more.  May call `received` and `half_closed` before it returns."""
+        """
+        Continue to deliver the request's body after `pause`.  The handler's `received`
+        and `half_closed` may be called before this method returns.
+        """
 
     def count(self, change: int) -> None:
-        """Count `change` more bytes as held, until the end of the stream."""
+        """
+        Charge `change` bytes to the limit on request memory until the stream ends.
+        """
 
     def expect(self, length: int, arrived: int = 0) -> None:
         """
-        A message of `length` bytes is arriving, of which the handler holds `arrived`.
+        Announce that a message of `length` bytes is arriving, of which the handler
+        already holds `arrived`.
 
-        To be called once for each message that does not arrive as a whole.  It counts
-        as held until the next call, which may be `expect(0)`, or the end of the stream.
-        A long message waits until there is memory for it, and must then arrive within a
-        bounded time.  Before the response has begun, what arrived counts in any case.
+        Call this once for each message that does not arrive as a whole.  The message
+        counts against the memory limits until the next call, which may be `expect(0)`,
+        or the end of the stream.  A long message waits until there is memory for it,
+        and must then arrive within a bounded time.  Before the response has begun,
+        received data counts even without this call.
         """
 
 
 StreamService = Callable[[Stream], StreamHandler]
-"""Begins to serve a stream.  May not raise; may end or reset the stream."""
+"""A function that returns the handler for a new HTTP/2 stream.  It must not raise, but
+may end or reset the stream."""

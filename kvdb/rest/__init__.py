@@ -1,1 +1,1 @@
-"""The HTTP API: endpoints, their handlers and the server of a node."""
+"""The HTTP API: its endpoints, their handlers, and the server of a member."""

@@ -1,6 +1,4 @@
-"""
-Authentication and authorization of requests.
-"""
+"""Authentication and authorization of requests to the HTTP API."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ from kvdb.rest.refusals import denied, unauthorized
 
 
 def credentials_in(request: ApiRequest) -> bytes | None:
-    """The header `Authorization`."""
+    """Return the request's `Authorization` header as bytes, or None if it is absent."""
     header = request.header("authorization")
     return None if header is None else header.encode("latin-1")
 
@@ -29,19 +27,22 @@ def check_access(
     guard: Guard, request: ApiRequest, endpoint: Endpoint | None, health: Health
 ) -> Steps[Principal]:
     """
-    The principal of a request, if it has the required right.
+    Authenticate a request, check its permission, and fire with its principal.
 
-    @param endpoint: its row; without one it requires `admin`.
-    @raise Problem: authentication failed, or the right is missing.
-    @raise DatabaseError: the rules cannot be confirmed, as there is no leader, or as
-        this member is replaying its log.
+    @param endpoint: the request's row in the table of endpoints.  A request without a
+        row requires `admin`.
+    @raise Problem: authentication failed, or the permission is missing.
+    @raise DatabaseError: the access rules cannot be confirmed, because there is no
+        leader or this member is replaying its log.
     """
     need = (
         Need(endpoint.right, endpoint.scope(request)) if endpoint else Need(Right.ADMIN)
     )
     if need.right is Right.NOTHING:
         return guard.anonymous
-    if guard.confirm is not None and not _may_be_stale(request, endpoint):
+    if guard.confirm is not None and not _may_use_local_rules(request, endpoint):
+        # This member's rules may lag behind the leader's.  Without the barrier, it
+        # could honour a permission that has already been revoked.
         yield guard.confirm()
     elif guard.uses_accounts:
         health.require(Ability.CHECK_RIGHTS)
@@ -66,22 +67,20 @@ def check_access(
 
 
 def check_right(principal: Principal, need: Need) -> None:
-    """
-    @raise Problem: the principal lacks the right.
-    """
+    """Raise a 401 or 403 `Problem` if `principal` lacks the permission `need`."""
     if not need.is_met_by(principal):
         raise denied(principal, str(need))
 
 
-def _may_be_stale(request: ApiRequest, endpoint: Endpoint | None) -> bool:
+def _may_use_local_rules(request: ApiRequest, endpoint: Endpoint | None) -> bool:
     """
-    Whether the rules that this member has are good enough for a request: for reads that
-    need no leader either.
+    Whether a request may be authorized by this member's possibly stale access rules.
+    That holds for reads that need no leader, which must keep working without one.
     """
     is_local = endpoint is not None and endpoint.label in LOCAL
     return (is_local and request.method in READS) or asks_for_stale_data(request)
 
 
 def asks_for_stale_data(request: ApiRequest) -> bool:
-    """Whether a request is a read that this member answers without the leader."""
+    """Whether a request is a read with `consistency=stale`, which needs no leader."""
     return request.method in READS and request.args.get(b"consistency") == [b"stale"]

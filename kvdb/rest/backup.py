@@ -31,14 +31,15 @@ from kvdb.telemetry.limits import Limit, LimitHits
 log = Logger(namespace="kvdb.rest")
 
 BACKUP_STALL_SECONDS: Final = 60.0
-"""How long a client may read nothing: the engine keeps old files meanwhile."""
+"""How long a client may read nothing of a backup before it is aborted.  While a backup
+is open, the storage engine cannot delete old files."""
 
 BACKUP_TYPE: Final = b"application/vnd.kvdb.snapshot"
 
 
 @inlineCallbacks
 def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
-    """Start a backup."""
+    """Serve `GET /_/snapshot`: stream a backup of the whole store."""
     check_query(request.args, ("consistency",))
     if consistency_of(request.args):
         yield context.database.read_barrier()
@@ -57,7 +58,7 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
 
 @define(slots=True, eq=False)
 class Sending:
-    """A backup in progress: the `Source` of its stream."""
+    """Writes one backup to a streaming response, one piece per turn of the reactor."""
 
     _clock: IReactorTime
     _backup: Backup
@@ -68,7 +69,7 @@ class Sending:
     _paused: bool = False
 
     def begin(self, sink: Sink) -> Source:
-        """Begin to write to `sink`."""
+        """Start writing the backup to `sink` in the next turn of the reactor."""
         self._sink = sink
         self._call = self._clock.callLater(0, self._send)
         return self

@@ -1,6 +1,4 @@
-"""
-Chooses the limit for a request's body by what the body is.
-"""
+"""Chooses the maximum length of a request's body, which depends on its endpoint."""
 
 from __future__ import annotations
 
@@ -16,8 +14,8 @@ from kvdb.rest.parsing import target_path
 from kvdb.telemetry.limits import Limit
 
 MIN_TRANSACTION_BODY_BYTES: Final = 2 << 20
-"""What a transaction may have in any case: a small `--max-value-bytes` must not refuse
-one with many short values."""
+"""The lowest limit for the body of a transaction, so that a small `--max-value-bytes`
+does not refuse a transaction with many short values."""
 
 MAX_OTHER_BODY_BYTES: Final = 1 << 20
 """The longest body that is not a value, a transaction or a call of etcd's API."""
@@ -31,7 +29,7 @@ _TRANSACTION_HINT: Final = (
 
 
 def body_limit(settings: RestSettings, method: bytes, target: bytes) -> BodyLimit:
-    """The limit for the body of a request."""
+    """Return the limit on the body's length for a request's method and target."""
     try:
         endpoint = endpoint_of(method, target_path(target))
     except Problem:
@@ -40,11 +38,11 @@ def body_limit(settings: RestSettings, method: bytes, target: bytes) -> BodyLimi
     if label == KEY_ROUTE and method == b"PUT":
         return value_limit(settings.max_value_bytes)
     if label == "txn":
-        # There is room for the longest value in Base64.
+        # The longest value must fit even in Base64.
         most = max(2 * settings.max_value_bytes, MIN_TRANSACTION_BODY_BYTES)
         return BodyLimit(most, "the transaction", Limit.BODY_SIZE, _TRANSACTION_HINT)
     if label == "etcd":
-        # There is room for the longest message in Base64, and for the names of fields.
+        # The longest message must fit in Base64, together with the names of fields.
         most = max_message_bytes(settings.max_request_bytes) * 3 // 2
         hint = "The limit grows with the server's --max-request-bytes."
         return BodyLimit(most, "the request in JSON", Limit.REQUEST_SIZE, hint)

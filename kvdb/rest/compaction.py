@@ -1,6 +1,4 @@
-"""
-Compaction of the history on request.
-"""
+"""The handler through which a client compacts the store's history."""
 
 from __future__ import annotations
 
@@ -26,8 +24,9 @@ from kvdb.store.commands import (
 @inlineCallbacks
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
     """
-    `POST /_/compact` with `{"revision": N}`: discards the history before N.  With
-    `"advance": true`, N may be in the future, and the store continues there.
+    Serve `POST /_/compact` with `{"revision": N}`: discard the history before revision
+    N.  With `"advance": true`, N may be in the future, and the store's revision jumps
+    to N.
     """
     check_query(request.args, ())
     fields = json_object((yield request.read()))
@@ -36,7 +35,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
         raise Problem(400, 'the body must be {"revision": NUMBER}')
     if not isinstance(advance, bool):
         raise Problem(400, "advance must be true or false")
-    # A restore advances it again.
+    # Half of the range stays free, because a restore advances the revision again.
     most = MAX_FIRST_REVISION // 2 if advance else MAX_REVISION
     if not 1 <= revision <= most:
         raise Problem(400, f"revision must be a number from 1 to {most}")

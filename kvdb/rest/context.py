@@ -1,5 +1,7 @@
 """
-What the handlers of one node share.  A handler is a function of it and a request.
+The settings and collaborators that all HTTP handlers of one member share.
+
+A handler is a function that takes a `Context` and a request.
 """
 
 from __future__ import annotations
@@ -21,10 +23,12 @@ from kvdb.http.web_pages import Hosts, Origins
 from kvdb.telemetry.limits import LimitHits
 
 Exposition = Callable[[str], tuple[bytes, str]]
-"""Returns the metrics and their content type for an `Accept` header."""
+"""A function that is given an `Accept` header, and returns the member's metrics and
+their content type."""
 
 Rates = Callable[[], Mapping[str, Sequence[float | None]]]
-"""Returns the rates and latencies of the last hour, by name; `age` has the times."""
+"""A function that returns the last hour's rates and latencies as series, by name.  The
+series `age` has the times of the samples."""
 
 DEFAULT_MAX_VALUE_BYTES: Final = 1 << 20
 
@@ -32,18 +36,19 @@ DEFAULT_MAX_VALUE_BYTES: Final = 1 << 20
 @frozen(slots=True, kw_only=True)
 class RestSettings:
     """
-    Limits of the HTTP API.
+    The limits and options of a member's server for clients.
 
-    @ivar max_request_bytes: keys and values in one request to etcd's API.
-    @ivar has_fast_path: whether to use the fast path; responses are the same without
-        it.
-    @ivar max_connections: further connections are refused.
+    @ivar max_request_bytes: the limit on keys and values in one request to etcd's API.
+    @ivar has_fast_path: whether to use the fast path, which changes no response.
+    @ivar max_connections: beyond this number, connections serve only probes and
+        operators.
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: other origins whose pages may use the API.
     @ivar strict_version: whether `/version` has only the fields of etcd.
     @ivar etcd_version: the release of etcd that is reported.
     @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
-    @ivar restricts_hosts: whether `hosts` applies at a local address.
+    @ivar restricts_hosts: returns whether `hosts` applies to connections that were
+        accepted at a given local address.
     """
 
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
@@ -63,8 +68,11 @@ class RestSettings:
 @frozen(slots=True, kw_only=True)
 class Context:
     """
-    @ivar exposition, rates: None if the node has no metrics.
-    @ivar last_events: the changes that were last encoded for watches, by their form.
+    Everything that an HTTP handler needs besides its request.
+
+    @ivar exposition, rates: None if the member has no metrics.
+    @ivar last_events: a cache of the changes last encoded for watches, and their
+        encoding, for each choice of which values the events include.
     """
 
     database: Database

@@ -1,13 +1,13 @@
 """
 The table of endpoints: everything that the API offers.
 
-A row defines the method and path, the required right, the label in metrics, and the
-handler; the `Allow` header is derived from it.  docs/using/http-api.md and the client
-library are checked against the table (tests/rest/test_endpoints.py).
+A row defines the method and path, the permission, the label in metrics, and the
+handler.  `Allow` headers are derived from the rows.  docs/using/http-api.md and the
+client library are checked against the table (tests/rest/test_endpoints.py).
 
 Rules: a request that is not in the table is refused, and the reason is given only to
-clients with `admin`; rights are checked for the decoded key, not for the path as it was
-sent.
+clients with `admin`; permissions are checked for the decoded key, not for the path as
+it was sent.
 """
 
 from __future__ import annotations
@@ -63,14 +63,15 @@ Handled = (
 Handler = Callable[[Context, ApiRequest], Handled]
 
 KEY: Final = "/KEY"
-"""Any path that is not reserved by kvdb."""
+"""The pattern in the table of endpoints for any path that kvdb does not reserve."""
 
 _NO_LIMIT: Final = 1 << 30
-"""No limit: the handlers refuse keys that are too long."""
+"""A key length that is never reached.  The check of permissions uses it, and leaves it
+to the handlers to refuse keys that are too long."""
 
 
 def _in_turn(handle: Callable[[Context, ApiRequest], Response]) -> Handler:
-    """Have `handle` wait for its turn, as it is expensive (`kvdb.http.turns`)."""
+    """Wrap an expensive handler so that it runs once a reactor turn has time left."""
     return lambda c, request: c.turns.turn().addCallback(lambda _: handle(c, request))
 
 
@@ -83,12 +84,15 @@ def _gateway(context: Context, request: ApiRequest) -> Handled:
 
 
 def key_in_path(request: ApiRequest) -> KeyRange:
-    """The key in the path."""
+    """Return the range that contains only the key named by the request's path."""
     return one_key(key_of(request.path, _NO_LIMIT))
 
 
 def keys_in_query(request: ApiRequest) -> KeyRange:
-    """All keys that the query selects, or more if it is ambiguous."""
+    """
+    Return the keys that the query's `key` or `prefix` selects, for the check of
+    permissions.  If the query has several, the range covers all of them.
+    """
     args = request.args
     prefixes, keys = args.get(b"prefix", ()), args.get(b"key", ())
     if len(keys) == 1 and not prefixes:
@@ -106,15 +110,15 @@ def keys_in_query(request: ApiRequest) -> KeyRange:
 @frozen(slots=True)
 class Endpoint:
     """
-    A row of the table.
+    One method at one address of the HTTP API, with its permission and its handler.
 
-    @ivar method: GET includes HEAD.
+    @ivar method: the HTTP method; GET includes HEAD.
     @ivar path: an address or a pattern, see `address_of`.
     @ivar label: the route in metrics.
-    @ivar scope: returns the keys to read or write, if the right is READ or WRITE;
+    @ivar scope: returns the keys for which the request needs READ or WRITE permission;
         by default, all keys.
-    @ivar heeds: of the headers that change what a request does, those that have their
-        effect here; the others are refused (`kvdb.http.checks`).
+    @ivar heeds: the supported headers among those that change a request's meaning, such
+        as If-Match.  The others are refused (`kvdb.http.checks`).
     """
 
     method: str
@@ -127,7 +131,7 @@ class Endpoint:
 
 
 _ONE_KEY: Final = key_in_path, (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY)
-"""Scope and headers of a request for one key."""
+"""The `scope` and `heeds` arguments of an `Endpoint` that addresses a single key."""
 
 _NOTHING, _ROLE, _ADMIN = Right.NOTHING, Right.ANY_ROLE, Right.ADMIN
 _READ, _WRITE = Right.READ, Right.WRITE
@@ -147,11 +151,11 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("DELETE", "/_/key/KEY", _WRITE, "key", keys.delete, *_ONE_KEY),
     Endpoint("GET", "/_/kv", _READ, "list", listing.get, keys_in_query),
     Endpoint("DELETE", "/_/kv", _WRITE, "list", listing.delete, keys_in_query),
-    # The handler requires the rights to the keys in the body.
+    # The handler requires the permissions for the keys in the body.
     Endpoint("POST", "/_/txn", _ROLE, "txn", transactions.post),
     Endpoint("GET", "/_/leases", _READ, "leases", leases.list_all),
     Endpoint("POST", "/_/leases", Right.WRITE_ANY, "leases", leases.create),
-    # The handlers require the rights to the keys of the lease.
+    # The handlers require the permissions for the keys of the lease.
     Endpoint("GET", "/_/leases/ID", _ROLE, "leases", leases.show),
     Endpoint("POST", "/_/leases/ID", _ROLE, "leases", leases.renew),
     Endpoint("DELETE", "/_/leases/ID", _ROLE, "leases", leases.end),
@@ -175,31 +179,33 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/_/ui", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/FILE", _NOTHING, "ui", _dashboard),
-    # The services check rights themselves, for JSON and gRPC alike.
+    # The services check permissions themselves, for JSON and gRPC alike.
     Endpoint("POST", "/v3/CALL", _NOTHING, "etcd", _gateway, heeds=()),
 )
 
 _ETCD_PROBE: Final = Endpoint("GET", "/PROBE", _NOTHING, "health", probes.run_checks)
-"""`/livez`, `/readyz` and their checks.  They are keys, unless the server runs with
-`--etcd-probes`; the functions below take that as `has_probes`."""
+"""The endpoint for `/livez`, `/readyz` and their subpaths.  These paths are ordinary
+keys unless the server runs with `--etcd-probes`."""
 
 STREAMS: Final = frozenset({"watch", "snapshot", "etcd"})
-"""Labels of streams: responses that last as long as the client reads."""
+"""The route labels of endpoints whose responses may last as long as the client
+reads."""
 
 PROBES: Final = frozenset({"health", "live", "ready"})
-"""Labels of health checks, which balancers send with any Host."""
+"""The route labels of health checks, which load balancers may send with any Host."""
 
 LOCAL: Final = frozenset({"members", "metrics", "rates", "status", "whoami"})
-"""Labels of reads that concern this member, and need no leader."""
+"""The route labels of reads that describe this member, and so need no leader."""
 
 URGENT: Final = PROBES | LOCAL | {"leader", "snapshot", "version"}
+"""The route labels of requests that are served even beyond `--max-connections`."""
 URGENT_CALLS: Final = (
     b"/grpc.health.v1.Health/Check",
     b"/etcdserverpb.Auth/Authenticate",
     b"/etcdserverpb.Cluster/",
     b"/etcdserverpb.Maintenance/",
 )
-"""Labels, and methods of gRPC, that are served beyond `--max-connections`."""
+"""Path prefixes of the gRPC methods that are served even beyond `--max-connections`."""
 
 
 def _by_path() -> Mapping[str, Mapping[str, Endpoint]]:
@@ -215,7 +221,10 @@ _PATHS: Final = _by_path()
 
 
 def address_of(path: bytes) -> str:
-    """The pattern in the table for a path; a reserved path may have no row."""
+    """
+    Return the pattern, such as `/_/kv/KEY`, under which the table of endpoints lists
+    `path`.  A reserved path may yield a pattern that is not in the table.
+    """
     if path.startswith(KV_PREFIX):
         return "/_/kv/KEY"
     if path.startswith(KEY_PREFIX):
@@ -235,7 +244,7 @@ def address_of(path: bytes) -> str:
 
 
 def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
-    """The rows of a path, by method; empty if there is no such address."""
+    """Return the endpoints at `path`, by HTTP method; empty for an unknown address."""
     if has_probes and probes.is_etcd_probe(path):
         return {"GET": _ETCD_PROBE, "HEAD": _ETCD_PROBE}
     return _PATHS.get(address_of(path), {})
@@ -244,7 +253,7 @@ def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
 def endpoint_of(
     method: bytes, path: bytes, has_probes: bool = False
 ) -> Endpoint | None:
-    """The row of a request, or None."""
+    """Return the endpoint that serves `method` at `path`, or None if there is none."""
     name = method.decode("latin-1")
     if name == "POST" and path.startswith(ETCD_PREFIXES):
         return _PATHS["/v3/CALL"][name]  # also for a call that it does not know
@@ -256,6 +265,8 @@ def endpoint_of(
 
 
 def allow(path: bytes, has_probes: bool = False) -> str:
-    """The value of `Allow` for a path; empty if there is no such address."""
+    """
+    Return the `Allow` header for `path`: its methods, or "" for an unknown address.
+    """
     methods = methods_of(path, has_probes)
     return ", ".join(sorted([*methods, "OPTIONS"])) if methods else ""

@@ -2,7 +2,7 @@
 The fast path: plain reads and writes of keys without a request object.
 
 Most requests are plain: a GET or PUT of a key of ordinary characters, with headers that
-do not affect the response.  `KeyFastPath` recognizes and answers them; all others take
+do not affect the response.  `KeyFastPath` recognizes and serves them; all others take
 the slow path::
 
     bytes --> HTTPConnection --plain--> FastPath --> Database
@@ -57,10 +57,11 @@ from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import LimitHits
 
 MAX_HEAD_BYTES: Final = 2048
-"""The longest header section of a plain request."""
+"""The longest header section that the fast path accepts, in bytes."""
 
 MAX_CACHED_HEADS: Final = 512
-"""Size of the cache of header sections; clients repeat the same ones."""
+"""The most parsed header sections that the fast path caches.  The cache saves parsing,
+because clients send the same headers again and again."""
 
 _RESERVED: Final = b"|".join(
     [re.escape(prefix) for prefix in (*RESERVED_PREFIXES, *ETCD_PREFIXES)]
@@ -81,32 +82,33 @@ _AUTHORIZATION: Final = re.compile(
 _HARMLESS: Final = frozenset(
     {b"accept", b"accept-encoding", b"accept-language", b"content-type", b"user-agent"}
 )
-"""Headers that do not affect the response."""
+"""Request headers that the fast path may ignore, as they do not affect the response."""
 
 MAX_BATCH_BYTES: Final = 1 << 20
-"""Responses that are collected before they are sent, not counting the last."""
+"""Bytes of responses that the fast path collects in a batch before it sends them
+early."""
 
 SAMPLE_EVERY: Final = 64
-"""One in so many requests is measured."""
+"""The fast path measures the latency of one request in this many, to save CPU time."""
 
 KEY_ROUTE: Final = "key"
-"""The route label of keys in metrics."""
+"""The route label in metrics for requests that read or write a single key."""
 
 _FOUND: Final[Counted] = (KEY_ROUTE, "GET", 200)
 _WRITTEN: Final[Counted] = (KEY_ROUTE, "PUT", 204)
 
 NOT_PLAIN: Final = -1
-"""The body length that marks a header section as not plain."""
+"""The result of `body_length` for headers that the fast path cannot handle."""
 
 _MAX_LENGTH_DIGITS: Final = 9
 
 
 def body_length(section: bytes, hosts: Hosts | None = None) -> int:
     """
-    The length of the body that follows a header section; `NOT_PLAIN` if the section has
-    anything that the fast path does not know.
+    Return the length of the body that follows a header section, or `NOT_PLAIN` if the
+    section has anything that the fast path does not know.
 
-    @param hosts: see `RestSettings`.
+    @param hosts: the allowed values of the Host header; None for all.
     """
     if len(section) > MAX_HEAD_BYTES:
         return NOT_PLAIN
@@ -157,17 +159,17 @@ def split_authorization(section: bytes) -> tuple[bytes, bytes | None]:
 @define(slots=True, eq=False)
 class KeyFastPath:
     """
-    The fast path of one server, shared by its connections.
+    Serves plain requests (simple GETs and PUTs of a key) directly from their bytes,
+    without twisted.web.  All connections of a server share one instance.
 
-    @ivar max_key_bytes, max_value_bytes: longer ones take the slow path, which refuses
-        them.
-    @ivar found, done: number of reads answered with 200, and of writes with 204.  These
-        are nearly all; plain integers, as counting in a dictionary costs more than the
-        rest.
-    @ivar latency: of plain requests, one in `SAMPLE_EVERY`.
-    @param guard: None without access control.
-    @ivar hosts: see `RestSettings`.
-    @ivar varies: whether responses have `Vary`, as other origins' pages can read some.
+    @ivar max_key_bytes, max_value_bytes: longer keys and values take the slow path,
+        which refuses them.
+    @ivar found, done: the number of reads with status 200, and of writes with 204.
+        Nearly all requests are among these, and integers are cheaper than a `Counter`.
+    @ivar latency: the latency of one plain request in every `SAMPLE_EVERY`.
+    @param guard: checks access; None without access control.
+    @ivar hosts: the allowed values of the Host header; None for all.
+    @ivar varies: whether responses need `Vary`, because other origins are allowed.
     @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
     """
 
@@ -180,7 +182,7 @@ class KeyFastPath:
     hosts: Hosts | None = None
     varies: bool = False
     has_probes: bool = False
-    _lengths: dict[bytes, int] = field(factory=dict, repr=False)
+    _body_lengths: dict[bytes, int] = field(factory=dict, repr=False)
     _principals: dict[bytes, Principal] = field(factory=dict, repr=False)
     _enforced: Guard | None = None  # the guard, while anything is restricted
     _confirm: Callable[[], Deferred[None]] | None = None  # see `Guard`
@@ -189,11 +191,11 @@ class KeyFastPath:
     _responses_bytes: int = 0
     found: int = 0
     done: int = 0
-    _others: Counter[Counted] = field(factory=Counter)
+    _other_counts: Counter[Counted] = field(factory=Counter)
     latency: Histogram = field(factory=Histogram)
     _started: int = 0
     _date: bytes = b""
-    _dated: float = -1.0
+    _date_created_at: float = -1.0
 
     def __attrs_post_init__(self) -> None:
         self.database.add_batch_listener(self)
@@ -219,7 +221,7 @@ class KeyFastPath:
             transport.write(response)
 
     def send(self, transport: Any, response: bytes) -> None:
-        """Write a response, immediately or with its batch."""
+        """Write a response now, or at the end of the batch of outcomes in progress."""
         if self._responses is None:
             transport.write(response)
         else:
@@ -229,16 +231,21 @@ class KeyFastPath:
                 self._send_batch()
 
     def counts(self) -> Counter[Counted]:
-        """The number of requests answered, by route, method and status."""
-        return self._others + Counter({_FOUND: self.found, _WRITTEN: self.done})
+        """
+        Return how many requests the fast path served, by route, method and status.
+        """
+        return self._other_counts + Counter({_FOUND: self.found, _WRITTEN: self.done})
 
     @property
     def cached(self) -> int:
-        """The number of cached header sections."""
-        return len(self._lengths)
+        """The number of parsed header sections in the fast path's cache."""
+        return len(self._body_lengths)
 
     def match(self, data: bytes) -> PlainRequest | None:
-        """The plain request that `data` begins with, or None."""
+        """
+        Return the simple GET or PUT at the start of `data`, or None if the request must
+        take the slow path.
+        """
         line_end = data.find(b"\r\n")
         head_end = data.find(b"\r\n\r\n", line_end)
         if head_end < 0:
@@ -247,9 +254,9 @@ class KeyFastPath:
         if line is None:
             return None
         section = data[line_end:head_end]
-        length = self._lengths.get(section)
+        length = self._body_lengths.get(section)
         if length is None:
-            length = self._learn(section)
+            length = self._parse_and_cache(section)
         method, key, stale = line.groups()
         if len(key) > self.max_key_bytes:
             return None
@@ -267,47 +274,51 @@ class KeyFastPath:
                 return None
             return True, key, False, begin, begin + length, self._revocations
         if length:
+            # A GET with a body, or with headers that are not plain.
             return None
         return False, key, stale is not None, begin, begin, self._revocations
 
     def _follow_rules(self) -> None:
-        """The access rules have changed."""
+        """Adopt the guard's current access rules, and drop the cached principals."""
         guard = self._guard
         assert guard is not None, "rules without a guard"
         self._enforced = None if guard.is_open else guard
         self._confirm = guard.confirm
         self._revocations = guard.revocations
-        self._forget()
+        self._clear_caches()
 
-    def _forget(self) -> None:
-        self._lengths.clear()
+    def _clear_caches(self) -> None:
+        self._body_lengths.clear()
         self._principals.clear()
 
-    def _learn(self, section: bytes) -> int:
+    def _parse_and_cache(self, section: bytes) -> int:
         plain, principal = section, None
         guard = self._enforced
         if guard is not None:
-            plain, shown = split_authorization(section)
-            if shown is None:
+            plain, credentials = split_authorization(section)
+            if credentials is None:
                 principal = guard.anonymous
             else:
-                principal = guard.known(shown)
+                principal = guard.known(credentials)
                 if principal is None:
                     return NOT_PLAIN  # until the slow path has authenticated the client
         length = body_length(plain, self.hosts)
         if length != NOT_PLAIN:
-            if len(self._lengths) >= MAX_CACHED_HEADS:
-                self._forget()
-            self._lengths[section] = length
+            if len(self._body_lengths) >= MAX_CACHED_HEADS:
+                self._clear_caches()
+            self._body_lengths[section] = length
             if principal is not None:
                 self._principals[section] = principal
         return length
 
     def date(self) -> bytes:
-        """The encoded headers that begin all responses: `Vary`, `Server`, `Date`."""
+        """
+        Return the encoded `Server`, `Date` and, if needed, `Vary` headers that begin
+        every response.  For speed they are encoded at most once a second.
+        """
         now = self.clock.seconds()
-        if not 0 <= now - self._dated < 1:
-            self._dated = now
+        if not 0 <= now - self._date_created_at < 1:
+            self._date_created_at = now
             self._date = b"%bServer: %s\r\nDate: %s\r\n" % (
                 b"Vary: %b\r\n" % VARY if self.varies else b"",
                 server.version,
@@ -330,6 +341,8 @@ class KeyFastPath:
         if self._confirm is None:
             self.database.write_for(put, client)
             return
+        # The access rules are replicated, and this member's copy may be stale.  Wait
+        # for a read barrier, so that a client cannot write with a revoked permission.
         confirmed = self._confirm()
         confirmed.addCallback(self._write, put, revocations, client)
         confirmed.addErrback(_fail, client)
@@ -341,14 +354,12 @@ class KeyFastPath:
         self.database.write_for(put, client)
 
     def _check_rules(self, revocations: int) -> None:
-        """
-        @raise Unavailable: the client may have lost rights since they were checked.
-        """
+        """Raise `Unavailable` if permissions were revoked since they were checked."""
         if revocations != self._revocations:
             raise Unavailable("users or roles have just changed", "Retry.")
 
     def read(self, request: PlainRequest) -> bytes:
-        """The response to a read, from the local store."""
+        """Read the requested key from the local store; return the encoded response."""
         try:
             if request[2]:
                 self.database.begin_stale_read()
@@ -374,7 +385,7 @@ class KeyFastPath:
         )
 
     def written(self, outcome: Outcome) -> bytes:
-        """The response to a write."""
+        """Return the encoded HTTP response to a PUT that ended with `outcome`."""
         if outcome.status is OutcomeStatus.DONE:
             self.done += 1
             return b'HTTP/1.1 204 No Content\r\n%bETag: "%d"\r\n%b\r\n' % (
@@ -386,16 +397,16 @@ class KeyFastPath:
             response = written(outcome)
         except Problem as problem:
             response = problem.response()
-        return self._counted(response, "PUT")
+        return self._count_and_encode(response, "PUT")
 
     def failed(self, error: BaseException, writes: bool) -> bytes:
         return self._failed(Failure(error), "PUT" if writes else "GET")
 
     def _failed(self, failure: Failure, method: str) -> bytes:
-        return self._counted(response_to(failure, self._limit_hits), method)
+        return self._count_and_encode(response_to(failure, self._limit_hits), method)
 
-    def _counted(self, response: Response, method: str) -> bytes:
-        self._others[KEY_ROUTE, method, response.status] += 1
+    def _count_and_encode(self, response: Response, method: str) -> bytes:
+        self._other_counts[KEY_ROUTE, method, response.status] += 1
         if method == "GET":
             response = uncached(response)
         return encode_response(response, self.date())

@@ -1,8 +1,8 @@
 """
-The changes of a key, newest first.
+The handler that lists the changes of one key, newest first.
 
-Rules: each change is read on its own, between other requests; a page is bounded like
-one of keys.
+Rules: other requests can be served between the reads of two changes, and a page has the
+same limits as a page of keys.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvdb.store.history import KeyChange
 
 @inlineCallbacks
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
-    """Return a page of changes."""
+    """Serve `GET /_/history`: return a page of one key's changes, newest first."""
     args = request.args
     check_query(args, ("key", "before", "limit", "keys_only", "consistency"))
     linearizable = consistency_of(args)

@@ -17,7 +17,8 @@ from kvdb.store.commands import Record
 
 def bytes_field(fields: Mapping[str, Any], name: str) -> bytes | None:
     """
-    The reverse of `text_field`; None if there is neither field.
+    Return the bytes in the JSON field `name` (as text) or `name_base64`; None if
+    neither is present.
 
     @raise Problem: the field is invalid, or both are given.
     """
@@ -44,7 +45,7 @@ def bytes_field(fields: Mapping[str, Any], name: str) -> bytes | None:
 def record_fields(
     key: bytes, record: Record, keys_only: bool = False
 ) -> dict[str, Any]:
-    """A key with its record, as in lists."""
+    """Return the JSON fields of one key: its name, value, revisions and version."""
     fields: dict[str, Any] = text_field("key", key)
     if not keys_only:
         fields |= text_field("value", record.value)
@@ -56,9 +57,9 @@ def record_fields(
 
 def json_object(body: bytes) -> dict[str, Any]:
     """
-    The JSON object in a request's body.
+    Parse a request's body as a JSON object.
 
-    @raise Problem: it is not one, or has a name twice.
+    @raise Problem: the body is not a JSON object, or has a field name twice.
     """
     try:
         value = parse_json(body)

@@ -44,14 +44,15 @@ _CONTROLS = bytes(set(range(32)) - {9, 10, 13})
 
 
 def etag(revision: int) -> bytes:
-    """The entity tag of a revision."""
+    """Return the ETag header for a revision: its number in double quotes."""
     return b'"%d"' % revision
 
 
 def content_type(value: bytes) -> bytes:
     """
-    Plain text if the value is text, so that browsers display it; never HTML, so that
-    they do not execute it.
+    Return the Content-Type for a stored value: plain text if it is text, so that
+    browsers display it, and otherwise binary.  It is never HTML, which browsers would
+    execute.
     """
     if value.translate(None, _CONTROLS) != value:
         return _BYTES
@@ -63,7 +64,7 @@ def content_type(value: bytes) -> bytes:
 
 
 def found(record: Record) -> Response:
-    """The response to a GET of an existing key."""
+    """Return the 200 response to a GET of an existing key, with its value and ETag."""
     return Response(
         200,
         record.value,
@@ -75,7 +76,7 @@ def found(record: Record) -> Response:
 
 
 def written(outcome: Outcome) -> Response:
-    """The response to a write."""
+    """Return the 204 response to a successful write, or raise the write's `Problem`."""
     if outcome.status is OutcomeStatus.DONE:
         return Response(204, headers={b"etag": etag(outcome.revision)})
     if outcome.status is OutcomeStatus.NOT_FOUND:
@@ -88,7 +89,9 @@ def written(outcome: Outcome) -> Response:
 
 
 def _changed(revision: int) -> Problem:
-    """The error for a condition that does not hold."""
+    """
+    Return the 412 error for a failed condition on a key last changed at `revision`.
+    """
     return Problem(
         412,
         f"the key was last changed at revision {revision}",
@@ -99,7 +102,7 @@ def _changed(revision: int) -> Problem:
 
 @inlineCallbacks
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`GET` and `HEAD`."""
+    """Serve `GET` and `HEAD` of a key: return its value, now or at a past revision."""
     check_query(request.args, ("consistency", "revision"))
     linearizable = consistency_of(request.args)
     revision = revision_of(request.args)
@@ -123,7 +126,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def put(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`PUT`, with `ttl` for a new lease or `lease` for an existing one."""
+    """Serve `PUT` of a key; `ttl` attaches a new lease, and `lease` an existing one."""
     check_query(request.args, ("lease", "ttl"))
     lease, ttl = _lease_in(request.args), number_of(request.args, "ttl", 1, MAX_TTL)
     if lease and ttl:
@@ -148,7 +151,7 @@ def put(context: Context, request: ApiRequest) -> Steps[Response]:
 def _put_with_lease(
     context: Context, request: ApiRequest, command: Put, ttl: int
 ) -> Steps[Response]:
-    """Write a key with a lease of its own, which the response names."""
+    """Grant a lease, write the key with it, and return its id in `X-Kvdb-Lease`."""
     token = command.idempotency_key
     lease_id, is_new = yield grant(context, ttl, token)
     if not is_new:
@@ -158,7 +161,8 @@ def _put_with_lease(
         response = written(outcome)
     except Problem:
         if is_new:
-            # Otherwise it ends by itcontext.
+            # The put failed, so end its unused lease.  If that fails too, the lease
+            # expires by itself.
             ending = context.database.write(EndLease(lease_id))
             ending.addErrback(lambda _: None)
         raise
@@ -171,7 +175,7 @@ def _put_with_lease(
 
 @inlineCallbacks
 def delete(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`DELETE`."""
+    """Serve `DELETE` of a key, which may be conditional on the key's revision."""
     check_query(request.args, ())
     command = Delete(
         key_of(request.path, context.settings.max_key_bytes),
@@ -183,6 +187,6 @@ def delete(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def _lease_in(args: Mapping[bytes, Sequence[bytes]]) -> int:
-    """The lease in the query; 0 for none."""
+    """Return the id in the query parameter `lease`, or 0 if the parameter is absent."""
     [text] = args.get(b"lease", [b""])
     return lease_id_of(text) if b"lease" in args else 0

@@ -4,7 +4,7 @@ Leases: keys that are deleted unless their client renews the lease in time.
 Rules:
 
 * The id of a lease is random unless the client chooses it.  To see or use a lease
-  requires the rights on its keys (`kvdb.queries.lease_rights`).
+  requires permissions for its keys (`kvdb.queries.lease_rights`).
 * A request with an Idempotency-Key creates one lease, however often it is sent: the id
   is derived from that key.
 * Pages are bounded, and the work for one depends only on its length.
@@ -50,7 +50,7 @@ LEASES_PREFIX: Final = b"/_/leases/"
 
 
 MAX_ITEMS: Final = 1000
-"""The most leases or keys on a page."""
+"""The most leases, or keys of one lease, that one page of a response lists."""
 
 DEFAULT_ITEMS: Final = 100
 
@@ -60,20 +60,20 @@ def grant(
     context: Context, ttl: int, token: bytes, lease_id: int | None = None
 ) -> Steps[tuple[int, bool]]:
     """
-    Create a lease.
+    Create a lease with a time to live of `ttl` seconds.
 
     @param token: the request's idempotency key; may be empty.
-    @param lease_id: None for a new id.
-    @return: the id, and whether the lease is new: if not, an earlier attempt of the
+    @param lease_id: the id that the client chose; None for a new id.
+    @return: the id, and whether the lease is new.  If not, an earlier attempt of the
         same request has created it.
-    @raise Problem: there is a lease with that id, or there are too many.
+    @raise Problem: a lease with that id exists, or there are too many leases.
     """
-    made = lease_id or _id_for(context, token)
-    outcome: Outcome = yield context.database.write(GrantLease(made, ttl))
+    granted_id = lease_id or _id_for(context, token)
+    outcome: Outcome = yield context.database.write(GrantLease(granted_id, ttl))
     if outcome.status is OutcomeStatus.DONE:
-        return made, True
+        return granted_id, True
     if outcome.reason is Reason.LEASE_EXISTS and token and lease_id is None:
-        return made, False
+        return granted_id, False
     raise refused(outcome)
 
 
@@ -86,7 +86,7 @@ def _id_for(context: Context, token: bytes) -> int:
 
 @inlineCallbacks
 def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`GET /_/leases`: a page of leases, by id."""
+    """Serve `GET /_/leases`: return a page of leases, ordered by id."""
     check_query(request.args, ("start", "limit"))
     [text] = request.args.get(b"start", [b"1"])
     start = lease_id_of(text)
@@ -100,7 +100,7 @@ def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def _fields(context: Context, lease: Lease) -> dict[str, Any]:
-    """A lease in JSON."""
+    """Return the JSON fields of a lease: its id, its TTL and the seconds left."""
     left = 0.0 if lease.is_ending else context.database.seconds_left(lease.id) or 0.0
     return {
         "id": format_lease_id(lease.id),
@@ -111,7 +111,10 @@ def _fields(context: Context, lease: Lease) -> dict[str, Any]:
 
 @inlineCallbacks
 def create(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /_/leases` with `{"ttl": SECONDS}`, and an `id` if it is chosen."""
+    """
+    Serve `POST /_/leases`: create a lease from `{"ttl": SECONDS}`, with an optional
+    `id` that the client chooses.
+    """
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
     fields = json_object((yield request.read()))
@@ -134,7 +137,7 @@ def create(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def show(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`GET /_/leases/ID`, with a page of its keys."""
+    """Serve `GET /_/leases/ID`: return the lease and a page of its keys."""
     check_query(request.args, ("start", "limit"))
     lease_id = _id_in(request)
     # One more than a key: the key after the longest one is that plus a byte.
@@ -159,7 +162,7 @@ def show(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def renew(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /_/leases/ID`."""
+    """Serve `POST /_/leases/ID`: renew the lease, which restarts its time to live."""
     check_query(request.args, ())
     lease_id = _id_in(request)
     yield check_leases(context, request, lease_id)
@@ -172,7 +175,7 @@ def renew(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def end(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`DELETE /_/leases/ID`: ends it, and deletes its keys."""
+    """Serve `DELETE /_/leases/ID`: end the lease, and delete its keys."""
     check_query(request.args, ())
     lease_id = _id_in(request)
     yield check_leases(context, request, lease_id)
@@ -184,7 +187,7 @@ def end(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[None]:
-    """@raise Problem: the client may not use one of these leases."""
+    """Fail with a `Problem` unless the client may write all keys of these leases."""
     principal = request.principal_now() or request.principal
     if leases and not may_use_all(principal):
         yield context.database.read_barrier()

@@ -1,9 +1,9 @@
 """
 Lists, counts and deletions of keys by prefix, and lists folded at a delimiter.
 
-Rules: a page shows one revision; the number of its keys, its bytes, and the bytes read
-for it in one turn are bounded, so that no prefix, however large, can block the node or
-exhaust its memory.
+Rules: a page shows one revision.  The number of its keys, its bytes, and the bytes read
+for it in one turn are bounded, so that no prefix, however large, can block the member
+or exhaust its memory.
 """
 
 from __future__ import annotations
@@ -40,25 +40,29 @@ from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD, decode_record
 
 MAX_KEYS: Final = 1000
-"""The most keys on one page."""
+"""The most keys that one page of a list response has."""
 
 DEFAULT_KEYS: Final = 100
 
 MAX_PAGE_BYTES: Final = 1 << 20
-"""The most bytes of keys and values on one page, not counting the first key."""
+"""The most bytes of keys and values on one page of a list.  A first key that exceeds
+the limit is returned alone."""
 
 MAX_READ_BYTES: Final = 4 << 20
-"""The same with `keys_only` or a delimiter: other values are read nevertheless."""
+"""The most bytes that are read from the store for one page with `keys_only` or a
+delimiter.  Such a page omits values, but the store still reads them."""
 
-_OF_PAGES: Final = ("start", "limit", "keys_only", "reverse", "delimiter")
-"""Parameters that a count does not have."""
+_PAGE_PARAMETERS: Final = ("start", "limit", "keys_only", "reverse", "delimiter")
+"""The query parameters of a list that cannot be combined with `count_only`."""
 
 
 @frozen(slots=True)
 class _Page:
     """
-    @ivar next: the first key of the next page; None if this is the last one.
-    @ivar prefixes: None without a delimiter.
+    One page of a list of keys, before it is encoded as JSON.
+
+    @ivar next: the first key of the next page; None if this is the last page.
+    @ivar prefixes: the prefixes into which keys were folded; None without a delimiter.
     """
 
     entries: Sequence[tuple[bytes, Record]] = field(repr=False)
@@ -68,9 +72,9 @@ class _Page:
 
 @inlineCallbacks
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
-    """Return a page, or the number of keys."""
+    """Serve `GET /_/kv`: return a page of the keys with a prefix, or their number."""
     args = request.args
-    known = ("prefix", "consistency", "revision", "count_only", *_OF_PAGES)
+    known = ("prefix", "consistency", "revision", "count_only", *_PAGE_PARAMETERS)
     check_query(args, known)
     linearizable = consistency_of(args)
     prefix = parameter_of(args, "prefix", context.settings.max_key_bytes) or b""
@@ -80,8 +84,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     keys_only, reverse = flag_of(args, "keys_only"), flag_of(args, "reverse")
     revision = revision_of(args)
     count_only = flag_of(args, "count_only")
-    if count_only and any(name.encode() in args for name in _OF_PAGES):
-        raise Problem(400, f"count_only excludes {', '.join(_OF_PAGES)}")
+    if count_only and any(name.encode() in args for name in _PAGE_PARAMETERS):
+        raise Problem(400, f"count_only excludes {', '.join(_PAGE_PARAMETERS)}")
     delimiter = parameter_of(args, "delimiter", context.settings.max_key_bytes)
     if delimiter == b"":
         raise Problem(400, "the delimiter is empty")
@@ -93,6 +97,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     yield context.turns.turn()
     wanted = _range_of(prefix, start, reverse)
     if revision is None and not (count_only or reverse or delimiter):
+        # For speed, the usual list reads the store directly, without opening a view.
         revision = context.database.store.revision
         page = _read_now(context, wanted, limit, keys_only)
         return _page_response(revision, page, keys_only)
@@ -123,7 +128,9 @@ def _open(context: Context, revision: int | None) -> RangeView:
 
 
 def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -> _Page:
-    """A page of the current records, in one turn."""
+    """
+    Read a page of the current records in `wanted`, within one turn of the reactor.
+    """
     most = MAX_READ_BYTES if keys_only else MAX_PAGE_BYTES
     page: list[tuple[bytes, Record]] = []
     size = 0
@@ -139,7 +146,7 @@ def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -
 def _read_first(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
-    """A page of a view, in slices."""
+    """Read a page of the first records in `wanted`, over several turns if necessary."""
     page: list[tuple[bytes, Record]] = []
     size = 0
     for key, raw in view.scan(wanted):
@@ -158,8 +165,8 @@ def _read_last(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
     """
-    A page of the last keys of a range, in reverse.  All of the range is read, in
-    slices, as views are read in one direction.
+    Read a page of the last records in `wanted`, in descending order.  The whole range
+    is read, over several turns if necessary, because a view only scans forwards.
     """
     page: deque[tuple[bytes, bytes]] = deque()
     size = 0
@@ -187,7 +194,8 @@ def _read_folded(
     keys_only: bool,
 ) -> Steps[_Page]:
     """
-    A page of keys and folded prefixes, in slices.
+    Read a page in which keys that contain the delimiter are folded into prefixes, like
+    files into directories.  The work may take several turns of the reactor.
 
     @param folding: the length of the common prefix, and the delimiter.
     """
@@ -237,7 +245,9 @@ def delete(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def _range_of(prefix: bytes, start: bytes | None, reverse: bool) -> KeyRange:
-    """The keys with a prefix, from `start` on in the direction of the list."""
+    """
+    Return the range of keys with `prefix` from `start` on, or up to it if reversed.
+    """
     whole = with_prefix(prefix)
     if start is None:
         return whole

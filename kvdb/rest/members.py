@@ -30,7 +30,7 @@ MEMBERS_PREFIX: Final = b"/_/members/"
 
 @inlineCallbacks
 def post_root(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /ID`."""
+    """Serve `POST /ID`: add the member with that id, whose peer URL is the body."""
     check_query(request.args, ())
     text = request.path[1:]
     if not text.isdigit():
@@ -49,7 +49,7 @@ def post_root(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`DELETE /ID`; refused if there is a key of that name."""
+    """Serve `DELETE /ID`: remove that member, unless a key has the same name."""
     check_query(request.args, ())
     name = request.path.decode()
     member_id_of(request.path[1:])
@@ -77,7 +77,7 @@ def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def list_all(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/members`."""
+    """Serve `GET /_/members`: list the cluster's members as this member knows them."""
     check_query(request.args, ())
     status = context.database.status()
     members = [asdict(member) for member in status.members]
@@ -86,7 +86,7 @@ def list_all(context: Context, request: ApiRequest) -> Response:
 
 @inlineCallbacks
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /_/members` with `{"id": 4, "url": "http://..."}`."""
+    """Serve `POST /_/members`: add the member `{"id": 4, "url": "http://..."}`."""
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
     value = json_object((yield request.read()))
@@ -102,7 +102,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def put(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`PUT /_/members/ID` with `{"url": "http://..."}`."""
+    """Serve `PUT /_/members/ID`: change the member's peer URL to `{"url": "..."}`."""
     check_query(request.args, ())
     node_id = member_id_of(request.path.removeprefix(MEMBERS_PREFIX))
     url = json_object((yield request.read())).get("url")
@@ -114,7 +114,7 @@ def put(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def delete(context: Context, request: ApiRequest) -> Deferred[Response]:
-    """`DELETE /_/members/ID`."""
+    """Serve `DELETE /_/members/ID`: remove that member from the cluster."""
     return _remove(context, request, request.path.removeprefix(MEMBERS_PREFIX))
 
 
@@ -139,7 +139,10 @@ def _remove(context: Context, request: ApiRequest, node: bytes) -> Steps[Respons
 
 @inlineCallbacks
 def lead(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /_/leader`, with an empty body for any member, or `{"id": 2}`."""
+    """
+    Serve `POST /_/leader`: transfer the leadership to the member in the body, as in
+    `{"id": 2}`, or to any member if the body is empty.
+    """
     check_query(request.args, ())
     body = yield request.read()
     to = json_object(body).get("id") if body.strip() else None
@@ -153,14 +156,14 @@ def lead(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def status(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/status`."""
+    """Serve `GET /_/status`: return this member's status as JSON."""
     check_query(request.args, ())
     status = context.database.status()
     return json_response(200, asdict(status), _leader_header(status.leader))
 
 
 def metrics(context: Context, request: ApiRequest) -> Response:
-    """`GET /metrics`."""
+    """Serve `GET /metrics`: return this member's metrics for Prometheus."""
     if context.exposition is None:
         raise Problem(404, "address not found")
     check_query(request.args, ())
@@ -169,7 +172,9 @@ def metrics(context: Context, request: ApiRequest) -> Response:
 
 
 def rates(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/rates`."""
+    """
+    Serve `GET /_/rates`: return this member's rates and latencies of the last hour.
+    """
     if context.rates is None:
         raise Problem(404, "address not found")
     check_query(request.args, ())
@@ -177,7 +182,7 @@ def rates(context: Context, request: ApiRequest) -> Response:
 
 
 def version(context: Context, request: ApiRequest) -> Response:
-    """`GET /version`: etcd's fields, and the release of kvdb."""
+    """Serve `GET /version`: return etcd's version fields, and the release of kvdb."""
     reported = context.settings.etcd_version
     versions = {"etcdserver": reported, "etcdcluster": cluster_version(reported)}
     if not context.settings.strict_version:
@@ -186,7 +191,7 @@ def version(context: Context, request: ApiRequest) -> Response:
 
 
 def _peer_url(body: bytes) -> str:
-    """@raise Problem: `body` is not a peer URL."""
+    """Return the peer URL in `body`, or raise a 400 `Problem` if it is invalid."""
     try:
         url = body.decode("ascii").strip(" \t\r\n").rstrip("/")
     except UnicodeDecodeError:

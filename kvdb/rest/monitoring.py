@@ -31,11 +31,11 @@ from kvdb.rest.routes import RawPathResource, api_request
 from kvdb.telemetry.limits import Limit, LimitHits
 
 MAX_MONITORING_CONNECTIONS: Final = 128
-"""Connections that may stay open between requests.  Further ones are spare (see
-`kvdb.http.site`): they are served too, and closed after one response."""
+"""Connections to the metrics listeners that may stay open between requests.  Further
+connections are served too, but closed after one response."""
 
 MONITORING_IDLE_SECONDS: Final = 120
-"""After how long an idle connection is closed."""
+"""How long a connection to a metrics listener may be idle before it is closed."""
 
 _NO_BODY: Final = BodyLimit(
     0, "the body", Limit.BODY_SIZE, "This listener serves only probes and metrics."
@@ -45,7 +45,7 @@ _NO_BODY: Final = BodyLimit(
 @frozen
 class Monitoring:
     """
-    The addresses of the metrics listeners.
+    Serves probes and `/metrics` on the listeners of `--listen-metrics-urls`.
 
     @ivar check_host: is given the local address and the Host of a request for metrics,
         and raises a `Problem` to refuse it.  Probes may have any Host.
@@ -59,10 +59,10 @@ class Monitoring:
     limit_hits: LimitHits
 
     def respond(self, raw: Any) -> Deferred[bytes]:
-        """Respond to a request of twisted.web."""
-        made: Deferred[Any] = maybeDeferred(self._handle, raw)
-        made.addErrback(response_to, self.limit_hits)
-        return made.addCallback(lambda response: send(raw, uncached(response)))
+        """Respond to `raw`, a twisted.web request for a probe or for the metrics."""
+        responding: Deferred[Any] = maybeDeferred(self._handle, raw)
+        responding.addErrback(response_to, self.limit_hits)
+        return responding.addCallback(lambda response: send(raw, uncached(response)))
 
     def _handle(self, raw: Any) -> Any:
         request = api_request(raw)
@@ -87,10 +87,10 @@ class Monitoring:
 
 
 def make_monitoring_site(monitoring: Monitoring) -> Site:
-    """Make the server that all metrics listeners of a member share."""
+    """Create the HTTP server that all metrics listeners of a member share."""
     app = Klein()
     app.route("/")(monitoring.respond)
-    site = Site(
+    return Site(
         None,
         monitoring.turns,
         MAX_MONITORING_CONNECTIONS,
@@ -107,6 +107,5 @@ def make_monitoring_site(monitoring: Monitoring) -> Site:
         parsePOSTFormSubmission=False,
         timeout=MONITORING_IDLE_SECONDS,
         reactor=monitoring.clock,
+        is_urgent=lambda _: True,
     )
-    site.is_urgent = lambda _: True
-    return site

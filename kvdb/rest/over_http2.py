@@ -6,7 +6,7 @@ the same request class and resource, so handlers, checks and metrics are shared:
 
     Stream --headers, body--> StreamChannel --> BoundedRequest --> API.respond
        ^                           |                                   |
-       +--pieces, as there is room-+ <---------------write-------------+
+       +--pieces, while not full---+ <---------------write-------------+
 
 Rules:
 
@@ -16,7 +16,7 @@ Rules:
 * A long response to a read needs a reservation (`kvdb.http.response_room`).
 * The head of a request counts as held until its stream ends, and a long body is
   admitted like a long message of gRPC.
-* What the stream has no room for waits here and counts in `Site.unsent_streams`.
+* Output that a full stream cannot take waits here and counts in `Site.unsent_streams`.
   The producer of a streaming response is paused meanwhile.
 """
 
@@ -51,19 +51,21 @@ from kvdb.telemetry.limits import Limit
 log = Logger(namespace="kvdb.rest")
 
 _BACKLOG_BYTES: Final = 8 << 20
-"""Unsent responses of the site, beyond which a congested connection begins no requests.
-Otherwise a client that asks for many long values at once would exhaust the quota."""
+"""Bytes of unsent responses on all streams, above which a congested connection starts
+no further requests.  Otherwise a client that asks for many long values at once would
+exhaust the quota."""
 
 _SHORT_HEAD_BYTES: Final = 2 << 10
-"""The longest head that does not count as held: the limits on streams bound these."""
+"""The longest request head that is not charged to the limit on request memory.  The
+limits on open streams bound the memory of such heads."""
 
 _SHORT_RESPONSE_BYTES: Final = 1 << 10
-"""The longest response that needs no reservation even on a full connection."""
+"""The longest response that needs no memory reservation even if its stream is full."""
 
 
 @frozen(slots=True)
 class BothAPIs:
-    """A `StreamService` that passes gRPC calls to `calls`, and the rest to `site`."""
+    """Dispatches HTTP/2 streams: gRPC calls to `calls`, and the HTTP API to `site`."""
 
     _calls: StreamService
     _site: Site
@@ -79,31 +81,33 @@ class BothAPIs:
 
 @frozen(slots=True)
 class _Address:
-    """As much of an address as requests use."""
+    """A client's address, with the only attribute that requests read: the host."""
 
     host: str
 
 
-def _contained(method: Callable[..., None]) -> Callable[..., None]:
-    """Make an unexpected error end the stream, instead of its whole connection."""
+def _resets_on_error(method: Callable[..., None]) -> Callable[..., None]:
+    """
+    Wrap `method` so that an unexpected error resets the stream, not the connection.
+    """
 
     @wraps(method)
-    def contained(channel: StreamChannel, *args: Any) -> None:
+    def wrapper(channel: StreamChannel, *args: Any) -> None:
         try:
             method(channel, *args)
         except Exception:
             log.failure("a request failed unexpectedly")
             channel.abortConnection()
 
-    return contained
+    return wrapper
 
 
 class StreamChannel:
     """
-    One request: the `StreamHandler` of its stream, and the channel and the transport of
-    its `BoundedRequest`.
+    Adapts one HTTP/2 stream to twisted.web.  It is the stream's `StreamHandler`, and
+    both the channel and the transport of the stream's `BoundedRequest`.
 
-    @ivar factory: the site, under the name by which twisted.web has it count requests.
+    @ivar factory: the site; twisted.web uses this name to log a finished request.
     @ivar transport: the channel itself, until the stream has ended.
     @ivar persistent: set by requests, and meaningless for a stream.
     @ivar refuses: always None, as a spare connection refuses streams by itself.
@@ -112,14 +116,14 @@ class StreamChannel:
     persistent = True
     refuses = None
     _version = b"HTTP/2"
-    _request: Any = None  # until it is answered or the client is gone
+    _request: Any = None  # None once the response is complete or the client is gone
     _producer: Any = None
-    _unread: IDelayedCall | None = None
+    _unread_timeout: IDelayedCall | None = None
     _reservation: Reservation | None = None
-    _announced = False  # the stream knows how long the body may be
-    _due = False  # the request is complete, and waits to be handled
-    _paused = False  # the producer
-    _over = False  # the stream has ended
+    _is_length_announced = False  # the stream knows how long the body may be
+    _is_due = False  # the request is complete, and waits to be handled
+    _paused = False  # the producer of the response is paused
+    _has_ended = False
     _unsent_bytes = 0
 
     def __init__(self, site: Site, stream: Stream, room: ResponseRoom) -> None:
@@ -135,9 +139,9 @@ class StreamChannel:
 
     # The request.
 
-    @_contained
+    @_resets_on_error
     def begin(self) -> None:
-        """Read the head."""
+        """Create the request from the stream's headers, and prepare for its body."""
         stream = self._stream
         factory: Any = self.site.requestFactory
         request = self._request = factory(self)
@@ -161,17 +165,17 @@ class StreamChannel:
             request.begin_early()
             return
         if length:
-            self._announced = True
+            self._is_length_announced = True
             stream.expect(length)
         if length != 0 and headers.hasHeader(b"expect"):
             request.expects_continue = True
             request.begin_early()
 
     def ask_for_body(self) -> None:
-        """Send `100 Continue`: the head was checked."""
+        """Send `100 Continue`, so that the client begins to send the request's body."""
         self._stream.inform([(b":status", b"100")])
 
-    @_contained
+    @_resets_on_error
     def received(self, data: bytes) -> None:
         request = self._request
         if request is None:
@@ -180,28 +184,30 @@ class StreamChannel:
         if request.received > request.max_body:
             if not request.is_early:
                 request.begin_early()
-        elif not self._announced and request.received > SHORT_BODY_BYTES:
-            self._announced = True
+        elif not self._is_length_announced and request.received > SHORT_BODY_BYTES:
+            self._is_length_announced = True
             self._stream.expect(request.max_body, request.received)
 
     def half_closed(self) -> None:
         if self._request is not None:
             self._request.has_trailer = self._stream.has_trailers
-            self._due = True
+            self._is_due = True
             if self.site.turns.is_over():
                 self.site.turns.wait(self)
             else:
                 self.next_turn()
 
-    @_contained
+    @_resets_on_error
     def next_turn(self) -> None:
-        """Handle the complete request, unless there is no room for its response."""
-        if self._due and self._request is not None and self._has_room():
-            self._due = False
+        """Handle the complete request, unless its stream cannot take a response yet."""
+        if self._is_due and self._request is not None and self._can_respond():
+            self._is_due = False
             self._request.requestReceived(self._command, self._path, self._version)
 
-    def _has_room(self) -> bool:
-        """Whether to make another response.  If not, `writable` is called later."""
+    def _can_respond(self) -> bool:
+        """
+        Whether the stream can take a response; if not, `writable` is called later.
+        """
         is_scarce = self.site.unsent_streams.held_bytes > _BACKLOG_BYTES
         return not (self._stream.is_full or (is_scarce and self._stream.is_congested))
 
@@ -213,25 +219,28 @@ class StreamChannel:
         return self._stream.local_address
 
     def isSecure(self) -> bool:
-        """Only the router asks, and nothing depends on it."""
+        """
+        Return false even with TLS: only Klein asks, and routing ignores the result.
+        """
         return False
 
     # The response.
 
     def wait_for_room(self, length: int) -> Deferred[None] | None:
         """
-        Reserve room for a response of `length` bytes; to be called at most once.
+        Reserve memory for a response of `length` bytes.  Call this at most once.
 
-        @return: None if the response can be written now, else what fires when it can.
+        @return: None if the response can be written now, else a Deferred that fires
+            when it can.
         """
         longest = _SHORT_RESPONSE_BYTES if self._stream.is_full else FULL_BYTES
-        if self._over or length <= longest:
+        if self._has_ended or length <= longest:
             return None
         self._reservation = self._room.reserve(self._stream.connection, length)
         granted = self._reservation.granted
         if granted.called:
             return None
-        # Room is granted while another stream is sending, which must finish first.
+        # Memory is granted while another stream is sending, which must finish first.
         return granted.addCallback(self._in_next_turn)
 
     def _in_next_turn(self, _: None) -> Deferred[None]:
@@ -247,25 +256,29 @@ class StreamChannel:
         self._stream.respond(fields)
 
     def write(self, data: bytes) -> None:
-        if not self._over:
+        if not self._has_ended:
             self._unsent.append(memoryview(data))
             self._unsent_bytes += len(data)
             self._send()
 
     def requestDone(self, request: Any) -> None:
-        """The whole response was written."""
+        """
+        End the stream once the response, which is now complete, has been passed on.
+        """
         self._request = None
         self._send()
 
-    @_contained
+    @_resets_on_error
     def writable(self) -> None:
-        if self._due:
+        if self._is_due:
             self.site.turns.wait(self)
         self._send()
 
     def _send(self) -> None:
-        """Pass on what the stream has room for, and hold back the producer if full."""
-        if self._over:
+        """
+        Pass buffered output to the stream until it is full; then pause the producer.
+        """
+        if self._has_ended:
             return
         stream, unsent = self._stream, self._unsent
         while unsent and not stream.is_full:
@@ -280,19 +293,21 @@ class StreamChannel:
         else:
             self.site.unsent_streams.release(self)
         if self._request is not None:
-            self._regulate()
+            self._regulate_producer()
         elif not unsent:
             self._release()
             stream.end(())
-        elif self._unread is None:
+        elif self._unread_timeout is None:
             clock = self.site.turns.clock
-            self._unread = clock.callLater(HTTP_UNREAD_SECONDS, self._end_unread)
+            self._unread_timeout = clock.callLater(
+                HTTP_UNREAD_SECONDS, self._end_unread
+            )
 
     def _end_unread(self) -> None:
         self.site.limit_hits.hit(Limit.UNREAD_TIME)
         self.abortConnection()
 
-    def _regulate(self) -> None:
+    def _regulate_producer(self) -> None:
         if self._producer is None or self._paused == self._stream.is_full:
             return
         self._paused = not self._paused
@@ -310,15 +325,17 @@ class StreamChannel:
     # The end.
 
     def abortConnection(self) -> None:
-        """Reset the stream.  As with a socket, the request is told in a later turn."""
-        if not self._over:
+        """
+        Reset the stream.  As with a socket, the request is notified in a later turn.
+        """
+        if not self._has_ended:
             self._release()
             self._stream.reset(INTERNAL_ERROR)
             self.site.turns.clock.callLater(0, self.gone)
 
     loseConnection = abortConnection  # twisted.web's way to end a failed response
 
-    @_contained
+    @_resets_on_error
     def gone(self) -> None:
         self._release()
         request, self._request, self._producer = self._request, None, None
@@ -326,19 +343,21 @@ class StreamChannel:
             request.connectionLost(Failure(ConnectionLost("the stream was reset")))
 
     def stopping(self) -> None:
-        """Requests get the same time to finish as over HTTP/1.1 (`Site.finish`)."""
+        """
+        Do nothing when the server stops: `Site.finish` gives requests time to end.
+        """
 
     def _release(self) -> None:
-        self._over = True
+        self._has_ended = True
         self.transport = None  # a cycle would be left to the garbage collector
         self._unsent.clear()
         reservation, self._reservation = self._reservation, None
         if reservation is not None:
             self._room.release(reservation)
         self.site.unsent_streams.release(self)
-        if self._due:
-            self._due = False
+        if self._is_due:
+            self._is_due = False
             self.site.turns.forget(self)
-        if self._unread is not None and self._unread.active():
-            self._unread.cancel()
-        self._unread = None
+        if self._unread_timeout is not None and self._unread_timeout.active():
+            self._unread_timeout.cancel()
+        self._unread_timeout = None

@@ -24,10 +24,11 @@ from kvdb.store.commands import (
 from kvdb.telemetry.limits import Limit
 
 KV_PREFIX: Final = b"/_/kv/"
-"""The address of a key that begins with a slash, up to and including that slash."""
+"""The URL prefix for keys that begin with a slash.  Its last slash is part of the
+key."""
 
 KEY_PREFIX: Final = b"/_/key/"
-"""The address of any key, up to the key."""
+"""The URL prefix for arbitrary keys.  Everything after it is the key."""
 
 UI_PREFIX: Final = b"/_/ui/"
 RESERVED_NAMES: Final = frozenset({b"/health", b"/metrics", b"/version", b"/_"})
@@ -37,16 +38,17 @@ _ETCD_CALLS: Final = frozenset(
     for prefix in ETCD_PREFIXES
     for call in PATHS.keys() - {"maintenance/hashkv"}
 )
-"""Below etcd's other prefixes, all else is a key, and stays one: later calls are
-told from it by POST."""
+"""The paths of etcd's JSON calls that are reserved, and so cannot be keys.  The set
+must not grow, because other paths below etcd's older prefixes may be existing keys.
+Calls that were added later are recognized by their method, POST."""
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEASE_ID = re.compile(rb"[0-9A-Fa-f]{1,16}")
 MAX_DIGITS: Final = 19
-"""The most digits of a number below 2^63."""
+"""The most decimal digits accepted in a number: enough for any number below 2^63."""
 
 
-_NEVER = 2**64 - 1
+_IMPOSSIBLE_REVISION = 2**64 - 1
 
 
 def target_path(uri: bytes) -> bytes:
@@ -62,15 +64,15 @@ def target_path(uri: bytes) -> bytes:
     """
     path = uri.partition(b"?")[0]
     if path.startswith(b"/"):
-        return _one_spelling(path)
+        return _canonical_path(path)
     scheme, separator, rest = path.partition(b"://")
     if separator and scheme.lower() in (b"http", b"https"):
-        return _one_spelling(b"/" + rest.partition(b"/")[2])
+        return _canonical_path(b"/" + rest.partition(b"/")[2])
     raise Problem(400, "invalid request target: neither a path nor a URL")
 
 
-def _one_spelling(path: bytes) -> bytes:
-    """Decode reserved addresses and those of members, see `target_path`."""
+def _canonical_path(path: bytes) -> bytes:
+    """Percent-decode a reserved path or a member's path; return others unchanged."""
     if b"%" not in path or path.startswith(UI_PREFIX) or _BAD_PERCENT.search(path):
         return path
     decoded = unquote_to_bytes(path)
@@ -111,7 +113,7 @@ def key_of(path: bytes, max_bytes: int) -> bytes:
 
 
 def key_too_long(what: str, key: bytes, max_bytes: int) -> Problem:
-    """The error for a key or a prefix that is longer than `max_bytes`."""
+    """Return the 414 error for a key or a prefix that is longer than `max_bytes`."""
     return Problem(
         414,
         f"{what} has {len(key)} bytes, the limit is {max_bytes}",
@@ -123,7 +125,7 @@ def key_too_long(what: str, key: bytes, max_bytes: int) -> Problem:
 def parameter_of(
     args: Mapping[bytes, Sequence[bytes]], name: str, max_bytes: int
 ) -> bytes | None:
-    """A key or prefix in the query, which is already percent-decoded."""
+    """Return the key or prefix in query parameter `name`, or None; check its length."""
     value = args.get(name.encode(), [None])[0]
     if value is None:
         return None
@@ -135,7 +137,7 @@ def parameter_of(
 def number_of(
     args: Mapping[bytes, Sequence[bytes]], name: str, low: int, high: int
 ) -> int | None:
-    """A number in the query."""
+    """Return the query parameter `name` as a number from `low` to `high`, or None."""
     value = args.get(name.encode(), [None])[0]
     if value is None:
         return None
@@ -156,12 +158,14 @@ def lease_id_of(text: bytes) -> int:
 
 
 def format_lease_id(lease_id: int) -> str:
-    """The id of a lease as users see it, in the same form as in `etcdctl`."""
+    """Format a lease's id as 16 hexadecimal digits, as `etcdctl` does."""
     return f"{lease_id:016x}"
 
 
 def flag_of(args: Mapping[bytes, Sequence[bytes]], name: str) -> bool:
-    """A boolean in the query; false by default."""
+    """
+    Return the query parameter `name` as a boolean, which is false if it is absent.
+    """
     value = args.get(name.encode(), [b"false"])[0]
     if value not in (b"true", b"false"):
         raise Problem(400, f"{name} must be true or false")
@@ -169,7 +173,7 @@ def flag_of(args: Mapping[bytes, Sequence[bytes]], name: str) -> bool:
 
 
 def consistency_of(args: Mapping[bytes, Sequence[bytes]]) -> bool:
-    """Whether the read must be linearizable."""
+    """Return true if the query asks for a linearizable read, false for a stale one."""
     value = args.get(b"consistency", [b"linearizable"])[0]
     if value not in (b"linearizable", b"stale"):
         raise Problem(400, "consistency must be linearizable or stale")
@@ -177,7 +181,7 @@ def consistency_of(args: Mapping[bytes, Sequence[bytes]]) -> bool:
 
 
 def revision_of(args: Mapping[bytes, Sequence[bytes]]) -> int | None:
-    """The past revision to read, if any."""
+    """Return the past revision that the query asks to read, or None for the newest."""
     value = args.get(b"revision", [None])[0]
     if value is None:
         return None
@@ -187,7 +191,7 @@ def revision_of(args: Mapping[bytes, Sequence[bytes]]) -> int | None:
 
 
 def condition_of(if_match: str | None, if_none_match: str | None) -> Condition:
-    """The condition of a write (RFC 9110, section 13)."""
+    """Convert If-Match or If-None-Match to a write's condition (RFC 9110, 13)."""
     if if_match is not None and if_none_match is not None:
         raise Problem(400, "If-Match and If-None-Match cannot be combined")
     if if_none_match is not None:
@@ -207,12 +211,12 @@ def condition_of(if_match: str | None, if_none_match: str | None) -> Condition:
         raise Problem(400, "If-Match must have exactly one entity tag")
     text = tags[0]
     is_number = text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS
-    revision = int(text) if is_number else _NEVER
-    return Condition(ConditionKind.REVISION, min(revision, _NEVER))
+    revision = int(text) if is_number else _IMPOSSIBLE_REVISION
+    return Condition(ConditionKind.REVISION, min(revision, _IMPOSSIBLE_REVISION))
 
 
 def not_modified(if_none_match: str | None, revision: int) -> bool:
-    """Whether the client already has the value at `revision`."""
+    """Whether If-None-Match shows that the client has the value of `revision`."""
     if if_none_match is None:
         return False
     if if_none_match.strip() == "*":
@@ -221,14 +225,16 @@ def not_modified(if_none_match: str | None, revision: int) -> bool:
 
 
 def is_expected(if_match: str | None, revision: int) -> bool:
-    """Whether the value at `revision` is the one that the client asks for."""
+    """Whether the If-Match header is absent, or matches a value of `revision`."""
     if if_match is None or if_match.strip() == "*":
         return True
     return str(revision) in entity_tags(if_match, "If-Match")
 
 
 def idempotency_key_of(value: str | None) -> bytes:
-    """The idempotency key, without quotes; empty if none is given."""
+    """
+    Return the Idempotency-Key header's value without quotes; empty if it is absent.
+    """
     if value is None:
         return b""
     token = value.strip()
@@ -246,7 +252,7 @@ def idempotency_key_of(value: str | None) -> bytes:
 
 
 def member_id_of(text: bytes) -> int:
-    """Parse the id of a member."""
+    """Parse a member's decimal id, or raise a 400 `Problem` if it is invalid."""
     digits = text.lstrip(b"0")
     if not text.isdigit() or not 0 < len(digits) <= MAX_DIGITS or int(digits) >= 2**63:
         raise Problem(

@@ -4,13 +4,13 @@ and `/readyz`.
 
 Rules:
 
-* Every answer follows from the member's conditions (`kvdb.health`), its alarms, and a
+* Every response follows from the member's conditions (`kvdb.health`), its alarms, and a
   read barrier.
 * No condition fails `/_/live` or `/livez`, and only an alarm fails
   `/health?serializable=true`.  A supervisor kills a member that fails a liveness probe.
   That ends no outage, begins a replay again, and can lose the last copy of the data.
-* Anyone may ask, so an answer names conditions and omits their sentences, which contain
-  paths.
+* Anyone may ask, so a response names conditions and omits their descriptions, which
+  contain file paths.
 * As in etcd, unknown query parameters and unknown names in `exclude` are ignored.
 """
 
@@ -35,15 +35,15 @@ HEALTH_SECONDS: Final = 2.0
 
 
 class Probed(Protocol):
-    """What a probe needs of a member."""
+    """The parts of a member that a health probe examines."""
 
     @property
     def database(self) -> Database:
-        """The member's database."""
+        """The database of the member that is being probed."""
 
     @property
     def clock(self) -> IReactorTime:
-        """The clock for timeouts."""
+        """The clock by which a probe's linearizable read times out."""
 
 
 # Each check returns why it fails, or an empty string if it passes.
@@ -120,17 +120,20 @@ CHECKS_BY_PATH: Final[Mapping[bytes, Mapping[str, Check]]] = {
     for probe, checks in _CHECKS.items()
     for name, check in checks.items()
 }
-"""`/livez` and `/readyz` run all of their checks, and a subpath runs one."""
+"""The checks that each path of etcd's probes runs, by name.  `/livez` and `/readyz` run
+all of their checks, and a subpath runs one."""
 
 
 def is_etcd_probe(path: bytes) -> bool:
-    """Whether `path` is in `CHECKS_BY_PATH`, in any percent-encoding."""
+    """Whether `path`, once decoded, is `/livez`, `/readyz` or one of their checks."""
     return unquote_to_bytes(path) in CHECKS_BY_PATH
 
 
 @inlineCallbacks
 def run_checks(member: Probed, request: ApiRequest) -> Steps[Response]:
-    """`GET /livez`, `GET /readyz`, and their subpaths."""
+    """
+    Serve `/livez`, `/readyz` or a subpath: run its checks, and report as etcd does.
+    """
     checks = CHECKS_BY_PATH[unquote_to_bytes(request.path)]
     # As in etcd, the subpath of a check cannot exclude that check.
     is_subpath = unquote_to_bytes(request.path).count(b"/") > 1
@@ -148,7 +151,10 @@ def run_checks(member: Probed, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def health(member: Probed, request: ApiRequest) -> Steps[Response]:
-    """`GET /health`."""
+    """
+    Serve `GET /health`: 200 if no alarm is active and a linearizable read succeeds,
+    otherwise 503.  `serializable=true` skips the read.
+    """
     excluded = list(request.args.get(b"exclude", ()))
     # kvdb's released clients require a healthy member before they delete a prefix or
     # compact the history, which is how space is freed.
@@ -166,12 +172,14 @@ def health(member: Probed, request: ApiRequest) -> Steps[Response]:
 
 
 def live(member: Probed, request: ApiRequest) -> Response:
-    """`GET /_/live`."""
+    """Serve `GET /_/live`, which succeeds whenever the process can respond at all."""
     return json_response(200, {"live": True})
 
 
 def ready(member: Probed, request: ApiRequest) -> Response:
-    """`GET /_/ready`."""
+    """
+    Serve `GET /_/ready`: 200 if the member is ready, else 503 with its conditions.
+    """
     if member.database.is_ready():
         return json_response(200, {"ready": True})
     conditions = member.database.health.names()
@@ -179,7 +187,10 @@ def ready(member: Probed, request: ApiRequest) -> Response:
 
 
 def compact_json(status: int, value: Mapping[str, str]) -> Response:
-    """JSON without spaces, like etcd's: some probes search for `"health":"true"`."""
+    """
+    Return a JSON response without spaces, like etcd's, because some probes search the
+    body for `"health":"true"`.
+    """
     body = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
     return Response(status, body + b"\n", {b"content-type": JSON_TYPE})
 

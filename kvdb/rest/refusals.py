@@ -1,8 +1,9 @@
 """
-The responses to commands that the store refused.
+The HTTP errors for commands that the store refused, and for denied access.
 
-Rule: the status is one of those that the log decides, so that a client which retries a
-request of unknown outcome learns it (`kvdb.client.errors.Fate`).
+Rule: a refused command gets a status that clients know to come from the log.  A client
+that retries a request of unknown outcome can then conclude what happened to it
+(`kvdb.client.errors.Fate`).
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ _RESPONSES: Final[Mapping[Reason, tuple[int, str, str]]] = {
     Reason.FUTURE_REVISION: (400, "the revision is in the future", ""),
     Reason.COMPACTED_REVISION: (410, "the revision has been compacted", ""),
 }
-"""Status, detail and hint."""
+"""The HTTP status, detail and hint for each reason why the store refuses a command."""
 
 
 def refused(outcome: Outcome) -> Problem:
-    """The error for an outcome with `OutcomeStatus.REFUSED`."""
+    """Return the HTTP error for a command that the store refused when applying it."""
     if outcome.reason in (Reason.NOT_KEPT, Reason.OTHER_REQUEST):  # as for members
         return Problem(422, explain(outcome), "Use a new Idempotency-Key.")
     if outcome.reason in APPLIED_LIMITS:
@@ -53,7 +54,7 @@ def refused(outcome: Outcome) -> Problem:
 
 
 def denied(principal: Principal, right: str) -> Problem:
-    """The response to a client that lacks a right."""
+    """Return the error for a missing permission: 401 if anonymous, otherwise 403."""
     if principal.name is None:
         return unauthorized(f"this requires a role with {right}")
     return Problem(
@@ -64,7 +65,7 @@ def denied(principal: Principal, right: str) -> Problem:
 
 
 def unauthorized(detail: str) -> Problem:
-    """The response to a client that has to show other credentials."""
+    """Return a 401 error, which asks the client for valid credentials."""
     return Problem(
         401,
         detail,

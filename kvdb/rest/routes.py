@@ -3,8 +3,8 @@ Routing: dispatches requests to the handlers in the table of endpoints, with Kle
 
 Rules: every request passes the same checks in `API.respond` before its handler is
 called, even one that is not in the table, so that clients without access learn nothing.
-`OPTIONS` requires no right, as its response depends on the table alone.  A browser that
-gets no key at `/` is led to the dashboard; the fast path never serves `/`.
+`OPTIONS` requires no permission, as its response depends on the table alone.  A browser
+that gets no key at `/` is redirected to the dashboard; the fast path never serves `/`.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ from kvdb.telemetry.limits import LimitHits
 
 
 class RawPathResource(KleinResource):
-    """Keeps the path from Klein, which would decode it and merge its slashes."""
+    """Hides the request's path from Klein, which would decode it and merge slashes."""
 
     def render(self, request: Any) -> Any:
         request.prepath, request.postpath = [], [b""]
@@ -67,7 +67,7 @@ class RawPathResource(KleinResource):
 
 class API:
     """
-    The HTTP API of a node.
+    The HTTP API of one member: validates each request and calls its handler.
 
     @ivar guard: checks access; None without access control.
     """
@@ -89,41 +89,48 @@ class API:
             endpoint = endpoint_of(request.method, path, self.has_probes)
         except Problem:
             endpoint = None  # `_handle` reports it
-        done = self._make(request, endpoint)
+        done = self._create_response(request, endpoint)
         channel: Any = request.channel
         if isinstance(channel, StreamChannel) and _is_repeatable(request):
-            done.addCallback(self._when_there_is_room, channel, request, endpoint)
+            done.addCallback(self._reserve_memory, channel, request, endpoint)
         if request.uri == b"/" and request.method in READS:
             done.addErrback(_to_dashboard, request, self.context.limit_hits)
         done.addErrback(response_to, self.context.limit_hits)
         return done.addCallback(partial(_deliver, request))
 
-    def _make(self, request: Request, endpoint: Endpoint | None) -> Deferred[Any]:
+    def _create_response(
+        self, request: Request, endpoint: Endpoint | None
+    ) -> Deferred[Any]:
         done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
         if endpoint is not None and endpoint.label != KEY_ROUTE:
             done.addCallback(self._compress, request)
         return done
 
-    def _when_there_is_room(
-        self, made: Any, channel: StreamChannel, request: Any, endpoint: Endpoint | None
+    def _reserve_memory(
+        self,
+        response: Any,
+        channel: StreamChannel,
+        request: Any,
+        endpoint: Endpoint | None,
     ) -> Any:
         """
-        Drop a response that has no room, and make it again once it has.  Its length is
-        not known earlier.
+        Reserve memory for a response on HTTP/2.  If the reservation has to wait, drop
+        the response and run the handler again once memory is granted.  The handler must
+        run first because the response's length is not known earlier.
         """
-        if not isinstance(made, Response):
-            return made
-        room = channel.wait_for_room(len(made.body))
+        if not isinstance(response, Response):
+            return response
+        room = channel.wait_for_room(len(response.body))
         if room is None:
-            return made
-        return room.addCallback(lambda _: self._make(request, endpoint))
+            return response
+        return room.addCallback(lambda _: self._create_response(request, endpoint))
 
-    def _compress(self, made: Any, request: Any) -> Any:
-        """Compress the response if that pays."""
+    def _compress(self, response: Any, request: Any) -> Any:
+        """Compress the response with gzip if it is long and the client accepts gzip."""
         accepted = request.requestHeaders.getRawHeaders(b"accept-encoding", [])
-        if self.compression.pays_for(made, b",".join(accepted).decode("latin-1")):
-            return self.compression.compress(made)
-        return made
+        if self.compression.pays_for(response, b",".join(accepted).decode("latin-1")):
+            return self.compression.compress(response)
+        return response
 
     def _handle(self, raw: Request, endpoint: Endpoint | None) -> Any:
         request = api_request(raw)
@@ -131,6 +138,7 @@ class API:
         check_expect(request.header("expect"))
         check_host(host)
         if endpoint is None or endpoint.label not in PROBES:
+            # Probes are exempt, because load balancers send them with any Host.
             if host is None and raw.clientproto != b"HTTP/1.0":
                 raise Problem(400, "HTTP/1.1 requires a Host header")
             restricts_hosts = self.context.settings.restricts_hosts
@@ -152,44 +160,47 @@ class API:
         def require(need: Need) -> None:
             check_right(principals[-1], need)
 
-        def check(made: Any) -> Any:
+        def check(response: Any) -> Any:
             """Check access again if the rules have changed while the request waited."""
             if guard.generation == generation:
-                return made
+                return response
             allowed: Deferred[Any] = check_access(guard, request, endpoint, health)
-            return allowed.addCallback(principals.append).addCallback(lambda _: made)
+            return allowed.addCallback(principals.append).addCallback(
+                lambda _: response
+            )
 
-        def check_made(made: Response | StreamingResponse) -> Any:
-            if isinstance(made, Response) and not is_read:
-                return made
-            checked = maybeDeferred(check, made)
-            return checked.addErrback(_drop, made)
+        def check_response(response: Response | StreamingResponse) -> Any:
+            if isinstance(response, Response) and not is_read:
+                # The write has been applied, so it must not be reported as refused.
+                return response
+            checked = maybeDeferred(check, response)
+            return checked.addErrback(_drop, response)
 
-        def handle_it(principal: Principal) -> Any:
+        def handle_as(principal: Principal) -> Any:
             principals.append(principal)
-            waiting = evolve(
+            authorized = evolve(
                 request,
                 read=lambda: request.read().addCallback(check),
                 require=require,
                 principal=principal,
                 principal_now=partial(guard.known, credentials_in(request)),
             )
-            done: Deferred[Any] = maybeDeferred(handle, waiting)
-            return done.addCallback(check_made)
+            done: Deferred[Any] = maybeDeferred(handle, authorized)
+            return done.addCallback(check_response)
 
         if guard.is_open:
-            return handle_it(UNRESTRICTED)
-        return check_access(guard, request, endpoint, health).addCallback(handle_it)
+            return handle_as(UNRESTRICTED)
+        return check_access(guard, request, endpoint, health).addCallback(handle_as)
 
     def _call(self, endpoint: Endpoint, request: ApiRequest) -> Handled:
-        """Call the handler of a row, if the request means what it does."""
+        """Refuse headers that `endpoint` does not support, then call its handler."""
         check_modifiers(request, endpoint.heeds)
         if asks_for_stale_data(request):
             self.context.database.begin_stale_read()
         return endpoint.handler(self.context, request)
 
     def _options(self, request: ApiRequest) -> Response:
-        """The methods of an address."""
+        """Respond to `OPTIONS` with the address's methods and any CORS headers."""
         methods = allow(request.path, self.has_probes).encode()
         if not methods:
             raise Problem(404, "address not found")
@@ -206,13 +217,13 @@ def _is_repeatable(request: Request) -> bool:
 
 
 def _refuse(has_probes: bool, request: ApiRequest) -> Handled:
-    """Raise the error for a request that is not in the table."""
+    """Raise 404, 405 or 409 for a request that is not in the table of endpoints."""
     path, method = request.path, request.method.decode("latin-1")
     allowed = allow(path, has_probes)
     is_write = method in ("PUT", "DELETE")
     is_known = bool(allowed) and (method == "DELETE" or path.startswith(b"/_/ui"))
-    is_own = is_reserved(path) or (has_probes and is_etcd_probe(path))
-    if is_own and is_write and not is_known:
+    is_own_address = is_reserved(path) or (has_probes and is_etcd_probe(path))
+    if is_own_address and is_write and not is_known:
         raise Problem(
             409,
             "this address is reserved by kvdb",
@@ -229,15 +240,16 @@ def _refuse(has_probes: bool, request: ApiRequest) -> Handled:
 
 
 _JAVA_ACCEPTS: Final = b"text/html, image/gif, image/jpeg,"
-"""How the default `Accept` of Java's `HttpURLConnection` begins: it is no browser."""
+"""The start of the default `Accept` header of Java's `HttpURLConnection`.  That client
+asks for HTML but is no browser, so it must not be redirected to the dashboard."""
 
 
 def _to_dashboard(
     failure: Failure, request: Request, limit_hits: LimitHits
 ) -> Response | Failure:
     """
-    Redirect a browser if the key `/` is missing, cannot be read for want of a leader,
-    or requires credentials: then whether it exists or not.
+    Redirect a browser to the dashboard if its GET of the key `/` failed because the key
+    is missing, there is no leader, or credentials are required.
     """
     accepted = (request.getHeader(b"accept") or b"").lower()
     if not accepted.startswith(b"text/html") or accepted.startswith(_JAVA_ACCEPTS):
@@ -249,14 +261,14 @@ def _to_dashboard(
     return Response(302, headers={b"location": b"_/ui/"})
 
 
-def _drop(failure: Failure, made: Response | StreamingResponse) -> Failure:
-    """Access was revoked before the response was sent."""
-    if isinstance(made, StreamingResponse):
-        made.drop()
+def _drop(failure: Failure, response: Response | StreamingResponse) -> Failure:
+    """Release a response that is not sent because access was revoked meanwhile."""
+    if isinstance(response, StreamingResponse):
+        response.drop()
     return failure
 
 
-_ONCE: Final = frozenset(
+_SINGLE_HEADERS: Final = frozenset(
     {
         "authorization",
         "host",
@@ -270,11 +282,11 @@ _ONCE: Final = frozenset(
 
 
 def api_request(request: Any) -> ApiRequest:
-    """Convert a request of twisted.web."""
+    """Convert a twisted.web request to an `ApiRequest`; refuse ambiguous ones."""
     headers = {}
     for raw, values in request.requestHeaders.getAllRawHeaders():
         name = raw.decode("latin-1").lower()
-        if name in _ONCE and len(values) > 1:
+        if name in _SINGLE_HEADERS and len(values) > 1:
             raise Problem(400, f"the header {name} is given {len(values)} times")
         # RFC 9110, section 5.3.
         headers[name] = b", ".join(values).decode("latin-1")
@@ -298,25 +310,27 @@ def api_request(request: Any) -> ApiRequest:
 
 
 def _deliver(
-    request: Any, made: Response | StreamingResponse
+    request: Any, response: Response | StreamingResponse
 ) -> bytes | Deferred[bytes]:
-    if isinstance(made, Response):
-        return send(request, uncached(made) if request.method in READS else made)
+    if isinstance(response, Response):
+        return send(
+            request, uncached(response) if request.method in READS else response
+        )
     request.setResponseCode(200)
-    for name, value in made.headers.items():
+    for name, value in response.headers.items():
         request.setHeader(name, value)
     request.setHeader(b"x-content-type-options", b"nosniff")
     # A stream ends with its connection, so that an aborted one is recognized.
     request.setHeader(b"connection", b"close")
     request.channel.persistent = False
     if request.method == b"HEAD":
-        made.drop()
+        response.drop()
         return b""
-    return Sink(request, made.clock).start(made)
+    return Sink(request, response.clock).start(response)
 
 
 def label_of(uri: bytes, has_probes: bool = False) -> str:
-    """The label of an address in metrics: one of a bounded set."""
+    """Return the route label in metrics for a request's target, from a bounded set."""
     try:
         rows = methods_of(target_path(uri), has_probes)
     except Problem:

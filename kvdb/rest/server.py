@@ -1,5 +1,6 @@
 """
-The HTTP server for the clients of one node.
+Assembles the server for one member's clients: the HTTP API, and etcd's API over gRPC
+and JSON.
 """
 
 from __future__ import annotations
@@ -40,13 +41,13 @@ def make_site(
     rates: Rates | None = None,
 ) -> Site:
     """
-    Make the server of one node.
+    Create the server through which clients reach one member, by HTTP/1.1 and HTTP/2.
 
-    @param exposition: returns its metrics; None if it has none.
-    @param guard: checks access, by its rules or those in the database; None for no
+    @param exposition: returns the member's metrics; None if it has none.
+    @param guard: checks access, by its own rules or those in the database; None for no
         access control.
-    @param streams: serves HTTP/2; None for gRPC and the HTTP API.
-    @param rates: returns its rates of the last hour; None if it has none.
+    @param streams: serves HTTP/2 streams; None for the default, gRPC and the HTTP API.
+    @param rates: returns the member's rates of the last hour; None if it has none.
     """
     if guard is not None:
         EnforcedAccounts(database, guard).start()
@@ -86,7 +87,29 @@ def make_site(
             varies=bool(settings.origins.names),
             has_probes=settings.has_probes,
         )
-    site = Site(
+    calls = GrpcService(
+        services,
+        clock,
+        turns,
+        limit_hits,
+        max_message_bytes(settings.max_request_bytes),
+    )
+
+    def make_http2(site: Site) -> HTTP2Server[HTTP2Connection]:
+        http2 = HTTP2Server(
+            HTTP2Connection,
+            streams or BothAPIs(calls.begin, site),
+            clock,
+            turns,
+            site.intake,
+            site.unsent,
+            settings.idle_seconds,
+            limit_hits,
+        )
+        database.add_batch_listener(http2)
+        return http2
+
+    return Site(
         fast_path,
         turns,
         settings.max_connections,
@@ -103,28 +126,10 @@ def make_site(
         parsePOSTFormSubmission=False,
         timeout=settings.idle_seconds,
         reactor=clock,
+        is_urgent=partial(_is_urgent, settings.has_probes),
+        calls=calls,
+        make_http2=make_http2,
     )
-    site.is_urgent = partial(_is_urgent, settings.has_probes)
-    site.calls = calls = GrpcService(
-        services,
-        clock,
-        turns,
-        limit_hits,
-        max_message_bytes(settings.max_request_bytes),
-    )
-    http2 = HTTP2Server(
-        HTTP2Connection,
-        streams or BothAPIs(calls.begin, site),
-        clock,
-        turns,
-        site.intake,
-        site.unsent,
-        settings.idle_seconds,
-        limit_hits,
-    )
-    database.add_batch_listener(http2)
-    site.http2 = http2
-    return site
 
 
 def _is_urgent(has_probes: bool, target: bytes) -> bool:

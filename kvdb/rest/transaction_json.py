@@ -29,7 +29,7 @@ from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
 from kvdb.telemetry.limits import Limit
 
 MAX_OPERATIONS: Final = 128
-"""Compares, and operations in each branch, as in etcd."""
+"""The most compares in a transaction, and operations in each branch, as in etcd."""
 
 _BRANCHES: Final = ("then", "else")
 _RELATIONS: Final = {relation.name.lower(): relation for relation in Relation}
@@ -42,7 +42,7 @@ _NUMBERS: Final = {
 
 @frozen(slots=True)
 class GetKey:
-    """Read a key."""
+    """The operation of a transaction that reads one key."""
 
     key: bytes
 
@@ -53,7 +53,9 @@ Step = PutKey | DeleteKeys | GetKey
 @frozen(slots=True)
 class WantedTransaction:
     """
-    @ivar needs: the rights that it requires, whichever branch is carried out.
+    A transaction as parsed from a client's JSON, before it becomes a command.
+
+    @ivar needs: the permissions that its compares and both of its branches require.
     """
 
     compares: Sequence[Compare]
@@ -63,7 +65,7 @@ class WantedTransaction:
 
     @property
     def is_read(self) -> bool:
-        """Whether it changes nothing, whichever branch is carried out."""
+        """Whether the transaction only reads, in both of its branches."""
         return all(isinstance(step, GetKey) for step in (*self.success, *self.failure))
 
 
@@ -71,6 +73,8 @@ def parse_transaction(
     document: Mapping[str, Any], max_key_bytes: int, max_value_bytes: int
 ) -> WantedTransaction:
     """
+    Parse and validate the JSON body of `POST /_/txn`.
+
     @raise Problem: the transaction is invalid.
     """
     _check_fields(document, ("if", *_BRANCHES))
@@ -114,14 +118,14 @@ def _check_fields(fields: Mapping[str, Any], known: Sequence[str]) -> None:
 
 @frozen(slots=True)
 class _Reader:
-    """Parses items, and collects the rights that they require."""
+    """Parses a transaction's JSON items, and collects the permissions they require."""
 
     max_key_bytes: int
     max_value_bytes: int
     needs: list[Need]
 
     def compare(self, item: Mapping[str, Any]) -> Compare:
-        """An item of `if`."""
+        """Parse one compare, which is an item of the transaction's `if` list."""
         keys = self._keys(item, Right.READ, "key", "prefix")
         about = [name for name in item if name not in _NAMES and name != "relation"]
         if len(about) != 1:
@@ -157,7 +161,7 @@ class _Reader:
         return Compare(keys, _NUMBERS[name], relation, number)
 
     def step(self, item: Mapping[str, Any]) -> Step:
-        """An item of `then` or `else`."""
+        """Parse one operation, which is an item of the `then` or `else` list."""
         kinds = [name for name in _STEPS if name in item]
         if len(kinds) != 1:
             raise Problem(400, "requires one of put, delete, delete_prefix and get")
@@ -182,7 +186,10 @@ class _Reader:
     def _keys(
         self, item: Mapping[str, Any], right: Right, of_key: str, of_prefix: str = ""
     ) -> KeyRange:
-        """The keys that an item is about."""
+        """
+        Return the key or prefix that `item` names in the field `of_key` or `of_prefix`,
+        and record that the transaction needs the permission `right` for it.
+        """
         key = bytes_field(item, of_key)
         prefix = bytes_field(item, of_prefix) if of_prefix else None
         if (key is None) == (prefix is None):
@@ -215,7 +222,7 @@ def _relation_of(item: Mapping[str, Any]) -> Relation:
 
 
 def _lease_of(text: Any) -> int:
-    """A lease id; zeros mean that there is none."""
+    """Parse a lease's id from JSON text.  All zeros mean no lease, and yield 0."""
     if not isinstance(text, str):
         raise Problem(400, "lease must be the id of a lease, as text")
     if text and not text.strip("0"):

@@ -1,14 +1,15 @@
 """
-Transactions: compares, and the operations to carry out if they all hold, or if not.
+The handler for transactions.  A transaction has compares and two branches: `then` is
+applied if all compares hold, and `else` otherwise.
 
 Rules:
 
 * The changes are one command of the log; the gets are not in it
   (`kvdb.queries.transaction_reads`).
 * A transaction that only reads is a linearizable read.
-* Nothing is done if the client lacks the right to one of the keys, in either branch.
+* Nothing is done if the client lacks the permission for a key in either branch.
 * The values in a response are bounded.  A get beyond the bound, or of a state that was
-  compacted since, is marked as omitted: it cannot fail, as the changes are made.
+  compacted since, is marked as omitted: it cannot fail after the changes are applied.
 """
 
 from __future__ import annotations
@@ -42,12 +43,15 @@ from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 ADDRESS: Final = b"/_/txn"
 
 MAX_READ_BYTES: Final = 4 << 20
-"""Bytes of the values in a response, not counting the last one."""
+"""Bytes of values in a transaction's response, after which further gets are marked as
+omitted."""
 
 
 @inlineCallbacks
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
-    """`POST /_/txn`."""
+    """
+    Serve `POST /_/txn`: check permissions, run the transaction, return its results.
+    """
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
     document = json_object((yield request.read()))
@@ -84,7 +88,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
 def _results(
     context: Context, steps: Sequence[Step], reads: TransactionReads
 ) -> Steps[list[Any]]:
-    """The result of each operation that was carried out."""
+    """Fire with the JSON result of each operation in the branch that was applied."""
     results: list[Any] = []
     size, store = 0, context.database.store
     for step in steps:

@@ -46,7 +46,9 @@ _HEADERS: Final = {
 
 
 def encode_event(name: str, revision: int | None, data: dict[str, Any]) -> bytes:
-    """Encode an event; the JSON has no line breaks."""
+    """
+    Encode one Server-Sent Event with JSON data, and `revision` (if any) as its id.
+    """
     place = "" if revision is None else f"id: {revision}\n"
     text = json.dumps(data, ensure_ascii=False)
     return f"event: {name}\n{place}data: {text}\n\n".encode()
@@ -58,7 +60,7 @@ class Values(enum.Enum):
     NONE = enum.auto()
     NEW = enum.auto()
     BOTH = enum.auto()
-    """Also those before the change."""
+    """Events include the key's value both before and after the change."""
 
 
 def encode_changes(changes: Sequence[Change], values: Values = Values.NEW) -> bytes:
@@ -94,7 +96,7 @@ def _encode_change(change: Change, values: Values, is_last: bool) -> bytes:
 
 @inlineCallbacks
 def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
-    """Start a watch."""
+    """Serve `GET /_/watch`: stream the changes of a key or prefix as events."""
     check_query(request.args, ("key", "prefix", "since", "previous", "keys_only"))
     key = parameter_of(request.args, "key", context.settings.max_key_bytes)
     prefix = parameter_of(request.args, "prefix", context.settings.max_key_bytes)
@@ -116,8 +118,10 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
 
 
 def encoded(context: Context, changes: Sequence[Change], values: Values) -> bytes:
-    """`changes` as events; the last result is cached, for other watches of the same
-    changes."""
+    """
+    Encode `changes` as Server-Sent Events.  The last result is cached, so that changes
+    which many watches receive are encoded only once.
+    """
     last = context.last_events.get(values)
     if last is None or last[0] is not changes:
         last = context.last_events[values] = changes, encode_changes(changes, values)
@@ -134,8 +138,11 @@ def _values_of(request: ApiRequest) -> Values:
 
 
 def _since_of(request: ApiRequest) -> int | None:
-    """The revision after which to begin.  A client that reconnects repeats its first
-    query, so the `Last-Event-ID` header takes precedence."""
+    """
+    Return the revision after which a watch begins, or None if the request names none.
+    A client that reconnects repeats its first query, so the `Last-Event-ID` header
+    takes precedence over `since`.
+    """
     last = request.header("last-event-id")
     if last is None or not last.strip():
         return number_of(request.args, "since", 0, MAX_REVISION)
@@ -147,9 +154,7 @@ def _since_of(request: ApiRequest) -> int | None:
 
 @define(slots=True, eq=False)
 class Reader:
-    """
-    The client of a watch: a `WatchListener`, and the `Source` of its stream.
-    """
+    """Writes the changes of one watch to its client as Server-Sent Events."""
 
     _context: Context
     _values: Values
@@ -157,7 +162,9 @@ class Reader:
     _sink: Sink | None = None
 
     def begin(self, sink: Sink) -> Source:
-        """Begin the stream with the revision after which changes follow."""
+        """
+        Start the stream with a `ready` event, which has the watch's start revision.
+        """
         self._sink = sink
         revision = self.watch.position
         sink.write(encode_event("ready", revision, {"revision": revision}))

@@ -1,6 +1,4 @@
-"""
-The user of a request, and its rights.
-"""
+"""The handler that reports a request's user and that user's permissions."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from kvdb.rest.context import Context
 
 
 def get(context: Context, request: ApiRequest) -> Response:
-    """`GET /_/whoami`."""
+    """Serve `GET /_/whoami`: return the client's user name and permissions."""
     check_query(request.args, ())
     user = request.principal
     read = [*map(with_prefix, user.read), *user.read_ranges]
@@ -36,7 +34,9 @@ def _fields(ranges: Iterable[KeyRange]) -> list[dict[str, Any]]:
 
 
 def _range_fields(keys: KeyRange) -> dict[str, Any]:
-    """A key, a prefix, or the first key of a range and the one after it."""
+    """
+    Describe a range of keys in JSON, as a `key`, a `prefix`, or `start` and `end`.
+    """
     if keys.is_one_key:
         return text_field("key", keys.low)
     if keys == with_prefix(keys.low):
