@@ -239,7 +239,7 @@ class HTTPConnection(http.HTTPChannel):
     _spent = 0.0  # how much of this turn's `TURN_BYTES` is used
     _header_count = 0  # of the request that twisted.web is reading
     _last_write_bytes = 0
-    _plain_count = 0  # plain requests that got their response
+    _responded = 0  # plain requests that got their response
     _plain_count_at_timeout = 0
     _delegated_count = 0  # complete requests that twisted.web got
     _activity: tuple[bool, bool, bool, int] = (False, False, False, 0)
@@ -285,7 +285,7 @@ class HTTPConnection(http.HTTPChannel):
         The time counts from the first periodic call that saw the activity, so that
         requests need not read the clock.
         """
-        done = self._plain_count + self._delegated_count
+        done = self._responded + self._delegated_count
         doing = (self.arriving, self.waiting, self.state is CLOSING, done)
         if doing != self._activity:
             self._activity, self._activity_since = doing, now
@@ -480,7 +480,7 @@ class HTTPConnection(http.HTTPChannel):
 
     def _respond(self, response: bytes) -> None:
         self.state = READING
-        self._plain_count += 1
+        self._responded += 1
         if self._counted:
             self._release()
         fast_path = self.fast_path
@@ -519,7 +519,7 @@ class HTTPConnection(http.HTTPChannel):
             self.reject(_NO_TLS)
             return
         if self.site.http2 is not None and not (
-            self._plain_count or self._delegated_count
+            self._responded or self._delegated_count
         ):
             if data.startswith(PREFACE):
                 # The HTTP/2 connection has its own timeouts and flow control.
@@ -707,8 +707,8 @@ class HTTPConnection(http.HTTPChannel):
         timeout.
         """
         busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
-        if busy or self._plain_count != self._plain_count_at_timeout:
-            self._plain_count_at_timeout = self._plain_count
+        if busy or self._responded != self._plain_count_at_timeout:
+            self._plain_count_at_timeout = self._responded
             self.setTimeout(self.timeOut)
         else:
             super().timeoutConnection()
