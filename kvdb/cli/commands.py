@@ -66,7 +66,7 @@ COMMANDS: Final = {
     ),
     "txn": (
         "transactions:txn",
-        "Carry out the transaction in FILE, by default from standard input.",
+        "Execute the transaction in FILE, by default from standard input.",
     ),
     "user": ("user:user", "Create users for the access file."),
     "watch": (

@@ -24,10 +24,10 @@ from kvdb.saved_text import syntax_hint
 @short_job
 async def txn(session: Session, file: str, idempotency_key: str | None) -> int:
     """
-    Carry out the transaction in FILE, by default from standard input.
+    Execute the transaction in FILE, by default from standard input.
 
     It is in JSON, as in the HTTP API: {"if": [...], "then": [...], "else": [...]}.  The
-    exit status is 3 if the compares do not hold; then "else" was carried out.
+    exit status is 3 if the compares do not hold; then "else" was executed.
     """
     try:
         document = parse_json(read_input(session, file))

@@ -384,6 +384,6 @@ def _log_suffix(applied: AppliedChange) -> str:
     if applied.changed:
         return ""
     if applied.outcome.status is not OutcomeStatus.REFUSED:
-        return " (already carried out)"
+        return " (already applied)"
     record = applied.record
     return f" (refused: {explain(applied.outcome, record.member_id, record.url)})"

@@ -86,7 +86,7 @@ This is enough to make the overhead of an entry small, and little enough to appl
 entry in a short turn."""
 
 HINT: Final = (
-    "It may yet be carried out.  Retry with the same Idempotency-Key, or read back."
+    "It may still be applied.  Retry with the same Idempotency-Key, or read back."
 )
 """The advice to a client whose write has an unknown outcome."""
 

@@ -158,7 +158,7 @@ def many(options: argparse.Namespace) -> int:
     console.print(
         f"{runs} runs, {sum(virtual.values()) / 3600:.2f} virtual hours in"
         f" {time.monotonic() - started:.0f} s.  Speed relative to real time, on one"
-        " processor, by initial size: "
+        " CPU, by initial size: "
         + ", ".join(f"{n}: {virtual[n] / real[n]:.0f}" for n in sorted(real))
     )
     missed = not_reached(counts) if runs >= REACH_SEEDS else []

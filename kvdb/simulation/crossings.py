@@ -281,7 +281,7 @@ def _fill_and_empty(cluster: Cluster) -> None:
     # The values that the last revision has deleted stay in the history.
     until(200, lambda _: status_of("DELETE", "/_/kv?prefix=/last"), "none is deleted")
     until(200, compact, "history is not compacted")
-    until(204, put, "deletions have made no room")
+    until(204, put, "deletions have freed no space")
     for machine in machines:
         machine.filesystem.space = None
     cluster.counts["full disks emptied"] += 1

@@ -177,7 +177,7 @@ def _unrest(cluster: Cluster) -> str | None:
     Describe why the cluster has not yet settled after the faults, or None if it has.
     """
     if cluster.operator.tasks:
-        return "a membership change is under way"
+        return "a membership change is in flight"
     if any(m.is_up and CORRUPT_STORE in m.excuses for m in cluster.machines.values()):
         return "a member with a corrupt store is not replaced yet"
     if any(not one.is_idle for one in (*cluster.all_clients, *cluster.visitors)):
