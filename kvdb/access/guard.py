@@ -195,7 +195,7 @@ class Guard:
         request, see `kvdb.etcd.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
     @ivar revocations: how often the accounts in the store have lost permissions.
-    @ivar changed: called when the rules, `confirm`, `token_key` or `revocations` have
+    @ivar _changed: called when the rules, `confirm`, `token_key` or `revocations` have
         changed; see `on_change`.
     @ivar revoked: called with the reason when clients may have lost permissions.
     """
@@ -208,8 +208,8 @@ class Guard:
     confirm: Callable[[], Deferred[None]] | None = None
     token_key: bytes = field(default=b"", repr=False)
     revocations: int = 0
-    changed: Callable[[], None] = lambda: None
-    revoked: Callable[[str], None] = lambda why: None
+    _changed: Callable[[], None] = lambda: None
+    revoked: Callable[[str], None] = field(kw_only=True)
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
     _key: bytes = field(init=False, repr=False)
@@ -252,7 +252,7 @@ class Guard:
         Call `listener` after each change of the rules, in place of an earlier listener.
         The listener is not a constructor argument, because it needs the guard itself.
         """
-        self.changed = listener
+        self._changed = listener
 
     def replace(self, access: Access | None) -> None:
         """
@@ -262,7 +262,7 @@ class Guard:
         self.access = access
         self._generation += 1
         self._wrong.clear()
-        self.changed()
+        self._changed()
 
     @property
     def generation(self) -> int:

@@ -200,7 +200,7 @@ class KeyFastPath:
     def __attrs_post_init__(self) -> None:
         self.database.add_batch_listener(self)
         if self._guard is not None:
-            self._guard.changed = self._follow_rules
+            self._guard.on_change(self._follow_rules)
             self._follow_rules()
 
     def begin_batch(self) -> None:

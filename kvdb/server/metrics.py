@@ -40,15 +40,14 @@ class Metrics(Collector):
 
     @ivar expiries: returns when certificates expire, by port.
     @ivar log_queue: None if the log is not written through a queue.
-    @ivar site: the HTTP server for clients; None until `add_site` is called.
     """
 
     node: Node
     peers: Peers
-    expiries: Callable[[], Iterable[tuple[str, float]]] = tuple
-    has_etcd_names: bool = False
-    log_queue: LogQueue | None = None
-    site: Site | None = field(init=False, default=None)
+    expiries: Callable[[], Iterable[tuple[str, float]]]
+    has_etcd_names: bool
+    log_queue: LogQueue | None
+    _site: Site | None = field(init=False, default=None)
     _registry: CollectorRegistry = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -64,7 +63,7 @@ class Metrics(Collector):
         a constructor argument, because it is created with `exposition`.  A scrape
         before this call fails.
         """
-        self.site = site
+        self._site = site
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """
@@ -77,7 +76,7 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current value of each of the member's metrics."""
-        assert self.site and self.site.calls, "add_site was not called"
+        assert self._site and self._site.calls, "add_site was not called"
         pump = self.node.pump
         fullest = pump.disk.fullest()
         scrape = Scrape(
@@ -86,8 +85,8 @@ class Metrics(Collector):
             raft=pump.status(),
             peers=self.peers,
             links={n: one for n, one in self.peers.status().items() if one.is_member},
-            site=self.site,
-            calls=self.site.calls,
+            site=self._site,
+            calls=self._site.calls,
             space=fullest[1] if fullest else None,
             expiries=self.expiries(),
             dropped_log_lines=self.log_queue.dropped if self.log_queue else 0,

@@ -112,12 +112,12 @@ class Journal:
     repaired: TornEnd | None = None
     when_sync_fails: Callable[[SyncFailed], SyncFailed] = start_again
     _head: Head = lambda _: []
-    _named: int = 0
+    _last_durably_named: int = 0
     _spare: File | None = None
     _spare_tried_after: int = 0
     _preparing: bool = False
     _first_needed_segment: int = 0
-    _needless_once: int = 0
+    _removal_waits_for: int = 0
     _waiting: list[Deferred[None]] = field(factory=list)
     _syncing: list[Deferred[None]] = field(factory=list)
     _sync_started: float = 0.0
@@ -216,13 +216,13 @@ class Journal:
                 )
         # The first segment was already needed when the one before it was removed.
         lost = position == 0 and not segment.length and segment.number > 1
-        if lost or self._claimed(place, position):
+        if lost or self._is_recorded_durable(place, position):
             raise CorruptLog(path, offset, why)
         self.repaired = TornEnd(path, offset, why)
         self._end_at(position)
         return True
 
-    def _claimed(self, place: int, position: int) -> bool:
+    def _is_recorded_durable(self, place: int, position: int) -> bool:
         """
         Whether any batch after the break in the segment at `position` records that
         `place` was durable.  If one does, the break is corruption, not the trace of a
@@ -474,7 +474,7 @@ class Journal:
         is_small = end - self.durable <= SMALL_BYTES
         unsynced = self._unsynced()
         parts = [segment.file.sync_later(may_wait=is_small) for segment in unsynced]
-        if self._named < last.number:
+        if self._last_durably_named < last.number:
             parts.append(self.filesystem.sync_directory_later(self.directory))
         done: Deferred[Any]
         # There are no parts if another sync has covered everything.
@@ -499,7 +499,7 @@ class Journal:
 
     def _note_durable(self, end: int, number: int) -> None:
         self.durable = max(self.durable, end)
-        self._named = max(self._named, number)
+        self._last_durably_named = max(self._last_durably_named, number)
         self._remove_unneeded_segments()
 
     def _fail(self, failure: Failure) -> None:
@@ -523,7 +523,7 @@ class Journal:
         try:
             for segment in self._unsynced():
                 segment.file.sync()
-            if self._named < number:
+            if self._last_durably_named < number:
                 self.filesystem.sync_directory(self.directory)
         except SyncFailed as error:
             raise self._broken_by(error) from error
@@ -570,14 +570,14 @@ class Journal:
         durable.
         """
         self._first_needed_segment = max(self._first_needed_segment, number)
-        self._needless_once = self._end_without_hints
+        self._removal_waits_for = self._end_without_hints
         self._remove_unneeded_segments()
 
     def _remove_unneeded_segments(self) -> None:
         # The oldest segment goes first, so that a crash in between leaves a log without
         # gaps. The directory is not synced, because segments that reappear are removed
         # again.
-        if self.durable < self._needless_once:
+        if self.durable < self._removal_waits_for:
             return
         while self.segments[0].number < self._first_needed_segment:
             segment = self.segments.pop(0)

@@ -170,7 +170,7 @@ class AuthenticationTests(SynchronousTestCase):
 
     def test_a_new_file_clears_the_cache(self) -> None:
         told: list[int] = []
-        self.guard.changed = lambda: told.append(1)
+        self.guard.on_change(lambda: told.append(1))
         self.identify(READER)
         self.identify(WRONG)
         fewer = access()

@@ -161,7 +161,9 @@ class Member:
         guard = None
         if access != "open":
             rules = parse_access(_access_file(rights)) if access == "file" else None
-            guard = Guard(rules, self.clock, Beside().run, bytes)
+            guard = Guard(
+                rules, self.clock, Beside().run, bytes, revoked=lambda why: None
+            )
         if access == "accounts":
             self.database.apply(*account_changes({"user": _grants(rights)}))
         if path.store_format is not None:

@@ -63,7 +63,9 @@ class Member:
         self.beside = Beside()
         self.server = Server()
         clock = self.server.clock
-        self.guard = Guard(rules, clock, self.beside.run, os.urandom)
+        self.guard = Guard(
+            rules, clock, self.beside.run, os.urandom, revoked=lambda why: None
+        )
         self.server.guard = self.guard
         self.server.site()  # enforces the accounts
         self.database = self.server.database
@@ -345,7 +347,7 @@ def test_without_accounts_nothing_waits() -> None:
     assert member.guard.is_open
     talk = member.server.connect()
     member.guard.confirm = None
-    member.guard.changed()
+    member.guard._changed()
     talk.say(b"PUT /a HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\nx")
     assert [reply.status for reply in talk.replies()] == [204]
     assert member.database.barriers == barriers

@@ -510,8 +510,8 @@ MUTANTS: Final = (
     Mutant(
         "the directory is never synced",
         "wal/journal.py",
-        "        if self._named < last.number:\n",
-        "        if self._named > last.number:\n",
+        "        if self._last_durably_named < last.number:\n",
+        "        if self._last_durably_named > last.number:\n",
         seed=2,
     ),
     Mutant(
@@ -551,21 +551,21 @@ MUTANTS: Final = (
     Mutant(
         "segments are removed before their successors are durable",
         "wal/journal.py",
-        "        if self.durable < self._needless_once:\n",
+        "        if self.durable < self._removal_waits_for:\n",
         "        if self.durable < 0:\n",
         tests="tests/wal",
     ),
     Mutant(
         "a torn end is reported as corruption",
         "wal/journal.py",
-        "        if lost or self._claimed(place, position):\n",
+        "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost or bad:\n",
         seed=22,
     ),
     Mutant(
         "corruption is treated as a torn end",
         "wal/journal.py",
-        "        if lost or self._claimed(place, position):\n",
+        "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost:\n",
         seed=10,
     ),
@@ -1050,7 +1050,7 @@ MUTANTS: Final = (
     Mutant(
         "access: the fast path keeps its cache after a reload",
         "rest/fast_path.py",
-        "            self._guard.changed = self._follow_rules\n",
+        "            self._guard.on_change(self._follow_rules)\n",
         "            pass\n",
         tests="tests/rest/test_access.py",
     ),

@@ -40,14 +40,15 @@ class Served:
 
     def __init__(self, cluster, node, guard=None):
         self.cluster, self.node = cluster, node
-        metrics = Metrics(node, NO_PEERS)
-        self.site = metrics.site = make_site(
+        metrics = Metrics(node, NO_PEERS, tuple, False, None)
+        self.site = make_site(
             node,
             cluster.clock,
             RestSettings(has_probes=True),
             metrics.exposition,
             guard,
         )
+        metrics.add_site(self.site)
 
     def begin(self, method, target, body=b"", headers=""):
         """Send a request; return its connection once the response has begun."""

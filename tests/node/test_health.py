@@ -404,7 +404,9 @@ def test_no_permission_is_checked_during_a_replay():
     cluster.run(0.3)
     node = hold_the_replay(cluster, node)
     assert node.store.accounts.state.is_enabled, "enabling accounts was not flushed"
-    served = Served(cluster, node, Guard(None, cluster.clock, None, bytes))
+    served = Served(
+        cluster, node, Guard(None, cluster.clock, None, bytes, revoked=lambda why: None)
+    )
     statuses = {path: served.status("GET", path) for path in ("/_/status", "/_/whoami")}
     statuses["Status"] = served.call("maintenance/status")
     assert served_or_refused(statuses) == "no"

@@ -174,7 +174,11 @@ class RowsWithAccounts(Rows):
     def setUp(self) -> None:
         super().setUp()
         self.server.guard = Guard(
-            None, self.guarded.clock, self.guarded.beside.run, bytes
+            None,
+            self.guarded.clock,
+            self.guarded.beside.run,
+            bytes,
+            revoked=lambda why: None,
         )
         app = with_prefix(b"/app/")
         grants = {

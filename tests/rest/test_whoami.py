@@ -47,7 +47,11 @@ class WhoamiTests(SynchronousTestCase):
 
     def test_ranges_of_accounts(self) -> None:
         guarded = Guarded()
-        server = Server(guard=Guard(None, guarded.clock, guarded.beside.run, bytes))
+        server = Server(
+            guard=Guard(
+                None, guarded.clock, guarded.beside.run, bytes, revoked=lambda why: None
+            )
+        )
         ranges = [with_prefix(b"/\xff/"), one_key(b"k"), KeyRange(b"a", b"c")]
         grants = {"reader": [(KeyRight.READ, one) for one in ranges]}
         enable_accounts(server.database, grants)

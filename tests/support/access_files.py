@@ -94,4 +94,6 @@ class Guarded:
     guard: Guard = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.guard = Guard(self.access, self.clock, self.beside.run, bytes)
+        self.guard = Guard(
+            self.access, self.clock, self.beside.run, bytes, revoked=lambda why: None
+        )

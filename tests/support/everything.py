@@ -222,7 +222,9 @@ class Client:
     def __init__(self, store: Store) -> None:
         self.server = Server(store=store)
         clock = self.server.clock
-        self.server.guard = Guard(None, clock, Beside().run, os.urandom)
+        self.server.guard = Guard(
+            None, clock, Beside().run, os.urandom, revoked=lambda why: None
+        )
         self.server.site()  # enforces the accounts
         self.token = ""
 

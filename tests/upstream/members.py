@@ -32,7 +32,9 @@ class Client:
 
     def __init__(self, cluster, node):
         self.cluster, self.node, self.caller = cluster, node, Caller({})
-        guard = Guard(None, cluster.clock, maybeDeferred, os.urandom)
+        guard = Guard(
+            None, cluster.clock, maybeDeferred, os.urandom, revoked=lambda why: None
+        )
         EnforcedAccounts(node, guard).start()
         self.services = make_services(node, cluster.clock, Turns(cluster.clock), guard)
 
