@@ -6,8 +6,8 @@ Rules:
 * Only complete bodies of at least `MIN_BYTES` are compressed.  Streams are not, since
   their events would wait for more, and the values of keys are sent as stored.
 * One turn of the reactor compresses `SLICE_BYTES` at a time, while it has time left.
-* At most `MAX_TOGETHER` responses are being compressed; further ones are sent as they
-  are.
+* At most `MAX_CONCURRENT_COMPRESSIONS` responses are being compressed; further ones are
+  sent uncompressed.
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ MIN_BYTES: Final = 2048
 SLICE_BYTES: Final = 64 << 10
 """Bytes compressed between two checks of the turn's time: about half a millisecond."""
 
-MAX_TOGETHER: Final = 16
+MAX_CONCURRENT_COMPRESSIONS: Final = 16
 """How many responses are compressed at the same time; each takes 256 KiB for zlib."""
+
+MAX_TOGETHER: Final = MAX_CONCURRENT_COMPRESSIONS
+"""The former name of `MAX_CONCURRENT_COMPRESSIONS`, kept for existing imports."""
 
 LEVEL: Final = 1
 """The zlib compression level, which is the fastest.  On lists of keys, the highest
@@ -63,7 +66,7 @@ class Compression:
         return (
             isinstance(response, Response)
             and len(response.body) >= MIN_BYTES
-            and self.running < MAX_TOGETHER
+            and self.running < MAX_CONCURRENT_COMPRESSIONS
             and accepts_gzip(accept_encoding)
         )
 

@@ -16,8 +16,8 @@ by twisted.web.
     loseConnection() changes any state to CLOSING, in which received data is discarded.
 
 In every state, no request is taken while the transport holds more unsent data than its
-bound (`_full`), the connection waits for its turn (`_queued`), or a body waits to be
-admitted (`waiting`).
+bound (`_is_transport_full`), the connection waits for its turn (`_waits_for_turn`), or
+a body waits to be admitted (`waiting`).
 
 Rules:
 
@@ -230,16 +230,16 @@ class HTTPConnection(http.HTTPChannel):
     _held: list[bytes]
     _needed_bytes = 0  # the length of the plain request that is arriving
     _plain: PlainRequest = (False, b"", False, 0, 0, 0)  # the latest plain request
-    _full = False  # the transport holds more than its bound
-    _queued = False  # the next request waits for a later turn
-    _taking = False  # `_take_held` is running
-    _counted = False  # a body is admitted to the quota, or waits for admission
+    _is_transport_full = False  # the transport holds more than its bound
+    _waits_for_turn = False  # the next request waits for a later turn
+    _is_taking_held = False  # keeps `_take_held` from recursing
+    _uses_body_quota = False  # a body is admitted to the quota, or waits for admission
     _discards_next_body = False  # the body of the next request is to be discarded
     _has_unread_input = False  # the last response preceded the end of its request
-    _spent = 0.0  # how much of this turn's `TURN_BYTES` is used
+    _turn_bytes_used = 0.0  # how much of this turn's `TURN_BYTES` is used
     _header_count = 0  # of the request that twisted.web is reading
     _last_write_bytes = 0
-    _responded = 0  # plain requests that got their response
+    _plain_count = 0  # plain requests that got their response
     _plain_count_at_timeout = 0
     _delegated_count = 0  # complete requests that twisted.web got
     _activity: tuple[bool, bool, bool, int] = (False, False, False, 0)
@@ -263,13 +263,15 @@ class HTTPConnection(http.HTTPChannel):
     def arriving(self) -> bool:
         """Whether a part of a request has arrived, and the rest is awaited."""
         if self.state is READING:
-            return bool(self._held) and not (self._full or self._queued)
+            return bool(self._held) and not (
+                self._is_transport_full or self._waits_for_turn
+            )
         return self.state is DELEGATED and not self._ignores_body
 
     @property
     def unread(self) -> bool:
         """Whether the next request must wait until the client reads its responses."""
-        return self._full and self.state is READING
+        return self._is_transport_full and self.state is READING
 
     @property
     def _ignores_body(self) -> bool:
@@ -285,10 +287,10 @@ class HTTPConnection(http.HTTPChannel):
         The time counts from the first periodic call that saw the activity, so that
         requests need not read the clock.
         """
-        done = self._responded + self._delegated_count
-        doing = (self.arriving, self.waiting, self.state is CLOSING, done)
-        if doing != self._activity:
-            self._activity, self._activity_since = doing, now
+        finished = self._plain_count + self._delegated_count
+        activity = (self.arriving, self.waiting, self.state is CLOSING, finished)
+        if activity != self._activity:
+            self._activity, self._activity_since = activity, now
         return now - self._activity_since
 
     @property
@@ -309,7 +311,7 @@ class HTTPConnection(http.HTTPChannel):
     def dataReceived(self, data: bytes) -> None:
         state = self.state
         if state is READING:
-            if self._full or self._queued:
+            if self._is_transport_full or self._waits_for_turn:
                 self._hold_pipelined(data)
             elif self._held:
                 self._hold(data)
@@ -340,17 +342,17 @@ class HTTPConnection(http.HTTPChannel):
         ahead = self.held_bytes - self._needed_bytes
         if ahead > MAX_PIPELINED_BYTES or self.waiting:
             self.transport.pauseProducing()
-        elif not self._full:
+        elif not self._is_transport_full:
             self.transport.resumeProducing()
 
     def _take_held(self) -> None:
         """Process buffered requests until one is incomplete or has to wait."""
-        self._taking = True
+        self._is_taking_held = True
         while (
             self._held
             and self.state is READING
-            and not self._full
-            and not self._queued
+            and not self._is_transport_full
+            and not self._waits_for_turn
             and self.held_bytes >= self._needed_bytes
         ):
             data = b"".join(self._held)
@@ -359,7 +361,7 @@ class HTTPConnection(http.HTTPChannel):
             self._process(data)
             if self._held and self.state in _TAKES_MORE and self.site.turns.is_over():
                 self._wait_for_turn()
-        self._taking = False
+        self._is_taking_held = False
 
     def _process(self, data: bytes) -> None:
         """Pass the request at the start of `data` to the fast path or twisted.web."""
@@ -369,19 +371,20 @@ class HTTPConnection(http.HTTPChannel):
             self._delegate(data)
             return
         assert fast_path is not None, "a plain request without a fast path"
-        end = plain[4]
-        if len(data) < end:
+        _is_write, _path, allows_stale, body_start, body_end, _rules_id = plain
+        if len(data) < body_end:
             # The body is incomplete.  Remember the request's length, so that the buffer
             # is not joined and parsed again for every piece that arrives.
             self._hold(data)
-            self._needed_bytes = end
-            self._admit(end - plain[3])
+            self._needed_bytes = body_end
+            self._admit(body_end - body_start)
             return
-        if len(data) > end:
-            self._hold(data[end:])
+        if len(data) > body_end:
+            self._hold(data[body_end:])
         self.state = ASKED
         self._plain = plain
-        if plain[2]:
+        if allows_stale:
+            # A stale read needs no read barrier, so it is served at once.
             self._read()
         else:
             fast_path.start(plain, data, self)
@@ -390,13 +393,13 @@ class HTTPConnection(http.HTTPChannel):
 
     def _wait_for_turn(self) -> None:
         """Postpone this connection's next request to a later turn of the reactor."""
-        if not self._queued and self.state is not CLOSING:
-            self._queued = True
+        if not self._waits_for_turn and self.state is not CLOSING:
+            self._waits_for_turn = True
             self.site.turns.wait(self)
 
     def next_turn(self) -> None:
-        self._queued = False
-        self._spent = 0.0
+        self._waits_for_turn = False
+        self._turn_bytes_used = 0.0
         if self.state is DUE:
             self.state = ASKED
             self._read()
@@ -413,7 +416,7 @@ class HTTPConnection(http.HTTPChannel):
         if length > SHORT_BODY_BYTES:
             # Short bodies skip the quota: they are no longer than one read of the
             # socket, so pausing would save no memory.
-            self._counted = True
+            self._uses_body_quota = True
             self.waiting = not self.site.intake.admit(self, length)
             self._pause_if_body_waits()
 
@@ -423,7 +426,7 @@ class HTTPConnection(http.HTTPChannel):
 
     def admitted(self) -> None:
         self.waiting = False
-        if not self._full:
+        if not self._is_transport_full:
             self.transport.resumeProducing()
 
     def not_admitted(self) -> None:
@@ -442,12 +445,12 @@ class HTTPConnection(http.HTTPChannel):
         elif self.state is DELEGATED:
             self.requests[-1].drop_body()
         # Else the body has arrived nevertheless, and its request is being handled.
-        if not self._full:
+        if not self._is_transport_full:
             self.transport.resumeProducing()
 
     def _release(self) -> None:
         """Return the memory of the current request's body to the body quota."""
-        self._counted = self.waiting = False
+        self._uses_body_quota = self.waiting = False
         self.site.intake.release(self)
 
     # Responses of the fast path: the connection is the `Completion` of its request.
@@ -464,7 +467,8 @@ class HTTPConnection(http.HTTPChannel):
     def errback(self, error: BaseException) -> None:
         if self.state is ASKED:
             assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.failed(error, self._plain[0]))
+            is_write, *_ = self._plain
+            self._respond(self.fast_path.failed(error, is_write))
 
     def _read(self) -> None:
         """Respond to the current plain read, in a later turn if this turn is over."""
@@ -480,8 +484,8 @@ class HTTPConnection(http.HTTPChannel):
 
     def _respond(self, response: bytes) -> None:
         self.state = READING
-        self._responded += 1
-        if self._counted:
+        self._plain_count += 1
+        if self._uses_body_quota:
             self._release()
         fast_path = self.fast_path
         assert fast_path is not None, "a response without a fast path"
@@ -489,7 +493,7 @@ class HTTPConnection(http.HTTPChannel):
             fast_path.observe(self.begun)
             self.begun = 0.0
         size = self._last_write_bytes = len(response)
-        self._spent += size
+        self._turn_bytes_used += size
         try:
             if self._held:
                 # Bypass the batch: the response to the next pipelined request may be
@@ -499,9 +503,9 @@ class HTTPConnection(http.HTTPChannel):
                 fast_path.send(self.transport, response)
             if size > SHORT_BODY_BYTES:
                 self.site.turns.is_over()  # starts measuring this turn
-            if self._spent > TURN_BYTES:
+            if self._turn_bytes_used > TURN_BYTES:
                 self._wait_for_turn()
-            if self._held and not self._taking:
+            if self._held and not self._is_taking_held:
                 self._take_held()
                 self._regulate_reading()
         except Exception:
@@ -519,7 +523,7 @@ class HTTPConnection(http.HTTPChannel):
             self.reject(_NO_TLS)
             return
         if self.site.http2 is not None and not (
-            self._responded or self._delegated_count
+            self._plain_count or self._delegated_count
         ):
             if data.startswith(PREFACE):
                 # The HTTP/2 connection has its own timeouts and flow control.
@@ -620,14 +624,14 @@ class HTTPConnection(http.HTTPChannel):
         clock = self.site.turns.clock
         begun = clock.seconds()
         super().allContentReceived()
-        self._spent += TURN_BYTES * (clock.seconds() - begun) / TURN_SECONDS
-        if self._spent > TURN_BYTES:
+        self._turn_bytes_used += TURN_BYTES * (clock.seconds() - begun) / TURN_SECONDS
+        if self._turn_bytes_used > TURN_BYTES:
             self._wait_for_turn()
 
     def requestDone(self, request: Any) -> None:
         """Take the connection back from twisted.web, which has finished a response."""
         self._has_unread_input = request.is_early
-        if self._counted:
+        if self._uses_body_quota:
             self._release()
         # Data that follows the request.
         rest = b"".join(self._dataBuffer) + self.clearLineBuffer()
@@ -639,33 +643,35 @@ class HTTPConnection(http.HTTPChannel):
         if rest:
             self._held.insert(0, rest)
             self.held_bytes += len(rest)
-        if self._spent > TURN_BYTES or (self._held and self.site.turns.is_over()):
+        if self._turn_bytes_used > TURN_BYTES or (
+            self._held and self.site.turns.is_over()
+        ):
             self._wait_for_turn()
         if self._held:
-            if not self._taking:
+            if not self._is_taking_held:
                 self._take_held()
             self._regulate_reading()
 
     def write(self, data: bytes) -> None:
         self._last_write_bytes = len(data)
-        self._spent += self._last_write_bytes
+        self._turn_bytes_used += self._last_write_bytes
         super().write(data)
 
     def writeSequence(self, iovec: Any) -> None:
         self._last_write_bytes = sum(map(len, iovec))
-        self._spent += self._last_write_bytes
+        self._turn_bytes_used += self._last_write_bytes
         super().writeSequence(iovec)
 
     # The transport: flow control and closing.
 
     def pauseProducing(self) -> None:
-        self._full = True
+        self._is_transport_full = True
         self.site.unsent.hold(self, self._last_write_bytes)
         self._last_write_bytes = 0
         super().pauseProducing()
 
     def resumeProducing(self) -> None:
-        was_full, self._full = self._full, False
+        was_full, self._is_transport_full = self._is_transport_full, False
         self.site.unsent.release(self)
         super().resumeProducing()
         self._regulate_reading()
@@ -690,7 +696,7 @@ class HTTPConnection(http.HTTPChannel):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.state = CLOSING
-        if self._counted:
+        if self._uses_body_quota:
             self._release()
         self._held.clear()
         self.held_bytes = 0
@@ -707,8 +713,8 @@ class HTTPConnection(http.HTTPChannel):
         timeout.
         """
         busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
-        if busy or self._responded != self._plain_count_at_timeout:
-            self._plain_count_at_timeout = self._responded
+        if busy or self._plain_count != self._plain_count_at_timeout:
+            self._plain_count_at_timeout = self._plain_count
             self.setTimeout(self.timeOut)
         else:
             super().timeoutConnection()

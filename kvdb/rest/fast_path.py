@@ -333,18 +333,18 @@ class KeyFastPath:
         self._started += 1
         if not self._started % SAMPLE_EVERY:
             client.begun = self.clock.seconds()
-        writes, key, _, begin, end, revocations = request
-        if not writes:
+        is_write, key, _allows_stale, body_start, body_end, rules_id = request
+        if not is_write:
             self.database.read_for(client)
             return
-        put = Put(key, data[begin:end])
+        put = Put(key, data[body_start:body_end])
         if self._confirm is None:
             self.database.write_for(put, client)
             return
         # The access rules are replicated, and this member's copy may be stale.  Wait
         # for a read barrier, so that a client cannot write with a revoked permission.
         confirmed = self._confirm()
-        confirmed.addCallback(self._write, put, revocations, client)
+        confirmed.addCallback(self._write, put, rules_id, client)
         confirmed.addErrback(_fail, client)
 
     def _write(
@@ -360,11 +360,12 @@ class KeyFastPath:
 
     def read(self, request: PlainRequest) -> bytes:
         """Read the requested key from the local store; return the encoded response."""
+        _is_write, key, allows_stale, _body_start, _body_end, rules_id = request
         try:
-            if request[2]:
+            if allows_stale:
                 self.database.begin_stale_read()
-            self._check_rules(request[5])
-            record = self.database.store.get(request[1])
+            self._check_rules(rules_id)
+            record = self.database.store.get(key)
             if record is None:
                 raise Problem(404, "key not found")
         except Exception:

@@ -314,7 +314,7 @@ def test_a_member_that_lags_does_not_grant_what_was_revoked(
     lagging = Lagging(member)
     for _ in range(3):
         assert ask() == (204 if method == "PUT" else 404)
-    assert talk.protocol._responded == (0 if odd else 2)  # by the fast path
+    assert talk.protocol._plain_count == (0 if odd else 2)  # by the fast path
     lagging.missing = [revoke(b"ann")]
     before = member.database.store.revision
     if not odd:

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.http.compression import (
-    MAX_TOGETHER,
+    MAX_CONCURRENT_COMPRESSIONS,
     MIN_BYTES,
     SLICE_BYTES,
     Compression,
@@ -95,7 +95,7 @@ def test_only_some_are_compressed_at_the_same_time() -> None:
     slow = Ticking(Clock(), TURN_SECONDS * 2)
     compression = Compression(Turns(cast(Any, slow)))
     made = Response(200, bytes(MIN_BYTES))
-    running = [compression.compress(made) for _ in range(MAX_TOGETHER)]
+    running = [compression.compress(made) for _ in range(MAX_CONCURRENT_COMPRESSIONS)]
     assert not compression.pays_for(made, "gzip")
     for one in running:
         one.addErrback(lambda _: None)

@@ -823,14 +823,14 @@ MUTANTS: Final = (
     Mutant(
         "paused time counts against the client",
         "http/connection.py",
-        "        doing = (self.arriving, self.waiting, self.state is CLOSING, done)\n",
-        "        doing = (self.arriving, False, self.state is CLOSING, done)\n",
+        "        activity = (self.arriving, self.waiting, self.state is CLOSING, finished)\n",
+        "        activity = (self.arriving, False, self.state is CLOSING, finished)\n",
         tests="tests/http/test_body_quota.py",
     ),
     Mutant(
         "a disconnect does not release the body quota",
         "http/connection.py",
-        "        if self._counted:\n"
+        "        if self._uses_body_quota:\n"
         "            self._release()\n"
         "        self._held.clear()\n",
         "        self._held.clear()\n",
@@ -839,17 +839,17 @@ MUTANTS: Final = (
     Mutant(
         "requests are read from a connection with too many unread responses",
         "http/connection.py",
-        "            and not self._full\n            and not self._queued\n",
-        "            and not self._queued\n",
+        "            and not self._is_transport_full\n            and not self._waits_for_turn\n",
+        "            and not self._waits_for_turn\n",
         tests="tests/http/test_unsent.py",
     ),
     Mutant(
         "a turn responds to all requests of a connection",
         "http/connection.py",
-        "            if self._spent > TURN_BYTES:\n"
+        "            if self._turn_bytes_used > TURN_BYTES:\n"
         "                self._wait_for_turn()\n"
-        "            if self._held and not self._taking:\n",
-        "            if self._held and not self._taking:\n",
+        "            if self._held and not self._is_taking_held:\n",
+        "            if self._held and not self._is_taking_held:\n",
         tests="tests/http/test_unsent.py",
     ),
     Mutant(
@@ -926,8 +926,8 @@ MUTANTS: Final = (
     Mutant(
         "the fast path reads without a read barrier",
         "http/connection.py",
-        "        if plain[2]:\n",
-        "        if not plain[0]:\n",
+        "        if allows_stale:\n",
+        "        if not _is_write:\n",
         seed=2,
     ),
     Mutant(
@@ -1064,7 +1064,7 @@ MUTANTS: Final = (
     Mutant(
         "access: a plain read is answered by rules that have changed since",
         "rest/fast_path.py",
-        "            self._check_rules(request[5])\n",
+        "            self._check_rules(rules_id)\n",
         "",
         tests="tests/etcd/test_auth.py",
     ),

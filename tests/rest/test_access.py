@@ -320,13 +320,13 @@ class OnOneConnection(SynchronousTestCase):
         for _ in range(3):
             self.assertEqual(self.say("GET /app/k", reader), 200)
         self.assertEqual(self.fast_path.cached, 2)
-        taken = self.talk.protocol._responded
+        taken = self.talk.protocol._plain_count
         self.assertEqual(taken, 3)
         # With the cached headers, but beyond the rights of the client.
         self.assertEqual(self.say("GET /other", reader), 403)
         self.assertEqual(self.say("PUT /app/k", reader, body="v"), 403)
         self.assertEqual(self.say("GET /app/k", writer), 403)
-        self.assertEqual(self.talk.protocol._responded, taken)
+        self.assertEqual(self.talk.protocol._plain_count, taken)
 
     def test_different_headers_are_not_confused(self) -> None:
         reader = "Authorization: " + basic("reader", "reader")
@@ -363,7 +363,7 @@ class OnOneConnection(SynchronousTestCase):
             self.assertEqual(self.say("GET /app/k"), 401)
         self.guarded.guard.replace(access('"reader"'))
         self.assertEqual(self.say("GET /app/k"), 404)
-        self.assertEqual(self.talk.protocol._responded, 1)
+        self.assertEqual(self.talk.protocol._plain_count, 1)
         self.assertEqual(self.say("PUT /app/k", body="v"), 401)
 
     def test_a_reloaded_access_file_applies_immediately(self) -> None:

@@ -85,7 +85,7 @@ def test_responses_equal_those_over_plain_http(fast: bool, tmp_path: Path) -> No
         assert undated(secured.say(said)) == expected, said[:50]
     assert plain.transport.disconnecting
     assert secured.client[0].within.lost is not None
-    assert (secured.channel._responded > 3) is fast
+    assert (secured.channel._plain_count > 3) is fast
 
 
 def test_idle_and_slow_connections_are_closed(tmp_path: Path) -> None:
