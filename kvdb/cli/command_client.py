@@ -36,18 +36,18 @@ class _CommandCalls(Calls):
     """
     The retry policy of a `kvdbctl` command, which gives up sooner than the library's.
 
-    @ivar is_hasty: whether the next call fails as soon as all endpoints have refused
+    @ivar fails_fast: whether the next call fails as soon as all endpoints have refused
         its connections.
     @ivar until: the deadline for requests to single members.
     """
 
-    is_hasty: bool = field(default=False, init=False)
+    fails_fast: bool = field(default=False, init=False)
     until: float | None = field(default=None, init=False)
 
     async def _retry(
         self, attempt: Any, request: HTTPRequest, attempts: Attempts, deadline: Any
     ) -> Any:
-        is_hasty, self.is_hasty = self.is_hasty, False
+        fails_fast, self.fails_fast = self.fails_fast, False
 
         def all_refused() -> bool:
             reasons = {attempts.last.get(url) for url in self.endpoints.urls}
@@ -55,7 +55,7 @@ class _CommandCalls(Calls):
 
         async def checked(*given: Any) -> Any:
             result = await attempt(*given)
-            if result is None and is_hasty and all_refused() and not attempts.unknown:
+            if result is None and fails_fast and all_refused() and not attempts.unknown:
                 raise attempts.given_up()
             return result
 
@@ -94,7 +94,7 @@ class CommandClient(Client):
         self._stream_seconds = timeout or self._stream_seconds
         parts = {f.name: getattr(self._calls, f.name) for f in fields(Calls) if f.init}
         calls = self._calls = _CommandCalls(**parts)
-        calls.is_hasty = timeout is None
+        calls.fails_fast = timeout is None
         if len(self.endpoints) > 1:
             calls.attempt_timeout = min(calls.attempt_timeout, calls.timeout / 2)
 

@@ -93,14 +93,18 @@ class StandardStreams(NamedTuple):
             pass  # there is nowhere else to report it
 
 
-class Asked(NamedTuple):
+class ParsedCommand(NamedTuple):
     """A parsed command line: the job to run, and the common options that were given."""
 
     job: Job
     kept: dict[str, Any]
 
 
-def read(arguments: Sequence[str], streams: StandardStreams) -> Asked | int:
+Asked = ParsedCommand
+"""The former name of `ParsedCommand`."""
+
+
+def read(arguments: Sequence[str], streams: StandardStreams) -> ParsedCommand | int:
     """
     Parse the arguments and invoke the Click command.  Return the job that remains to be
     run, or the exit status if the command has already finished.
@@ -134,7 +138,7 @@ def read(arguments: Sequence[str], streams: StandardStreams) -> Asked | int:
             return PIPE_CLOSED
         return error.code if isinstance(error.code, int) else DONE
     if callable(result):
-        return Asked(result, kept)
+        return ParsedCommand(result, kept)
     return result if isinstance(result, int) else DONE
 
 
@@ -149,7 +153,7 @@ def _usage(error: click.ClickException) -> str:
 
 
 async def perform(
-    asked: Asked,
+    asked: ParsedCommand,
     reactor: Any,
     streams: StandardStreams,
     make: MakeClient,
@@ -312,7 +316,7 @@ def _make_client(kept: dict[str, Any], reactor: Any) -> Client:
     return make_client(kept, reactor, os.environ.get)
 
 
-def _run_blocking(asked: Asked, streams: StandardStreams) -> int:
+def _run_blocking(asked: ParsedCommand, streams: StandardStreams) -> int:
     from kvdb.cli import blocking
 
     handle_signals(lambda number, _: os._exit(status_of(number)))
@@ -322,7 +326,7 @@ def _run_blocking(asked: Asked, streams: StandardStreams) -> int:
         return _run_in_reactor(asked, streams)
 
 
-def _run_in_reactor(asked: Asked, streams: StandardStreams) -> int:
+def _run_in_reactor(asked: ParsedCommand, streams: StandardStreams) -> int:
     from twisted.internet import reactor  # the only place that uses the global one
 
     from kvdb.cli.reactor_run import Input, Run
