@@ -79,8 +79,9 @@ class Users(Mapping[str, User]):
     The users in the store, as they are at the time of each lookup.
 
     A user is decoded when it is first needed, and again only if its record or one of
-    its roles has changed.  The table replaces what it changes, so comparing identities
-    is enough to notice that.  Users with the same roles share their permissions.
+    its roles has changed.  The `AccountTable` replaces records instead of modifying
+    them, so a comparison with `is` detects a change.  Users with the same roles share
+    their permissions.
     """
 
     accounts: AccountTable
@@ -131,7 +132,8 @@ class Users(Mapping[str, User]):
 
     def _grants_of(self, roles: Sequence[bytes]) -> Sequence[_Grants]:
         """
-        Return the grants of each of `roles`, or none if `root` makes them irrelevant.
+        Return the grants of each of `roles`, or an empty list if one of them is the
+        role `root`, which permits everything.
         """
         return [] if ROOT in roles else [self.accounts.roles[role] for role in roles]
 
@@ -166,8 +168,8 @@ class Ranges:
 
     def add(self, keys: KeyRange) -> None:
         """
-        Add `keys` as a prefix if it is one and `MAX_PREFIXES` allows, otherwise as a
-        range.
+        Add the range `keys` to `prefixes` if it covers exactly the keys with some
+        prefix and fewer than `MAX_PREFIXES` are stored; otherwise add it to `others`.
         """
         if keys == _ALL_KEYS:
             keys = with_prefix(b"")
@@ -179,7 +181,10 @@ class Ranges:
 
 @define(slots=True, eq=False)
 class EnforcedAccounts:
-    """Keeps the access rules of a `Guard` equal to the users and roles in the store."""
+    """
+    Keeps the access rules of the `Guard`, which authenticates clients, equal to the
+    users and roles in the store.
+    """
 
     _database: Database
     _guard: Guard
@@ -194,7 +199,8 @@ class EnforcedAccounts:
 
     def update(self) -> None:
         """
-        Give the guard the store's current users, roles and key for signing tokens.
+        Pass the store's current users, roles and key for signing tokens to the `Guard`,
+        which authenticates clients.
         """
         accounts, guard = self._database.store.accounts, self._guard
         before, self._state = self._state, accounts.state

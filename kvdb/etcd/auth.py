@@ -188,9 +188,11 @@ class Auth:
 
     def _require_stored_accounts(self) -> Guard:
         """
-        Return the guard, provided that it takes its users and roles from the store.
+        Return the `Guard`, which authenticates clients, provided that it takes its
+        users and roles from the store.
 
-        @raise EtcdError: the member has no guard, or uses an access file.
+        @raise EtcdError: the member has no access control, or reads its users from a
+            file.
         """
         guard = self.backend.permissions.guard
         if guard is None:

@@ -35,7 +35,10 @@ DEFAULT_MAX_KEY_BYTES: Final = 4096
 LEASE_BITS: Final = 64
 
 LEASE_SLICE: Final = 1000
-"""The number of leases, or of keys of one lease, that are read in one turn."""
+"""
+The number of leases, or of keys of one lease, that are read in one iteration of the
+event loop, before other requests may run.
+"""
 
 _TOP_BIT: Final = 1 << 63
 """The bit that is set in every member id that clients of etcd see."""
@@ -102,7 +105,10 @@ class Backend:
         return self._cached_header[2]
 
     def shown_id(self, node_id: int) -> int:
-        """Convert kvdb's id of a member into the id that clients of etcd see."""
+        """
+        Convert kvdb's id of a member into the 64-bit member id that clients of etcd
+        see.
+        """
         return shown_id(node_id, self.database.store.id_rotation)
 
     def node_of(self, member_id: int) -> int:
@@ -181,7 +187,7 @@ class Backend:
         """
         Serve a read: pass a read barrier, check the permissions that `needs` returns,
         and build the response with `respond`.  If access is unrestricted, the result is
-        a `Pending`, which is cheaper than a Deferred.
+        a `Pending`, a cheaper substitute for a Deferred.
 
         @param serializable: whether to skip the barrier, which allows a stale read.
         """
@@ -213,7 +219,8 @@ class Backend:
     @inlineCallbacks
     def keys_of_lease(self, lease: int, caller: Caller) -> Steps[list[bytes]]:
         """
-        Return the keys attached to `lease`, reading them in slices.
+        Return the keys attached to `lease`, pausing regularly so that other requests
+        can run.
 
         @raise EtcdError: `caller` may not read one of the keys.
         """
@@ -244,7 +251,7 @@ def range_of(key: bytes, range_end: bytes) -> KeyRange:
 
 def shown_id(node_id: int, rotation: int) -> int:
     """
-    Convert kvdb's id of a member into the id that clients of etcd see.
+    Convert kvdb's id of a member into the 64-bit member id that clients of etcd see.
 
     The top bit is set, because scripts expect 16 hexadecimal digits in what `etcdctl`
     prints.  The id is rotated left by `rotation` bits, because jq and JavaScript keep

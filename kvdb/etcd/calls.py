@@ -70,8 +70,9 @@ class LongResponse:
 
     @ivar length: the length of the serialized message, in bytes; less than 4 GiB.
     @ivar pieces: the serialized message.  Each piece is produced in about a
-        millisecond, once the client can receive more, and is a message by itself, with
-        some of the fields; the elements of a repeated field are in consecutive pieces.
+        millisecond, once the client can receive more.  A piece is itself a valid
+        protobuf message with some of the fields, and the elements of a repeated field
+        are in consecutive pieces.
     @ivar close: releases what the pieces are made from; always called once, also if not
         all pieces were taken.
     """
@@ -93,8 +94,8 @@ class Pending:
     Most calls wait in this way, and a Deferred would cost as much CPU time as the rest
     of such a call.
 
-    @ivar ask: starts the database operation, which reports to the given completion.  It
-        is called once.
+    @ivar ask: starts the database operation, and is given the callback object that
+        receives its result or error.  It is called once.
     @ivar respond: builds the response from the operation's result, or raises.
     """
 

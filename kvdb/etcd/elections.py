@@ -153,8 +153,8 @@ def _check_held(outcome: Outcome) -> Outcome:
 @define(slots=True, eq=False)
 class Observer:
     """
-    One call of `Observe`: the call's `Requests`, and the `WatchListener` for the keys
-    of the election.
+    Serves one call of etcd's `Observe`: receives the client's request, watches the keys
+    of the election, and streams its leader to the client.
 
     A client that stops reading misses the leaders in between, and gets the current one
     when it reads again.

@@ -225,7 +225,10 @@ timed_out: Final = _server_error(Code.UNAVAILABLE, "request timed out")
 
 
 def key_too_long(length: int, limit: int) -> EtcdError:
-    """Build the error for a key of `length` bytes, over a `limit` that etcd lacks."""
+    """
+    Build the error for a key of `length` bytes that exceeds kvdb's `limit` on the
+    length of keys.  etcd has no such limit.
+    """
     text = f"etcdserver: the key has {length} bytes, the limit is {limit}"
     return EtcdError(Code.INVALID_ARGUMENT, text, limit=Limit.KEY_SIZE)
 

@@ -83,10 +83,12 @@ class MessageReader:
 
     def whole(self, data: bytes) -> bytes | None:
         """
-        Return the message in `data` without buffering: the fast path for most requests.
+        Return the gRPC message in `data` without buffering it, a shortcut for the usual
+        case that a request arrives in one piece.
 
         The result is None unless the buffer is empty and `data` is exactly one
-        uncompressed message within the limit.  The caller must then `feed` the data.
+        uncompressed message within the limit.  After None, the caller must pass `data`
+        to `feed`.
         """
         if self._data or len(data) < PREFIX.size:
             return None

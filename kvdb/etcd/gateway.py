@@ -58,17 +58,20 @@ MAX_VALUES: Final = 100_000
 
 UNSENT_BYTES: Final = 64 << 10
 """
-Bytes that a streaming call may buffer before its HTTP response has begun.  The response
-that reaches this limit is kept, and then the service is paused.
+Bytes that a streaming call may buffer before its HTTP response has begun.  The message
+that reaches this limit is still buffered, and then the call's handler is paused.
 """
 
 WHOLE_JSON_BYTES: Final = 16 << 10
-"""The size in bytes up to which a response message is converted to JSON in one turn."""
+"""
+The size in bytes up to which a response message is converted to JSON all at once; a
+larger one is spread over several iterations of the event loop.
+"""
 
 JSON_SLICE: Final = 500
 """
-Elements of a repeated field that are converted to JSON in one turn, when a response is
-larger than `WHOLE_JSON_BYTES`.
+Elements of a repeated field that are converted to JSON in one iteration of the event
+loop, when a response is larger than `WHOLE_JSON_BYTES`.
 """
 
 _CALLS: Final = {
@@ -271,8 +274,9 @@ def encode(value: object) -> bytes:
 @define(slots=True, eq=False)
 class JsonObject:
     """
-    Serializes one JSON object in parts, so that a long response can take several turns.
-    Consecutive parts with the same array field are joined into one array.
+    Serializes one JSON object in parts, so that a long response can be spread over
+    several iterations of the event loop.  Consecutive parts with the same array field
+    are joined into one array.
     """
 
     _separator: bytes = b"{"  # stands before the next field
@@ -328,8 +332,8 @@ def _error_response(failure: Failure, limit_hits: LimitHits) -> Any:
 @define(slots=True, eq=False)
 class JsonStream:
     """
-    A streaming call over the JSON gateway: the `Responses` of its service, and the
-    `Source` of its HTTP response.
+    A streaming call over the JSON gateway.  It receives the response messages from the
+    method's handler, and writes them as JSON to the body of the HTTP response.
 
     @ivar first: fires with the HTTP response once the service has responded or failed.
     """
@@ -351,7 +355,8 @@ class JsonStream:
         self, service: Streaming, requests: list[Any], caller: Caller
     ) -> Deferred[Response | StreamingResponse]:
         """
-        Start `service`, pass it all `requests`, and return the coming HTTP response.
+        Start `service`, pass it all `requests`, and return a Deferred of the HTTP
+        response.
         """
         try:
             handler = self._requests = service(self, caller)
@@ -449,8 +454,8 @@ class JsonStream:
 @define(slots=True, eq=False)
 class LongBody:
     """
-    The `Source` of an HTTP response that converts a `LongResponse` to JSON, one piece
-    in each turn.
+    Produces the JSON body of an HTTP response from a `LongResponse` (one too long to
+    hold in memory), converting one piece in each iteration of the event loop.
     """
 
     _turns: Turns
@@ -461,7 +466,10 @@ class LongBody:
     _object: JsonObject = field(factory=JsonObject)
 
     def begin(self, sink: Sink) -> Source:
-        """Start to write the long response to `sink`, in the next free turn."""
+        """
+        Start to write the long response to `sink`, as soon as an iteration of the event
+        loop has time for it.
+        """
         self._sink = sink
         self._turns.wait(self)
         return self

@@ -76,7 +76,10 @@ class Health:
 
 @define(slots=True, eq=False)
 class HealthWatch:
-    """The `Requests` of one call that watches this member's serving status."""
+    """
+    Serves one call of the gRPC health service's `Watch`, which streams this member's
+    serving status.
+    """
 
     _health: Health
     _responses: Responses

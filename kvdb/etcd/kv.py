@@ -52,11 +52,15 @@ from kvdb.telemetry.limits import Limit
 
 FEW: Final = 512
 """
-The number of records that a range read handles in one turn, in about a millisecond.
+The number of records that a range read handles without pausing for other requests; they
+take about a millisecond.
 """
 
 FEW_BYTES: Final = 1 << 20
-"""Bytes of values up to which a range is read in one turn, instead of in slices."""
+"""
+Bytes of values up to which a range is read all at once, without pausing for other
+requests.
+"""
 
 MAX_LONG_BYTES: Final = (1 << 32) - (1 << 10)
 """
@@ -209,8 +213,8 @@ class KV:
     The methods of etcd's service `KV` that read, write, delete and compact keys.
 
     @ivar _last_range: the header and query of the last short range read, and its
-        response.  Clients that poll, or that one event has woken, send the same
-        request.
+        response.  The response is cached because clients that poll, or that react to
+        the same watch event, send identical requests.
     """
 
     backend: Backend
@@ -299,7 +303,8 @@ class KV:
         self, request: RangeRequest, view: Any, header: bytes
     ) -> Steps[UnaryResponse]:
         """
-        Read the range of `request` from `view`, and build the response, in slices.
+        Read the range of `request` from `view`, and build the response, pausing
+        regularly so that other requests can run.
         """
         turns, query = self.backend.turns, query_of(request)
         # Each page of a list reports how many keys remain.  Without the count from the

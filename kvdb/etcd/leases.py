@@ -134,7 +134,8 @@ class Leases:
     def leases(self, request: LeaseLeasesRequest, caller: Caller) -> Steps[bytes]:
         """
         Serve `LeaseLeases`: list the leases in the order in which they were granted.  A
-        user sees leases without keys, and leases with a key that the user may read.
+        user sees only leases that have no keys, and leases with a key that the user may
+        read.
         """
         yield self.backend.linearize(caller, [ANY_ROLE])
         guard, turns = self.backend.permissions.guard, self.backend.turns
@@ -164,8 +165,8 @@ class Leases:
 @define(slots=True, eq=False)
 class KeepAlive:
     """
-    The `Requests` of one `LeaseKeepAlive` stream.  Responses are sent in the order in
-    which the renewals complete.
+    Serves one `LeaseKeepAlive` stream, on which a client renews leases.  Responses are
+    sent in the order in which the renewals complete.
     """
 
     _backend: Backend

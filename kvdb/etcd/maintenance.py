@@ -52,7 +52,10 @@ NEVER_COMPACTED: Final = -1
 """The `compact_revision` that `HashKV` reports before the first compaction."""
 
 _ETCD_ALARMS: Final = (Condition.NO_SPACE, Condition.DISK_FULL, Condition.STORE_DAMAGED)
-"""The conditions that clients of etcd see as the alarms NOSPACE and CORRUPT."""
+"""
+The health conditions of a member that clients of etcd see as the alarms NOSPACE and
+CORRUPT.
+"""
 
 
 @define(slots=True, eq=False)

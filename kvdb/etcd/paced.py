@@ -26,16 +26,16 @@ log = Logger(namespace="kvdb.etcd")
 
 Messages: TypeAlias = Generator[Message | bytes | None, None, None]
 """
-A generator of a call's responses.  It yields None after a slice of work that has
-produced no response.
+A generator of a call's responses.  It yields None, so that other requests can run, when
+it has worked for a while without producing a response.
 """
 
 
 @define(slots=True, eq=False)
 class PacedCall:
     """
-    The `Requests` of a call with one request and many responses, which are produced
-    only as fast as the client reads them.
+    Serves a call with one request and many responses, which are produced only as fast
+    as the client reads them.
 
     @param allow: validates the request.  It raises to refuse the request, and may
         return a Deferred that fires once the request can be served.

@@ -96,8 +96,8 @@ class Permissions:
         self, caller: Caller, keys: KeyRange, replaced: bool = False
     ) -> Selection:
         """
-        Build the `Selection` for a watch of `keys` that ends when `caller` may no
-        longer read them.
+        Build the `Selection` (the description of what a watch receives) for a watch of
+        `keys`, with a check that ends the watch when `caller` may no longer read them.
 
         @param replaced: whether the watch also needs the records that changes replace.
         """

@@ -53,8 +53,8 @@ log = Logger(namespace="kvdb.etcd")
 
 OWN_TTL: Final = 60
 """
-The time to live, in seconds, of the lease that is created for a contender for a lock or
-election that names none.  Nobody renews that lease.
+The time to live, in seconds, of the lease that is created for a client that requests a
+lock or enters an election without naming a lease.  Nobody renews that lease.
 """
 
 
@@ -130,7 +130,8 @@ class Queue:
     @inlineCallbacks
     def join(self, lease: int, value: bytes = b"") -> Steps[Place]:
         """
-        Enter a contender in the queue: create its key, or find the one that it has.
+        Enter a contender in the queue for the lock or election: create its key, or find
+        the one that it has.
 
         @param lease: the contender's lease id in etcd's signed form; 0 creates a lease.
         """
@@ -177,8 +178,9 @@ class Queue:
     @inlineCallbacks
     def wait(self, place: Place, caller: Caller) -> Steps[None]:
         """
-        Wait until `place` is the first in the queue.  If the wait fails or is
-        cancelled, the contender's key is deleted.
+        Wait until the contender at `place` is the first in the queue, and so holds the
+        lock or wins the election.  If the wait fails or is cancelled, the contender's
+        key is deleted.
         """
         try:
             with after_commit(done="the contender's key was created"):
@@ -237,7 +239,10 @@ class Queue:
         return done.addCallback(lambda result: next(iter(result.records), None))
 
     def leave(self, key: bytes, created: int) -> Deferred[Any]:
-        """Delete a contender's key, if it is still the one created at `created`."""
+        """
+        Remove a contender from the queue for the lock or election by deleting its
+        `key`, provided that the key's create revision is still `created`.
+        """
         command = Transaction((created_at(key, created),), (DeleteKeys(one_key(key)),))
         return self.backend.database.write(command)
 

@@ -32,8 +32,9 @@ response's last record.
 
 SLOW_SECONDS: Final = 5.0
 """
-Seconds after which a `RangeStream` call counts as a slow reader.  Slow readers may hold
-only a limited number of views of the store (see `RangeView.hold`).
+Seconds after which a `RangeStream` call counts as a slow reader.  Each such call keeps
+an old revision of the store readable, so the member limits how many slow readers may do
+that (see `RangeView.hold`).
 """
 
 

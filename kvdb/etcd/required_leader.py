@@ -27,12 +27,15 @@ from kvdb.etcd.messages import METHODS
 from kvdb.health import Condition
 
 OUTAGE_POLL_SECONDS: Final = 0.25
-"""Seconds between checks for an outage while streams that require a leader are open."""
+"""
+Seconds between checks whether this member has known no leader for longer than an
+election takes.  The checks run only while streams that require a leader are open.
+"""
 
 
 @runtime_checkable
 class WritingRequests(Protocol):
-    """The `Requests` of a stream that proposes writes."""
+    """The handler of a stream whose requests propose writes, such as lease renewals."""
 
     @property
     def has_writes_in_flight(self) -> bool:
@@ -43,7 +46,8 @@ class WritingRequests(Protocol):
 class RequiredLeader:
     """
     Refuses calls with the metadata `hasleader: true` while this member knows no leader,
-    and ends streams with that metadata in an outage.
+    and ends streams with that metadata once it has known none for longer than an
+    election takes.
     """
 
     _database: Database
@@ -104,8 +108,8 @@ class RequiredLeader:
 @define(slots=True, eq=False)
 class _Stream:
     """
-    Wraps the `Requests` of a stream that requires a leader, so that the stream can be
-    ended in an outage.
+    Wraps the handler of a stream that requires a leader, so that the stream can be
+    ended once this member has known no leader for longer than an election takes.
     """
 
     _owner: RequiredLeader

@@ -87,14 +87,17 @@ connection's unsent data.
 """
 
 RESPONSE_PIECE_BYTES: Final = 64 << 10
-"""Bytes that are written in one turn of a gRPC response larger than `WHOLE_BYTES`."""
+"""
+The size of the pieces in which a gRPC response larger than `WHOLE_BYTES` is written,
+one in each iteration of the event loop.
+"""
 
 MAX_HELD_RESPONSE_BYTES: Final = 128 << 20
 """
 The limit on the memory of all gRPC responses that wait to be written in pieces.
 
 Beyond the limit, a response is written at once and counts as its connection's unsent
-data.  If the connection is already full, the call fails instead.
+data.  If the connection already has too much unsent data, the call fails instead.
 """
 
 _CONTENT_TYPE: Final = b"application/grpc"
@@ -105,8 +108,9 @@ _HEADERS: Final[Headers] = [
 ]
 _NONE_EXPECTED, _AWAITING_REST, _REST_ARRIVED = "nothing", "missing", "complete"
 """
-The states of a request message that arrives in pieces.  The call announces the missing
-bytes with `Stream.expect`, and withdraws them once the message is used.
+The states of a request message that arrives in pieces: none is arriving, its rest is
+awaited, or it is complete.  The call reserves memory for the missing bytes with
+`Stream.expect`, and releases it once the message is used.
 """
 
 _OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
@@ -146,12 +150,14 @@ class _Service:
 
 class GrpcService:
     """
-    Serves gRPC calls on HTTP/2 streams.  The method `begin` is a `StreamService`.
+    Serves gRPC calls on HTTP/2 streams.  The HTTP/2 server calls `begin` for each new
+    call.
 
     @ivar counts: the number of calls that have ended, by method and status.
     @ivar started: the number of calls that have started, by method.
     @ivar received_bytes, sent_bytes: the total sizes of request and response messages.
-    @param turns: shares the time for long responses between calls.
+    @param turns: shares the event loop's time between the calls that send long
+        responses.
     @param limit_hits: counts the calls that a limit ends; by default, a new counter.
     @param max_message_bytes: the longest accepted message, after decompression.
     """
@@ -250,7 +256,10 @@ class GrpcService:
                 yield service.method.name, service.durations
 
     def add_timed(self, call: _Call) -> None:
-        """Register `call` to be cancelled when its deadline or unread time is over."""
+        """
+        Register `call` to be cancelled when its deadline passes, or when its client has
+        read nothing of a long response for `UNREAD_SECONDS`.
+        """
         self._timed_calls[call] = None
         if self._expiring is None:
             self._expiring = self.clock.callLater(DEADLINE_POLL_SECONDS, self._expire)
@@ -365,7 +374,8 @@ class UnaryCall(_Call):
     """
     A gRPC call with one request and one response.
 
-    @ivar _respond: the `respond` of the `Pending` for which the call waits.
+    @ivar _respond: builds the response from the result of the database operation for
+        which the call waits (see `Pending`).
     @ivar _full_since: when the client stopped reading a long response.
     """
 
@@ -557,7 +567,10 @@ class UnaryCall(_Call):
 
 @define(slots=True, eq=False)
 class StreamingCall(_Call):
-    """A gRPC call with several requests or responses; its service's `Responses`."""
+    """
+    A gRPC call with several requests or responses.  The method's handler sends its
+    responses through this object.
+    """
 
     _requests: Requests | None = None
     _paused: bool = False

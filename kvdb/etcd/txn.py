@@ -83,7 +83,8 @@ from kvdb.telemetry.limits import Limit
 MAX_OPERATIONS: Final = 128
 """
 The limit on a transaction's compares, and on the operations in each branch.  As in
-etcd, a nested transaction gets only what the transactions around it leave unused.
+etcd, the limit for a nested transaction is reduced by what the transactions around it
+use.
 """
 
 MAX_ALL_OPERATIONS: Final = 4096
@@ -294,9 +295,10 @@ class _Responder:
     """
     Builds the response to a transaction from the outcome of its command.
 
-    @ivar branches: for each transaction in order, whether its compares held.
-    @ivar waiting: the range reads still to be executed in slices, each with the part of
-        the response that it fills.
+    @ivar branches: for the transaction and each one nested in it, in order, whether its
+        compares held.
+    @ivar waiting: the range reads that are executed afterwards, with pauses for other
+        requests, each with the part of the response that it fills.
     @ivar size: the bytes of records in the response so far.
     @ivar has_committed: whether changes have been applied, and not just predicted.
     """
@@ -408,8 +410,9 @@ class Txn:
 
     def txn(self, request: TxnRequest, caller: Caller) -> Any:
         """
-        Serve `Txn`: execute a transaction.  One that only compares and sets one key
-        takes the fast path of `kvdb.etcd.update`.
+        Serve `Txn`: execute a transaction.  A transaction that only compares one key
+        and then sets it is executed as a conditional put, which is cheaper (see
+        `kvdb.etcd.update`).
         """
         put, backend = update_of(request), self.kv.backend
         if put is None or request.ByteSize() > backend.max_request_bytes:
@@ -490,7 +493,8 @@ class Txn:
         self, request: TxnRequest, command: Transaction
     ) -> Steps[None]:
         """
-        Preview a transaction on the present state, before it is proposed.
+        Check that a transaction's response will not be too large, by evaluating the
+        transaction on the current state before it is proposed.
 
         @raise EtcdError: the response would exceed `MAX_RESPONSE_BYTES`.
         """
@@ -511,8 +515,9 @@ class Txn:
         is_preview: bool = False,
     ) -> TxnResponse | Deferred[Any]:
         """
-        Build a transaction's response from its `outcome`.  Must be called in the turn
-        of the outcome; only range reads continue in later turns.
+        Build a transaction's response from its `outcome`.  Must be called in the same
+        iteration of the event loop that delivered the outcome; only the transaction's
+        range reads continue in later iterations.
         """
         check_outcome(outcome)
         response = TxnResponse(header=self.kv.backend.header(outcome.revision))

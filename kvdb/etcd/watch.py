@@ -64,7 +64,8 @@ from kvdb.telemetry.limits import Limit, LimitHits
 FRAGMENT_BYTES: Final = 3 << 19
 """
 Bytes of events after which a watch response is split, if the client accepts fragments.
-Past events are also sent as soon as this many bytes have been collected.
+Events that a watch reads from the history are also sent as soon as this many bytes have
+been collected.
 """
 
 MAX_STREAM_WATCHES: Final = 10_000
@@ -73,8 +74,8 @@ MAX_STREAM_WATCHES: Final = 10_000
 MAX_QUEUED_REQUESTS: Final = 20_000
 """
 The limit on the requests of one watch stream that wait for a read barrier, or behind a
-request that does.  One more ends the stream, since even a refusal would have to wait in
-the queue.
+request that does.  A request beyond the limit ends the stream, because responses are
+sent in order, so even its refusal would have to be queued.
 """
 
 RETRY_SECONDS: Final = 0.1
@@ -187,8 +188,8 @@ class Watches:
 @define(slots=True, eq=False)
 class PastEvents:
     """
-    The events that one watch has read from the history in this turn, and that will be
-    sent in one response.
+    The events that one watch has read from the history in the current iteration of the
+    event loop, and that will be sent in one response.
 
     @ivar revision: the revision of the last event.
     @ivar size: the total size of the events, in bytes.
@@ -481,8 +482,9 @@ class WatchStream:
         """
         Return the options with which the events of `watch` at `revision` are encoded.
 
-        Past events at the compacted revision have no previous records, as in etcd,
-        which reads those from the revision before.
+        Events read from the history at exactly the compacted revision omit the keys'
+        previous records.  This matches etcd, which reads a previous record from the
+        revision before, and has compacted that revision.
         """
         if (
             watch.watch.is_current
@@ -546,7 +548,8 @@ class WatchStream:
 @define(slots=True, eq=False)
 class OneWatch:
     """
-    One watch of a stream, and the `WatchListener` to which the database delivers.
+    One watch on a `Watch` stream.  It is the listener to which the database delivers
+    the changes of the watched keys.
 
     @ivar kept: which events the watch gets, and whether with previous records.
     @ivar has_progress: whether the client wants progress responses.

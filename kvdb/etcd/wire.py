@@ -97,6 +97,7 @@ def encode_counts(count: int, more: bool) -> bytes:
 
 def first_field(message: bytes) -> bytes:
     """
-    Wrap the serialized `message` as field 1 of another, as a response's header is.
+    Encode the serialized protobuf `message` as field 1 of an enclosing message.  In
+    etcd's responses, field 1 is the header.
     """
     return b"\x0a" + VARINT[len(message)] + message

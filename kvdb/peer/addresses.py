@@ -41,10 +41,10 @@ DIAL_SECONDS: Final = 3.0
 
 def parse_peer_url(url: str) -> tuple[str, int]:
     """
-    The host and the port of a member's URL.
+    Parse a member's peer URL into its host and port.
 
-    New URLs are checked before, and more strictly (`url_problem`): earlier releases
-    accepted more, and such members are still dialled.
+    This function is more lenient than `url_problem`, which validates new URLs, so that
+    members whose URLs an earlier release accepted can still be dialled.
 
     @raise ValueError: the URL cannot be dialled.
     """

@@ -50,7 +50,10 @@ The Raft message types that may be sent between members, by their numbers on the
 """
 
 FRAME_SOFT_BYTES: Final = 2**20
-"""A frame of messages is closed once it holds this many bytes."""
+"""
+The size in bytes at which a frame takes no more Raft messages; the following messages
+go into the next frame.
+"""
 
 MAX_CONTEXT_BYTES: Final = 2**16 - 1
 """The maximum size of a Raft message's `context`, whose length is sent in two bytes."""

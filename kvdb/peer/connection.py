@@ -177,8 +177,8 @@ class Owner(Protocol):
 
     def connection_made(self, connection: PeerConnection) -> None:
         """
-        Start tracking a new connection, so that it gets ticks and is closed at
-        shutdown.
+        Start tracking a new connection, so that its `tick` is called periodically and
+        it is closed at shutdown.
         """
 
     def connection_gone(self, connection: PeerConnection) -> None:
@@ -226,7 +226,7 @@ class PeerConnection(FrameProtocol):
     def connectionMade(self) -> None:
         """
         Set the socket's options, start the handshake's timeout, and register with the
-        owner.
+        service that owns the connection.
         """
         if ITCPTransport.providedBy(self.transport):
             self.transport.setTcpNoDelay(True)
@@ -237,7 +237,10 @@ class PeerConnection(FrameProtocol):
         self._owner.connection_made(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Notify the owner and the channel that the connection has closed."""
+        """
+        Notify the service that owns the connection, and the handler of its frames, that
+        the connection has closed.
+        """
         self.finished = True
         self.state = ConnectionState.CLOSING
         self._owner.connection_gone(self)
@@ -251,12 +254,18 @@ class PeerConnection(FrameProtocol):
         super().dataReceived(data)
 
     def send_frame(self, kind: FrameType, body: bytes = b"") -> None:
-        """Send one frame, which makes a PING at the next tick unnecessary."""
+        """
+        Send one frame.  Any frame shows the peer that this member is alive, so the next
+        periodic keep-alive PING is skipped.
+        """
         self._sent_since_tick = True
         super().send_frame(kind, body)
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
-        """Handle the handshake; pass later frames to the channel."""
+        """
+        Handle a received frame of the handshake, or pass a later frame to the
+        connection's handler (its `Channel`).
+        """
         if kind is FrameType.REFUSE:
             self.refused(decode_refusal(body))
         elif self.state is ConnectionState.GREETING:
@@ -345,8 +354,8 @@ class PeerConnection(FrameProtocol):
 
     def open(self, mine: Hello, theirs: Hello) -> None:
         """
-        Complete the handshake: fix the protocol version, allow frames of full size, and
-        notify the channel.
+        Complete the handshake: fix the protocol version, lift the handshake's small
+        limit on the size of frames, and notify the handler of the connection's frames.
         """
         version = negotiate(mine, theirs)
         assert version is not None, "a peer without a common version is refused"
@@ -395,7 +404,7 @@ class DialledConnection(PeerConnection):
     def greeted(self, theirs: Hello) -> None:
         """
         Open the connection if the HELLO comes from the member that was dialled and the
-        owner accepts it.
+        service that owns the connection accepts that member.
         """
         responder = theirs.identity.node_id
         if responder != self.target:
@@ -409,8 +418,9 @@ class DialledConnection(PeerConnection):
 
     def refused(self, refusal: Refusal) -> None:
         """
-        Close the connection and pass the refusal to the owner, which can trust it
-        because this member chose the address.
+        Close the connection, and pass the peer's refusal to the service that owns the
+        connection.  The refusal can be trusted, because this member chose the address
+        that it dialled.
         """
         super().refused(refusal)
         self._owner.refused(self.target, refusal)
@@ -446,8 +456,9 @@ class AcceptedConnection(PeerConnection):
 
     def note(self, fault: str) -> None:
         """
-        Record why the connection is ending, and log the reason, since before the
-        handshake no channel exists to report it.
+        Record why the connection is ending, and log the reason, because until the
+        handshake has succeeded the connection has no handler (`Channel`) that could
+        report it.
         """
         super().note(fault)
         self._owner.warn(self.who, fault)
@@ -470,9 +481,9 @@ class AcceptedConnection(PeerConnection):
 
     def refused(self, refusal: Refusal) -> None:
         """
-        Log a refusal and close the connection, without notifying the owner.  Any
-        program that finds the peer port could send a refusal, and a member stops when
-        it believes that it was removed.
+        Log a refusal that arrived on an incoming connection, and close the connection
+        without acting on the refusal.  Otherwise any program that finds the peer port
+        could stop this member by claiming that it was removed from the cluster.
         """
         if self.state is ConnectionState.GREETING:
             raise ProtocolError("a REFUSE frame before a HELLO")

@@ -28,7 +28,8 @@ from kvdb.wal.starts import Start
 
 MAX_COPIES: Final = 256
 """
-The most refused copies of members that are remembered; the oldest is forgotten first.
+The most processes that are remembered as refused for running on a copy of another
+member's data directory; the oldest is forgotten first.
 """
 
 
@@ -63,7 +64,8 @@ class Copies:
     Refuses a process that runs on a copy of a connected member's data directory.
 
     @ivar connections: all peer connections of this member.
-    @ivar dial: connects a probe to a member, and closes the probe if that fails.
+    @ivar dial: connects a `Probe`, which finds out what process responds at a member's
+        URL, and closes the probe if connecting fails.
     """
 
     connections: Collection[PeerConnection]
@@ -73,8 +75,9 @@ class Copies:
 
     def judge(self, peer: MemberIdentity, host: str) -> Refusal | None:
         """
-        Refuse a peer that dialled from `host` if it is a known copy, or if another
-        process with its data directory is still connected; otherwise return None.
+        Refuse a peer that dialled from `host` if it is known to run on a copy of a
+        member's data directory, or if another process with its data directory is still
+        connected; otherwise return None.
         """
         start, node = peer.starts.newest, peer.node_id
         # Earlier releases send no starts, so their copies cannot be recognized.
@@ -101,7 +104,8 @@ class Copies:
     def _connected(self, peer: MemberIdentity) -> dict[PeerConnection, Start | None]:
         """
         The open connections from processes with the member id and data directory of
-        `peer`, each with the start that its process reported.
+        `peer`, each with the `Start` that identifies that run of the process (None if
+        it sent none).
         """
         return {
             one: one.hello.identity.starts.newest

@@ -169,7 +169,8 @@ class FrameProtocol(Protocol):
     A Twisted protocol that sends and receives checksummed frames.
 
     @ivar finished: whether further received data is ignored.
-    @ivar held: whether reading and the delivery of frames are paused until `release`.
+    @ivar held: whether reading and the delivery of frames are paused until `release` is
+        called.
     """
 
     transport: ITCPTransport

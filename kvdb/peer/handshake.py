@@ -115,8 +115,9 @@ class MemberIdentity:
     @ivar cluster_id: the id of the member's cluster; `NO_CLUSTER` while the member is
         joining.
     @ivar url: the peer URL at which the member listens.
-    @ivar starts: the starts recorded in the member's data directory; empty from a
-        release that does not send them.
+    @ivar starts: the history of the process starts on the member's data directory, by
+        which peers recognize a copy of the directory; empty from a release that does
+        not send it.
     """
 
     node_id: int
@@ -271,14 +272,17 @@ def admit(
     Check a peer's HELLO against the known membership; return a `Refusal`, or None to
     admit the peer.
 
-    A node id that is neither a member here nor removed is admitted if it knows the
-    cluster's id: it has that from a member, so this node is the one that is behind, and
-    must accept any peer that can bring it up to date (thesis, section 4.2.1).
+    A peer that this member knows neither as a member nor as removed is admitted if it
+    has the cluster's id.  The peer learned that id from a member, so this member's
+    membership is out of date, and it must accept any peer that can bring it up to date
+    (Ongaro's Raft thesis, section 4.2.1).
 
-    @param instances: the members' instance ids by node id, `NO_INSTANCE` if none is
-        recorded yet.
+    @param instances: the random id of each member's data directory, by node id;
+        `NO_INSTANCE` if none is recorded yet.
     @param removed: the node ids of former members.
-    @param starts: the newest starts that this node has seen, by node id.
+    @param starts: the newest process start that this member has seen of each peer, by
+        node id.  A peer whose history lacks that start runs on an older copy of its
+        data directory.
     """
     peer = hello.identity
     joining = NO_CLUSTER in (peer.cluster_id, local.cluster_id)

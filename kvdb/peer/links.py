@@ -62,8 +62,9 @@ from kvdb.telemetry.histogram import Histogram
 
 BULK: Final = frozenset({MessageType.APP, MessageType.PROP})
 """
-The message types that carry entries, and are queued behind all other messages.  Appends
-without entries are included, so that appends stay in order.
+The Raft message types that carry log entries, and are queued behind all other messages
+to a peer.  An append without entries is queued in the same way, so that appends stay in
+order.
 """
 
 FORWARDED: Final = frozenset(
@@ -99,8 +100,8 @@ def back_off(attempts: int, first: float, most: float, random: Random) -> float:
 
 class _Queue:
     """
-    Frames that wait to be written to a member: one of any size, or several within
-    `max_bytes`.
+    A queue of frames that wait to be written to a member.  It holds at most
+    `max_bytes`, except that an empty queue accepts one frame of any size.
 
     @ivar size_bytes: the total size of the queued frames' bodies.
     """

@@ -80,8 +80,8 @@ MAX_ACCEPTED: Final = 512
 
 MAX_LINKS: Final = 256
 """
-The number of outgoing links beyond which a peer that is not in the membership is no
-longer dialled back.
+The number of outgoing peer connections at which this member stops dialling back peers
+that have connected to it but are not in the membership that it knows.
 """
 
 MAX_WARNINGS: Final = 256
@@ -115,7 +115,8 @@ class PeerHandler(PeerPolicy, Protocol):
         """
         Handle one or more Raft messages from member `sender`, in the order sent.
 
-        They have that member's id as their sender, except for those in `FORWARDED`.
+        Each message has `sender` in its `from_` field, except for the types that a
+        follower forwards to its leader (`FORWARDED`).
         """
 
     def report(self) -> MemberReport:
@@ -146,7 +147,8 @@ class PeerHandler(PeerPolicy, Protocol):
     def unreachable(self, node_id: int) -> None:
         """
         Handle the possible loss of messages to member `node_id`.  Called in a later
-        turn than the loss, and once for all losses of a turn.
+        iteration of the event loop than the loss, and only once for all losses of one
+        iteration.
         """
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
@@ -312,7 +314,7 @@ class Peers(Service):
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
         """
-        Send one turn's messages to one member.  If they are dropped,
+        Send a batch of Raft messages to the member `to`.  If they are dropped,
         `PeerHandler.unreachable` is called.
 
         @raise ValueError: a message is of a type that is never sent, or is too long.
@@ -341,7 +343,7 @@ class Peers(Service):
         """
         Send a snapshot to one member.
 
-        @param message: the SNAP that announces it.
+        @param message: the Raft message of type SNAP that announces the snapshot.
         @param chunks: the state, in pieces of at most `MAX_CHUNK_BYTES`; each is read
             when the transport accepts it.
         @return: fires once the receiver has installed it; fails with `SnapshotFailed`,
@@ -411,9 +413,11 @@ class Peers(Service):
 
     def verify(self, connection: PeerConnection, theirs: Hello) -> Refusal | None:
         """
-        Verify the identity of a peer that dialled, by its URL in the membership or its
-        former one, or by the URL that it gave if it is not a member yet.  A copy of a
-        member is not that member.
+        Authenticate a peer that dialled this member; return a `Refusal`, or None to
+        accept it.  The peer is checked against its current or former URL in the
+        membership, or against the URL that it gave if it is not a member yet.  A
+        process that runs on a copy of a connected member's data directory is refused
+        too.
         """
         peer = theirs.identity
         url = self._members.get(peer.node_id, peer.url)
@@ -470,7 +474,10 @@ class Peers(Service):
             connection.close()
 
     def connection_gone(self, connection: PeerConnection) -> None:
-        """Stop tracking a closed connection; the last one completes `stopService`."""
+        """
+        Stop tracking a closed connection.  If the service is stopping and no connection
+        is left, fire the Deferred of `stopService`.
+        """
         self._connections.pop(connection, None)
         self._fire_if_all_closed()
 

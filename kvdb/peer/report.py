@@ -31,7 +31,10 @@ is cut off.
 """
 
 MAX_LISTED: Final = 255
-"""The most connected members, and the most hash windows, that one report lists."""
+"""
+The limit on each of the two lists in a member's status report: the peers that it is
+connected to, and the hashes of its applied entries.
+"""
 
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
@@ -67,8 +70,9 @@ class MemberReport:
     @ivar client_url: the URL at which the member serves clients; empty until it
         listens.
     @ivar links: the ids of the peers that the member is connected to.
-    @ivar windows: the last index and the hash of each of the newest complete windows of
-        applied entries, which members compare to detect divergence.
+    @ivar windows: the last index and the hash of each of the newest complete windows
+        (runs of consecutive applied entries).  Members compare these hashes to detect
+        that their data has diverged.
     @ivar takes_writes: whether the member's disk responds and is not full.
     @ivar syncs_first: whether the member syncs writes before it acknowledges them.
     @ivar is_full: whether the member refuses writes that add data.

@@ -150,7 +150,8 @@ class SnapshotStreamSender:
         """
         Prepare to send a snapshot to member `to`; sending starts in `opened`.
 
-        @param message: a SNAP for `to`.
+        @param message: the Raft message of type SNAP that announces the snapshot to
+            `to`.
         @param chunks: the state, in pieces of at most `MAX_CHUNK_BYTES`.
         """
         assert message.type is MessageType.SNAP and message.to == to
@@ -287,7 +288,8 @@ class SnapshotStreamReceiver:
 
         @param claim: returns whether this receiver may start; only one may run at a
             time.
-        @param begin: returns the sink, or raises `SnapshotRefused`.
+        @param begin: returns the `SnapshotSink` that stores the chunks, or raises
+            `SnapshotRefused`.
         """
         self.from_id = from_id
         self.started_at = owner.now()
@@ -332,7 +334,8 @@ class SnapshotStreamReceiver:
     def tick(self, now: float) -> None:
         """
         Fail the snapshot transfer if the sender has sent nothing for too long.  Time
-        spent waiting for the sink does not count.
+        spent waiting for this member to store or install the received chunks does not
+        count.
         """
         bound = self._owner.settings.snapshot_progress_seconds
         assert self._connection is not None, "only an open connection ticks"
@@ -428,8 +431,8 @@ class SnapshotStreamReceiver:
 
     def _release_sink(self) -> None:
         """
-        Release the sink, and make it discard its chunks unless it is already installing
-        them.
+        Drop the `SnapshotSink` that stores the received chunks, and make it discard
+        them unless it is already installing them.
         """
         sink, self._sink = self._sink, None
         if sink is not None and not self._installing:

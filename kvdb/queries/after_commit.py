@@ -29,8 +29,9 @@ def after_commit(
     hint: str = "Read the keys from another member before you repeat the request.",
 ) -> Iterator[None]:
     """
-    Within this block, turn each error that would mean "nothing was done" into
-    `OutcomeUnknown`, because the request has already committed.
+    A context manager for the work that follows the commit of a request.  It turns each
+    error from which a client would conclude that nothing was changed into
+    `OutcomeUnknown`.
 
     @param has_changed: False if the request has changed nothing so far; errors then
         pass as they are.

@@ -21,12 +21,12 @@ _LENGTHS: Final = struct.Struct(">II")
 @inlineCallbacks
 def checksum(view: RangeView, turns: Turns) -> Steps[int]:
     """
-    The CRC-32C of all keys with their records, read in slices: for each key, in order,
-    the lengths of key and record (4 bytes each, big-endian), the key, and the record
-    (revisions, version, lease, value).  It is the same on all members at the same
-    revision.
+    Compute the CRC-32C of all keys with their records, pausing regularly so that other
+    requests can run.  The checksum covers, for each key in order, the lengths of key
+    and record (4 bytes each, big-endian), the key, and the record (revisions, version,
+    lease, value).  The result is the same on all members at the same revision.
 
-    @param view: the keys to read; this function closes the view.
+    @param view: the store's keys as of one revision; this function closes the view.
     """
     value = 0
     parts: list[bytes] = []

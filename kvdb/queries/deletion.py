@@ -35,16 +35,19 @@ KEYS_IN_PART: Final = 128
 
 BYTES_IN_PART: Final = 256 << 10
 """
-The bytes of values after which one part of a large deletion ends.  The last value may
-exceed this size.
+The bytes of values deleted at one revision when a range is too large to delete at once.
+The last value of each part may exceed this size.
 """
 
 WAIT_SECONDS: Final = 0.1
-"""Seconds before a part of a deletion is retried on a full disk."""
+"""
+Seconds to wait before retrying when a large range is deleted in several commands and a
+full disk refuses one of them.
+"""
 MAX_WAITS: Final = 30
 """
-How often a part of a deletion is retried on a full disk, while it waits for earlier
-parts to free space.
+The most retries of one command when a large range is deleted in several commands and
+the disk is full.  The retries give the earlier commands time to free space.
 """
 
 
@@ -61,8 +64,8 @@ class Deletion:
     """
     The result of deleting a range of keys.
 
-    @ivar revision: the revision of the last part, or the store's newest revision if
-        nothing was deleted.
+    @ivar revision: the revision of the deletion's last command, or the store's newest
+        revision if nothing was deleted.
     @ivar parts: the number of commands that the deletion took.
     """
 
@@ -76,10 +79,12 @@ def delete_range(
     database: Database, keys: KeyRange, turns: Turns, idempotency_key: bytes = b""
 ) -> Steps[Deletion]:
     """
-    Delete all keys in a range: at one revision if possible, otherwise in parts.
+    Delete all keys in a range: atomically if possible, or in several commands, each
+    with its own revision, if the range has too many keys.
 
-    @param idempotency_key: protects only a deletion at one revision.  Repeating a
-        deletion in parts deletes the keys that are left.
+    @param idempotency_key: keeps a retry from being applied twice, but only if the
+        deletion is atomic.  Repeating a deletion in several commands deletes the keys
+        that are left.
     @raise DeletionRefused: the idempotency key was used for another request.
     """
     command = Transaction(success=[DeleteKeys(keys)], idempotency_key=idempotency_key)
@@ -145,7 +150,8 @@ def end_lease(database: Database, lease_id: int) -> Steps[Outcome]:
     """
     End a lease, and delete its keys.
 
-    @return: DONE, with the revision of the last part, or NOT_FOUND.
+    @return: an outcome with the status DONE or NOT_FOUND.  Deleting many keys takes
+        several commands, and the outcome has the revision of the last one.
     """
     outcome: Outcome = yield database.write(EndLease(lease_id))
     while outcome.status is OutcomeStatus.UNFINISHED:

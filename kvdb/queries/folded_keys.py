@@ -25,13 +25,16 @@ from kvdb.queries.range_query import CHECKED_AFTER, OVERHEAD_BYTES
 from kvdb.store.range_view import RangeView
 
 MAX_COUNT: Final = 1000
-"""The most keys that a listing counts under one folded prefix."""
+"""
+The most keys that a listing counts under one prefix that it shows in place of those
+keys, like a directory.
+"""
 
 COUNTED_BYTES: Final = 8 << 20
 """
-The budget, in bytes of keys and records, for counting the keys under all folded
-prefixes of one page.  Each record counts `OVERHEAD_BYTES` extra, and the last record of
-a prefix may exceed the budget.
+The budget, in bytes of keys and records, for counting the keys under all the prefixes
+that one page of a listing shows like directories.  Each record counts `OVERHEAD_BYTES`
+extra, and the last record of a prefix may exceed the budget.
 """
 
 
@@ -53,9 +56,10 @@ def scan_folded(
     view: RangeView, keys: KeyRange, length: int, delimiter: bytes
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     """
-    Yield `(prefix, key, record)` for a range in key order, folding keys at `delimiter`.
-    Of the keys that share a folded prefix, only the first is yielded.  A key that is
-    not folded has an empty prefix.
+    Yield `(prefix, key, record)` for a range in key order, grouping keys as a directory
+    listing does.  Keys that are equal up to and including the next `delimiter` form a
+    group, of which only the first is yielded, with the shared prefix.  A key without a
+    further delimiter is yielded with an empty prefix.
 
     @param length: the length of the prefix being listed; delimiters within it are
         ignored.
@@ -79,8 +83,8 @@ def count_folded(
     view: RangeView, prefixes: Sequence[bytes], turns: Turns
 ) -> Steps[Sequence[FoldedPrefix]]:
     """
-    Count the keys under each of `prefixes`, up to `MAX_COUNT` each, letting other
-    requests run between slices.
+    Count the keys under each of `prefixes`, up to `MAX_COUNT` each, pausing regularly
+    so that other requests can run.
     """
     counted = []
     left = COUNTED_BYTES

@@ -54,7 +54,10 @@ The bytes that all range queries of a member may hold together, beyond the
 """
 
 SMALL_RANGE_BYTES: Final = 32 << 10
-"""The bytes of keys and records that a query may hold without waiting for a `Slot`."""
+"""
+The bytes of keys and records that a range query may hold without waiting for a `Slot`,
+one of a limited number of permits to hold more.
+"""
 
 MAX_LARGE_QUERIES: Final = 64
 """
@@ -69,20 +72,20 @@ value, in bytes.
 
 CHECKED_AFTER: Final = 32
 """
-The number of records that a scan reads before it checks whether its slice of time is
-over.
+The number of records that a scan reads before it checks whether it must pause to let
+other requests run.
 """
 
 CHECKED_BYTES: Final = 256 << 10
 """
-The bytes of records after which a scan checks whether its slice of time is over, even
-if it has read fewer than `CHECKED_AFTER` records.
+The bytes of records after which a scan checks whether it must pause to let other
+requests run, even if it has read fewer than `CHECKED_AFTER` records.
 """
 
 MEASURED_TOGETHER: Final = 128
 """
-The number of records of a long result whose size in the response is computed in one
-step.
+The number of records whose serialized size is computed in one step, when a range result
+is too long to hold in memory but its total size is needed before it is sent.
 """
 
 RANGE_PIECE_BYTES: Final = 16 << 10
@@ -103,8 +106,8 @@ class TooLarge(Exception):
 
 class NoMemory(TooLarge):
     """
-    A range query cannot get memory now, because other queries use the shared
-    `SortMemory`.
+    A range query cannot get memory now, because other queries have used up the budget
+    that all of them share (`SortMemory`).
     """
 
     limit = Limit.SORT_MEMORY
@@ -118,7 +121,8 @@ class SortMemory:
     @ivar left: the bytes still available for large results that must be held whole.
     @ivar slots: a semaphore with a token for each query that may hold more than
         `SMALL_RANGE_BYTES`.
-    @ivar overdraft: a lock held by the one query that may exceed `left`.
+    @ivar overdraft: a lock that lets one query at a time run outside the budget, for
+        queries that must not fail because their transaction may have committed.
     """
 
     left: int = MAX_ALL_SORTED_BYTES
@@ -130,14 +134,20 @@ class SortMemory:
 
 @define(slots=True, eq=False)
 class Slot:
-    """Lets one request keep more than `SMALL_RANGE_BYTES` of records."""
+    """
+    A permit for one request to hold more than `SMALL_RANGE_BYTES` of records in memory.
+    A member has `MAX_LARGE_QUERIES` of these permits.
+    """
 
     _memory: SortMemory
     is_taken: bool = False
 
     @inlineCallbacks
     def take(self, turns: Turns) -> Steps[None]:
-        """Wait until the request has a slot."""
+        """
+        Wait until the request has one of the limited permits to hold a large range
+        result in memory.
+        """
         if not self.is_taken:
             yield self._memory.slots.acquire()
             self.is_taken = True
@@ -145,7 +155,8 @@ class Slot:
 
     def release(self) -> None:
         """
-        Release the request's slot, if it has one, so that a waiting query can continue.
+        Release the request's permit to hold a large range result, if it has one, so
+        that a waiting query can continue.
         """
         if self.is_taken:
             self.is_taken = False
@@ -159,8 +170,9 @@ class RangeQuery:
 
     @ivar limit: the most records in the result; 0 for no limit.
     @ivar order: what the records are sorted by.
-    @ivar descending: None to sort only the first `limit` records in key order and the
-        next one, as etcd does if no direction is given.
+    @ivar descending: the direction of the sort, or None if the request gives none.
+        With None, as in etcd, only the first `limit` + 1 records in key order are
+        sorted.
     @ivar least_mod, most_mod, least_create, most_create: bounds for the revisions of
         the records; 0 for none.
     @ivar count_only: return no records.
@@ -237,8 +249,10 @@ class LongRange:
     _view: RangeView
 
     def pieces(self) -> Iterator[Sequence[Found]]:
-        """The records in pieces of about `RANGE_PIECE_BYTES`; closes the view at the
-        end."""
+        """
+        Yield the result's records in pieces of about `RANGE_PIECE_BYTES`, and then
+        close the view of the store from which they are read.
+        """
         query = self._query
         found: Iterator[Found] = self._view.scan(query.keys)
         if query.has_filter:
@@ -270,8 +284,8 @@ class RangeResult:
     @ivar count: the number of keys in the range, regardless of the query's limit and
         filters.
     @ivar more: whether the limit left out records.
-    @ivar records: the records found; None if they are in `long`, which the caller must
-        then close.
+    @ivar records: the records found; None if they are too many to hold in memory.  They
+        are then read from the `LongRange` in `long`, which the caller must close.
     @ivar last_key: the key of the result's last record; empty if the result has none.
     """
 
@@ -359,8 +373,9 @@ class _Collector:
     @property
     def has_backlog(self) -> bool:
         """
-        Whether a long result has collected enough records that `measure_some` should
-        measure and drop them.
+        Whether the result is too long to hold in memory, and enough records have
+        accumulated that `measure_some` should add up their serialized size and drop
+        them.
         """
         return self.is_long and (
             len(self.kept) >= MEASURED_TOGETHER or self.kept_bytes > MAX_KEPT_BYTES
@@ -368,8 +383,9 @@ class _Collector:
 
     def measure_some(self) -> None:
         """
-        Add the response size of a long result's oldest collected records to `measured`,
-        and drop those records from memory.
+        Add the serialized size of the oldest collected records to `measured`, and drop
+        those records.  A result that is too long to hold in memory is only measured
+        now, and is read again when it is sent.
         """
         assert self.measure is not None, "a long result without a measure"
         some = self.kept[:MEASURED_TOGETHER]
@@ -428,7 +444,7 @@ def run_query(
     slot: Slot | None = None,
 ) -> Steps[RangeResult]:
     """
-    Run a range query on `view` in slices, between which other requests run.
+    Run a range query on `view`, pausing regularly so that other requests can run.
 
     @param view: the state to read.  It is closed at the end, unless the result is a
         `LongRange`.
@@ -436,7 +452,8 @@ def run_query(
         caller cannot stream a long result, so `TooLarge` is raised for one.
     @param memory: the budget that this query shares with other queries.
     @param known_count: the number of keys in the range, which saves reading them all.
-    @param slot: the slot of a request with several queries; the caller releases it.
+    @param slot: the permit to hold a large result, if several queries of one request
+        share it; the caller then releases it.
     @raise Unavailable: the result is long, and there are too many slow readers.
     """
 
@@ -487,9 +504,10 @@ def run_query_patiently(
     query: RangeQuery, view: RangeView, turns: Turns, memory: SortMemory, slot: Slot
 ) -> Steps[RangeResult]:
     """
-    Run a query that other queries must not cause to fail, because its request may have
-    committed.  If they use the shared memory, it runs again with memory of its own, one
-    such query at a time.
+    Run a range query that must not fail for lack of shared memory, because its
+    transaction may already have committed.  If other queries have used up the budget
+    `memory`, the query runs again outside that budget; only one query at a time may do
+    so.
 
     @param view: a view that can still be read after `close`, such as a `ChangedView`.
     @raise TooLarge: the result has more than `MAX_SORTED_BYTES`.

@@ -26,7 +26,7 @@ RENEWED_TOGETHER: Final = 256
 RENEW_SECONDS: Final = 0.002
 """
 Seconds for which renewals are gathered into one command while earlier renewals are in
-flight.  With none in flight, they are gathered for one turn.
+flight.  With none in flight, they are gathered for one iteration of the event loop.
 """
 
 MAX_WAITING_RENEWALS: Final = 65_536

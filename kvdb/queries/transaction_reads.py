@@ -70,7 +70,8 @@ class TransactionReads:
         if it changed nothing.
     @ivar revision: the revision that the next operation sees.
     @ivar has_changed: whether the transaction has changed any key.
-    @ivar counts: how many keys each of the remaining deletions has deleted.
+    @ivar counts: how many keys each deletion deleted, for the deletions that are not
+        yet replayed.
     """
 
     def __init__(self, store: StoreReads, command: Transaction, outcome: Outcome):

@@ -20,8 +20,9 @@ def selection_for(
     client: Callable[[], Principal | None], keys: KeyRange, replaced: bool = False
 ) -> Selection:
     """
-    Create the `Selection` for a watch on `keys` that ends when its client loses
-    permission to read them.
+    Create the `Selection` (the description of what a watch receives) for a watch on
+    `keys`, with a check that ends the watch when its client loses permission to read
+    them.
 
     @param client: returns the watch's client under the current access rules, or None if
         its credentials are not recognized.

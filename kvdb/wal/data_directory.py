@@ -13,9 +13,9 @@ from typing import Final, Protocol
 
 UNFINISHED: Final = ".unfinished"
 """
-The name that marks a data directory that `restore` or `recover` has not completed.  It
-names their working directory inside an existing directory, or is the suffix of a new
-directory.
+The name that marks a data directory that `restore` or `recover` has not completed.  If
+the target directory exists, the command works in a subdirectory with this name;
+otherwise it works in a directory named like the target plus this suffix.
 """
 
 
@@ -30,7 +30,10 @@ class DirectoryReader(Protocol):
 
 
 class RealDirectories:
-    """Implements `DirectoryReader`, for checks before a member has its file system."""
+    """
+    Implements `DirectoryReader`, for checking a data directory at startup, before the
+    member's `FileSystem` is created.
+    """
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)

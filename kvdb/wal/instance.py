@@ -37,7 +37,8 @@ class PartsDiffer(Exception):
     """
     The log and the store of a data directory do not belong together.
 
-    @ivar what: the message without the remedy.
+    @ivar what: the part of the error message that describes the mismatch, without the
+        advice on how to fix it.
     """
 
     def __init__(self, what: str) -> None:
@@ -48,8 +49,9 @@ class PartsDiffer(Exception):
 @frozen(slots=True)
 class InstanceFile:
     """
-    The file `INSTANCE` in a store's directory, which has the instance id of the log
-    that the store belongs to.
+    The file `INSTANCE` in a store's directory, which identifies the Raft log that the
+    store belongs to by the log's instance id, a random number drawn when the data
+    directory was created.
 
     @ivar directory: the store's directory.
     """
@@ -77,7 +79,8 @@ class InstanceFile:
         Check that the store belongs to the log in `log_directory`.  A store without an
         `INSTANCE` file passes.
 
-        @param instance_id: the instance id of the log in `log_directory`.
+        @param instance_id: the random id that the log in `log_directory` was given when
+            it was created.
         @raise PartsDiffer: the store belongs to another log.
         """
         found = self.read()

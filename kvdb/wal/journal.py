@@ -43,15 +43,22 @@ from kvdb.wal.segment import (
 
 STATE_ROOM: Final = 4096
 """
-The bytes at the end of each segment that only urgent batches may use, so that a member
-can still vote and stop when there is no free space for another segment.
+The bytes at the end of each segment of the log that are reserved for small, urgent
+writes, so that a member can still vote and stop when there is no free space for another
+segment.
 """
 
 HEAD_ROOM: Final = 4096
-"""Bytes reserved for the first batch of a segment."""
+"""
+Bytes reserved at the start of each segment file for its first records, which repeat the
+log's state so that earlier segments can be removed.
+"""
 
 SMALL_SEGMENT_BYTES: Final = 64 << 10
-"""The size of a segment that is created for urgent batches when the disk is full."""
+"""
+The size of the small segment file that is created when the disk is full, for writes
+that cannot be refused, such as a vote.
+"""
 
 RESERVE_BYTES: Final = 4 << 20
 """
@@ -60,8 +67,9 @@ The size of the reserve: a file that is deleted to gain space when the disk is f
 
 SMALL_BYTES: Final = 1024
 """
-The most unsynced bytes for which the reactor thread may wait for the sync.  A larger
-amount suggests that more writes are arriving, which the reactor should read meanwhile.
+The most unsynced bytes of the log for which the reactor thread may block briefly until
+their sync is done.  A larger amount suggests that more writes are arriving, which the
+reactor should read meanwhile.
 """
 
 _SEGMENT: Final = struct.Struct(">QQ")
@@ -224,9 +232,9 @@ class Journal:
 
     def _is_recorded_durable(self, place: int, position: int) -> bool:
         """
-        Whether any batch after the break in the segment at `position` records that
-        `place` was durable.  If one does, the break is corruption, not the trace of a
-        crash.
+        Whether any batch that follows the invalid data in the segment at `position`
+        records that the log was synced past the position `place`.  If one does, the
+        invalid data is corruption, not a write that a crash interrupted.
         """
         return any(
             segment.claims(place, segment.length)
@@ -286,7 +294,7 @@ class Journal:
         Append `records` to the journal as one batch, without syncing them.
 
         @param urgent: the batch is small, and must be written even if the disk is full.
-        @return: the place of the batch's first record.
+        @return: the place (segment number and offset) of the batch's first record.
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the journal accepts no more writes.
         """
@@ -322,7 +330,11 @@ class Journal:
 
     @property
     def _end_without_hints(self) -> int:
-        """The place up to which a sync is needed before segments may be removed."""
+        """
+        The position up to which the log must be synced before old segments may be
+        removed: its end, less any trailing records that a crash may lose without harm
+        (see `write_hint`).
+        """
         start, end = self._hints
         return start if end == self.end else self.end
 
@@ -337,10 +349,10 @@ class Journal:
         Start a new segment, to which later batches are written.
 
         @param room: the bytes that must fit into the segment after its first batch.
-        @param head: returns the segment's first records, in place of the usual
-            function.
+        @param head: returns the segment's first records; by default, the function that
+            was given to `recover`.
         @raise DiskFull: there is no space; nothing was changed, except that the reserve
-            was released.
+            file, which holds disk space back for this case, was deleted.
         """
         self.check()
         try:
@@ -549,10 +561,12 @@ class Journal:
 
     def missing_segment(self) -> str | None:
         """
-        The path of a segment that is no longer in the directory.
+        Return the path of a segment file that another program has deleted or moved;
+        None if no such file is found.
 
         Writes to an open file succeed after it was deleted, so they do not reveal this.
-        To be cheap, a call looks at the newest segment and at one other, in turn.
+        To be cheap, a call looks only at the newest segment and at one more, chosen
+        round-robin.
         """
         self._existence_checks += 1
         segments = self.segments

@@ -75,9 +75,10 @@ READ_BACK_BYTES: Final = 256 << 10
 
 LOG_FORMAT: Final = 2
 """
-The newest format of the log.  Format 2 adds the start history of the member, and the
-starts that it has seen of its peers.  A log in format 1 stays in that format until all
-members are upgraded.
+The newest format of the log.  Format 2 adds a history of the member's process starts,
+and the newest start that it has seen of each peer, by which an older copy of a data
+directory is recognized.  A log in format 1 stays in that format until all members are
+upgraded.
 """
 
 _IDENTITY = struct.Struct(">QQQHB")
@@ -103,10 +104,11 @@ class WalIdentity:
     @ivar removed: the member was notified that it was removed from the cluster.
     @ivar diverged: its data was found to differ from the other members', or to be an
         older copy.
-    @ivar starts: the start history of this data directory, see `kvdb.wal.starts`.
+    @ivar starts: the count and the random ids of the process starts on this data
+        directory, by which peers recognize an older copy of it (see `kvdb.wal.starts`).
     @ivar installing: a snapshot is replacing the store, which may be ahead of this log.
-    @ivar is_format_1: the log is still written in format 1, without a start history, so
-        that the release that created it can read it.
+    @ivar is_format_1: the log is still written in format 1, which does not record
+        process starts, so that the release that created it can read it.
     """
 
     cluster_id: int
@@ -129,7 +131,8 @@ class WriteAheadLog:
     of every entry are kept in memory, but only the newest entries themselves.
 
     @ivar identity: None in a new directory.
-    @ivar peer_starts: the newest starts seen of other members, by id.
+    @ivar peer_starts: the newest process start that this member has seen of each other
+        member, by member id.
     """
 
     directory: str
@@ -386,7 +389,7 @@ class WriteAheadLog:
     def bytes_freed_by(self, index: int) -> int:
         """
         Return the size of the segment files that `compact(index)` would remove, not
-        counting those that an earlier compaction has already given up.
+        counting those that an earlier compaction has already scheduled for removal.
         """
         return sum(
             segment.size
@@ -497,8 +500,9 @@ class WriteAheadLog:
 
     def note_peer_starts(self, peer_starts: Mapping[int, PeerStart]) -> Deferred[None]:
         """
-        Record the newest start that this member has seen of each other member.  The
-        Deferred fires once the record is durable.
+        Record the newest process start that this member has seen of each other member,
+        so that it can refuse a peer that returns with an older copy of its data
+        directory.  The Deferred fires once the record is durable.
 
         @raise DiskFull: there is no space; nothing was changed.
         @raise LogClosed: the log accepts no more writes.

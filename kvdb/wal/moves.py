@@ -30,11 +30,11 @@ MOVES_FILE: Final = "moves"
 FORMER_URLS: Final = "former-urls"
 """
 The name of the file in which `kvdb.peer.former_urls` keeps the members' earlier peer
-URLs, in the format of the moves file.
+URLs, in the same format as `MovesFile`.
 """
 
 MAX_MOVES_BYTES: Final = 16 << 20
-"""The most bytes that are read from a moves file."""
+"""The most bytes that are read from a file of changed peer URLs (see `MovesFile`)."""
 
 
 class InvalidMoves(Exception):
@@ -84,7 +84,7 @@ class MovesFile:
 
     @property
     def path(self) -> str:
-        """The path of the moves file, in the log's directory."""
+        """The path of the file of changed peer URLs, in the log's directory."""
         return f"{self.directory}/{self.name}"
 
     def read(self) -> dict[int, Move]:
@@ -112,13 +112,14 @@ class MovesFile:
 
     def write(self, moves: Moves) -> None:
         """
-        Replace the content of the moves file with `moves`, atomically and durably.
+        Replace the content of the file of changed peer URLs with `moves`, atomically
+        and durably.
         """
         text = json.dumps({str(node): asdict(moves[node]) for node in sorted(moves)})
         replace_file(self.filesystem, self.path, text.encode())
 
     def remove(self) -> None:
-        """Remove the moves file durably, if it exists."""
+        """Remove the file of changed peer URLs durably, if it exists."""
         if self.filesystem.exists(self.path):
             self.filesystem.remove(self.path)
             self.filesystem.sync_directory(self.directory)

@@ -107,7 +107,8 @@ class Batch:
     The records that one write has added to a segment; valid as a whole or not at all.
 
     @ivar end: the offset after the batch.
-    @ivar durable: the place up to which the log was known to be durable at the time.
+    @ivar durable: the place (segment number and offset) up to which the log was known
+        to be durable when the batch was written.
     """
 
     offset: int
@@ -121,10 +122,11 @@ class Segment:
     """
     One preallocated file of the log, which holds a sequence of batches.
 
-    @ivar number: segments are read in this order.
+    @ivar number: the segment's sequence number; segments are read in ascending order.
     @ivar size: the length that the segment may reach.
     @ivar length: the offset of the next batch.
-    @ivar before: the index of the last entry before the segment, when it was started.
+    @ivar before: the index of the log's last entry at the time when the segment was
+        created.
     """
 
     number: int
@@ -142,7 +144,8 @@ class Segment:
         """
         Append `records` to the segment as one batch, without syncing them.
 
-        @param durable: the place up to which the log is known to be durable.
+        @param durable: the place (segment number and offset) up to which the log is
+            known to be durable.
         @return: the place of the batch's first record.
         """
         length = sum(map(len, records))
@@ -180,8 +183,9 @@ class Segment:
 
     def claims(self, bad: int, offset: int) -> bool:
         """
-        Whether any batch from `offset` on records that the earlier place `bad` was
-        durable.
+        Whether any batch from `offset` on records that the log had been synced past
+        `bad`, the position (segment number and offset) of earlier invalid data.  If so,
+        that data was damaged after it was durable.
         """
         buffer = self.file.read(0, self.size)
         offset = buffer.find(_BATCH_START, offset)

@@ -27,13 +27,22 @@ from typing import Final
 from attrs import frozen
 
 MAX_STARTS: Final = 32
-"""How many of the newest start ids the start history of a data directory keeps."""
+"""
+How many process starts a data directory remembers by their random ids; the oldest is
+forgotten first.
+"""
 
 MAX_PEERS: Final = 100
-"""Maximum number of members whose newest start is recorded."""
+"""
+The most other members for which this member records the newest process start that it
+has seen.
+"""
 
 NO_INSTANCE: Final = 0
-"""The instance id of a member whose data directory is unknown."""
+"""
+The placeholder for a member's instance id (the random id of its data directory) while
+that id is not known.
+"""
 
 _HISTORY: Final = struct.Struct(">QB")
 _ID: Final = struct.Struct(">Q")
@@ -57,7 +66,9 @@ class Start:
 @frozen(slots=True)
 class Starts:
     """
-    The start history of a data directory.
+    The history of the process starts on a data directory.  Each start draws a random
+    id, so peers can recognize an older copy of the directory: it lacks a start that
+    they have seen.
 
     @ivar count: the number of starts; 0 if none was counted.
     @ivar ids: the ids of the newest `MAX_STARTS` starts, newest last.
@@ -68,16 +79,24 @@ class Starts:
 
     @property
     def newest(self) -> Start | None:
-        """The most recent start of the data directory; None if none was counted."""
+        """
+        The most recent start of a member's process on the data directory; None if none
+        was counted.
+        """
         return Start(self.count, self.ids[-1]) if self.ids else None
 
     def begin(self, start_id: int) -> Starts:
-        """Return a copy of this history with one more start, whose id is `start_id`."""
+        """
+        Return a copy of this history with one more process start, whose random id is
+        `start_id`.
+        """
         return Starts(self.count + 1, (*self.ids, start_id)[-MAX_STARTS:])
 
     def remembers(self, start: Start) -> bool:
         """
-        Whether `start` is in this history, or is too old for the history to disprove.
+        Whether the process start `start` may have happened on this data directory:
+        either its id is in this history, or it is older than all starts whose ids are
+        kept.
         """
         back = self.count - start.number
         if back < 0:
@@ -88,7 +107,9 @@ class Starts:
 @frozen(slots=True)
 class PeerStart:
     """
-    The newest start that this member has seen of another member.
+    The newest start of another member's process that this member has seen.  If that
+    member later reports a history without this start, it runs on an older copy of its
+    data directory.
 
     @ivar instance_id: the id of the other member's data directory.
     """
@@ -98,14 +119,18 @@ class PeerStart:
 
 
 def encode_starts(starts: Starts) -> bytes:
-    """Encode a start history for the log and for the handshake between members."""
+    """
+    Encode a data directory's history of process starts, for the log and for the
+    handshake between members.
+    """
     ids = b"".join(_ID.pack(start_id) for start_id in starts.ids)
     return _HISTORY.pack(starts.count, len(starts.ids)) + ids
 
 
 def decode_starts(data: bytes) -> Starts:
     """
-    Decode the start history at the beginning of `data`; the rest is ignored.
+    Decode the history of process starts at the beginning of `data`; the rest is
+    ignored.
 
     @raise struct.error: the data is truncated.
     @raise ValueError: there are more ids than starts, or than `MAX_STARTS`.
@@ -124,7 +149,7 @@ def decode_starts(data: bytes) -> Starts:
 
 def encode_peer_starts(peers: Mapping[int, PeerStart]) -> bytes:
     """
-    Encode the newest start seen of each other member, for a record in the log.
+    Encode the newest process start seen of each other member, for a record in the log.
 
     @raise ValueError: there are more than `MAX_PEERS` members.
     """
@@ -139,7 +164,7 @@ def encode_peer_starts(peers: Mapping[int, PeerStart]) -> bytes:
 
 def decode_peer_starts(data: bytes) -> dict[int, PeerStart]:
     """
-    Decode the newest start seen of each other member, by member id.
+    Decode the newest process start seen of each other member, by member id.
 
     @raise struct.error: the data has a wrong length.
     """

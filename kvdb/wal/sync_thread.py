@@ -25,12 +25,16 @@ waiting costs less than being woken for the result.
 """
 
 FIRST_PAUSE_SECONDS: Final = 0.02
-"""How long the reactor thread stops waiting for syncs after one slow sync."""
+"""
+The reactor thread normally blocks briefly for a small sync.  After a sync that was too
+slow for that, it does not block for syncs for this many seconds.
+"""
 
 LONGEST_PAUSE_SECONDS: Final = 64.0
 """
-The longest pause in the reactor thread's waiting for syncs.  The pause doubles each
-time that the first sync after a pause is slow too.
+The longest period for which the reactor thread, after slow syncs, gives up blocking
+briefly for a sync's result.  The period starts at `FIRST_PAUSE_SECONDS`, and doubles
+each time that the first sync after it is slow too.
 """
 
 

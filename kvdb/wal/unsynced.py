@@ -73,17 +73,24 @@ class UnsyncedMarker:
 
     @property
     def path(self) -> str:
-        """The path of the marker file, in the log's directory."""
+        """
+        The path of the file, in the log's directory, that marks that acknowledged
+        writes may not be synced yet.
+        """
         return f"{self.directory}/{MARK}"
 
     def is_set(self) -> bool:
-        """Whether the marker file exists, no matter in which boot it was written."""
+        """
+        Whether the file that marks acknowledged writes as possibly unsynced exists, no
+        matter in which boot of the machine it was written.
+        """
         return self.filesystem.exists(self.path)
 
     def is_of_before(self) -> bool:
         """
-        Whether the marker is from an earlier boot or from a failed sync, in which case
-        acknowledged writes may be lost.
+        Whether the file that marks acknowledged writes as possibly unsynced was written
+        before the machine's last reboot, or was emptied after a failed sync.  In both
+        cases, acknowledged writes may be lost.
         """
         if not self.is_set():
             return False
@@ -98,22 +105,25 @@ class UnsyncedMarker:
         """
         Check that no acknowledged write can have been lost before it was synced.
 
-        @raise PowerWasLost: there is a marker of an earlier boot, or of a failed sync.
+        @raise PowerWasLost: the marker file shows that the machine rebooted, or that a
+            sync failed, while acknowledged writes could be unsynced.
         """
         if self.is_of_before():
             raise PowerWasLost(f"{self.path}: {LOST}.  What to do: {REMEDY}")
 
     def begin(self) -> None:
         """
-        Set the marker: from now on, writes may be acknowledged before they are synced.
+        Write the marker file, with the id of the machine's current boot, to record that
+        from now on writes may be acknowledged before they are synced.
         """
         replace_file(self.filesystem, self.path, self.boot_id.encode())
 
     def invalidate(self) -> None:
         """
-        A sync has failed: acknowledged writes may be lost, even within this boot.  This
-        requires neither space nor a sync: after a power failure, the marker is either
-        empty or of another boot.
+        Erase the boot id from the marker file after a failed sync, so that later starts
+        refuse the data directory even without a reboot: acknowledged writes may be
+        lost.  Erasing needs neither free space nor a sync, because after a power
+        failure the file is either empty or names an earlier boot, and both are refused.
         """
         if self.is_set():
             file = self.filesystem.open(self.path)
@@ -122,7 +132,8 @@ class UnsyncedMarker:
 
     def end(self) -> None:
         """
-        Remove the marker: all acknowledged writes are synced, and will be from now on.
+        Remove the file that marks acknowledged writes as possibly unsynced, because all
+        of them are synced, and will be from now on.
         """
         if self.filesystem.exists(self.path):
             self.filesystem.remove(self.path)
