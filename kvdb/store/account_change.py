@@ -34,7 +34,7 @@ class AccountChange(enum.IntEnum):
     GRANT_KEYS = 10
     REVOKE_KEYS = 11
     SET_TOKEN_KEY = 12
-    """Set the key with which tokens are signed, unless a key is already set."""
+    """Set the key that signs authentication tokens, unless one is already set."""
 
 
 class KeyRight(enum.IntEnum):
@@ -60,8 +60,8 @@ class ChangeAccounts:
 
     @ivar name: the name of the user, or of the role if no user is concerned, in UTF-8.
     @ivar role: the role that the user gains or loses.
-    @ivar secret: the user's hashed secret (`kvdb.access.secrets`), empty for none; or
-        the key for tokens.
+    @ivar secret: the user's hashed secret (`kvdb.access.secrets`), empty for none; or,
+        for `SET_TOKEN_KEY`, the key that signs authentication tokens.
     @ivar grant: the permission that the role gains or loses.  For a revocation, only
         its key range matters.
     """

@@ -38,8 +38,8 @@ from kvdb.store.field_codec import FieldReader, encode_text
 
 ROOT: Final = b"root"
 """
-The name of the administrator, who must exist while accounts are enabled, and of the
-role that has every permission.
+The name of the administrator, who must exist while access control is enabled, and of
+the role that has every permission.
 """
 
 MAX_ACCOUNTS: Final = 10_000
@@ -80,8 +80,8 @@ class AccountState:
     @ivar revision: a counter of the changes to users and roles.
     @ivar revoked: the value of `revision` at the last change that may have removed a
         permission.
-    @ivar token_key: the key that signs tokens; empty until the first token is
-        requested.
+    @ivar token_key: the key that signs authentication tokens; empty until the first
+        token is requested.
     """
 
     is_enabled: bool = False
@@ -121,13 +121,19 @@ def decode_role(data: bytes) -> tuple[KeyGrant, ...]:
 
 
 def encode_accounts(state: AccountState) -> bytes:
-    """Encode an `AccountState` as the value of the engine record ``ma``."""
+    """
+    Encode the global state of access control (whether it is enabled, its change
+    counters, and the key that signs tokens) for the storage engine.
+    """
     head = _STATE.pack(state.is_enabled, state.revision, state.revoked)
     return head + state.token_key
 
 
 def decode_accounts(data: bytes) -> AccountState:
-    """Decode an `AccountState` from the value of the engine record ``ma``."""
+    """
+    Decode the global state of access control (whether it is enabled, its change
+    counters, and the key that signs tokens) from its record in the storage engine.
+    """
     is_enabled, revision, revoked = _STATE.unpack_from(data)
     return AccountState(bool(is_enabled), revision, revoked, data[_STATE.size :])
 
@@ -138,11 +144,13 @@ class AccountTable:
     All users and roles, kept in memory and written through to the engine.
 
     A change replaces only the object of the affected user or role.
-    `kvdb.etcd.accounts` relies on the identity of the others staying the same.
+    `kvdb.etcd.accounts` caches decoded users, and compares these objects by identity to
+    notice which ones have changed.
 
     @ivar users: the users, by name.
     @ivar roles: the permissions of each role, sorted by key range, by role name.
-    @ivar state: the common state; each change replaces the object.
+    @ivar state: the global state of access control, such as whether it is enabled; each
+        change replaces the object.
     """
 
     users: dict[bytes, UserRecord] = field(factory=dict)
@@ -163,8 +171,8 @@ class AccountTable:
         """
         Apply a command that changes users or roles.
 
-        @return: the outcome, whose revision is `AccountState.revision` and not the
-            store's.
+        @return: the outcome, whose revision is the counter of changes to users and
+            roles (`AccountState.revision`), not the store's revision.
         """
         reason = _CHANGES[command.kind](self, batch, command)
         if reason is not None:
@@ -191,7 +199,12 @@ class AccountTable:
         batch.changes[_STATE_KEY] = encode_accounts(state)
 
     def _advance_revision(self, batch: WriteBatch, *, revokes: bool = False) -> None:
-        """Count a change of users or roles; `revokes` if it may remove a permission."""
+        """
+        Increase the counter of changes to users and roles.
+
+        @param revokes: whether the change may remove a permission; if so, it is also
+            recorded as the last change that did.
+        """
         revision = self.state.revision + 1
         revoked = revision if revokes else self.state.revoked
         self._set_state(batch, evolve(self.state, revision=revision, revoked=revoked))

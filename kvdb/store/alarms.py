@@ -48,7 +48,10 @@ class AlarmTable:
         return cls(dict.fromkeys(decode_alarms(engine.get(_KEY) or b"")))
 
     def set(self, batch: WriteBatch, command: SetAlarm) -> Outcome:
-        """Activate or deactivate an alarm."""
+        """
+        Activate or deactivate etcd's alarm `NOSPACE` for the member that `command`
+        names.
+        """
         is_active = command.member_id in self.active
         if is_active == command.is_active:
             return Outcome(OutcomeStatus.NOT_FOUND)

@@ -41,9 +41,9 @@ BACKUP_FORMAT: Final = 1
 
 MAX_BACKUP_BODY_BYTES: Final = 1 << 30
 """
-The longest chunk body that is accepted when a backup is read.  This release writes
-bodies of at most about 16.5 MiB, but earlier releases wrote records of any length in
-one body.
+The longest chunk of snapshot data that is accepted when a backup file is read.  This
+release writes chunks of at most about 16.5 MiB, but earlier releases put a stored
+record of any length into one chunk.
 """
 
 _HEADER: Final = struct.Struct(">8sHQQQQQQ")
@@ -155,7 +155,8 @@ class BackupReader:
     Decodes and validates a backup that arrives in pieces of any size.
 
     @ivar header: the backup's header; None until it is received.
-    @ivar finished: whether the end was received, and everything was valid.
+    @ivar finished: whether the backup's final checksum was received, and everything was
+        valid.
     @ivar size: bytes received.
     @ivar digest: the SHA-256 that identifies the backup, in hexadecimal; empty until
         the backup is finished.

@@ -79,6 +79,9 @@ class Envelope:
     """
     The header of an encoded command: which proposal it is, and when it was proposed.
 
+    @ivar session: identifies the run of the proposing member, from its start to its
+        exit.
+    @ivar sequence: the number of the proposal within that run.
     @ivar payload: the encoded operation and arguments, without the idempotency key.
         Two commands with the same payload are the same request.
     """
@@ -105,12 +108,16 @@ _CHANGE: Final = struct.Struct(">QQQQHH")
 _VALIDATION_FACTS: Final = struct.Struct(">QHH")
 _HAS_VALIDATION_FACTS: Final = 0xFFFF
 """
-The value that replaces the length of the idempotency key in a membership change to
-announce that a `_VALIDATION_FACTS` structure follows the URL.
+A sentinel in the field of an encoded membership change that otherwise holds the length
+of the idempotency key.  It announces that the peer URL is followed by the facts for
+validating the change: the reachable members and the learner's progress.
 """
 
 MAX_REACHED: Final = 4096
-"""The maximum number of members that a membership change may list as reachable."""
+"""
+The maximum number of members that the proposer of a membership change may record in the
+log entry as reachable.  The list is used to check that a majority remains.
+"""
 
 _CONDITIONS: Final = {int(kind): kind for kind in ConditionKind}
 
@@ -119,8 +126,12 @@ def encode_command(
     session: int, sequence: int, time_ms: int, command: Command
 ) -> bytes:
     """
-    Encode a command for a log entry, with the session, sequence number and time of its
-    proposal.
+    Encode a command for a log entry.
+
+    @param session: identifies the run of the proposing member, from its start to its
+        exit.
+    @param sequence: the number of the proposal within that run.
+    @param time_ms: when the command was proposed, in milliseconds since 1970.
     """
     if isinstance(command, (Put, Delete)):
         operation, lease, value = _DELETE, 0, b""
@@ -224,8 +235,9 @@ def decode_plain_put(
     Decode the most frequent command, a put without lease or idempotency key, without
     creating objects for it.
 
-    @return: session, sequence number, time, key, value, and the condition's kind and
-        revision; None for any other command, which needs `decode_command`.
+    @return: the ids that identify the proposal (session and sequence number), its time,
+        the key, value, and the condition's kind and revision; None for any other
+        command, which needs `decode_command`.
     """
     start, size = _WRITE_ENTRY.size, len(data)
     if size < start or data[_ENVELOPE.size] != _PUT:
@@ -241,7 +253,8 @@ def decode_plain_put(
 
 def decode_command(data: bytes) -> tuple[Envelope, Command]:
     """
-    Decode one command of a log entry into its envelope and the command itself.
+    Decode one command of a log entry into its header (which proposal it is, and when it
+    was proposed) and the command itself.
 
     @raise UnknownCommand: the command is malformed, or unknown to this release.
     """
@@ -356,8 +369,9 @@ class MemberChange:
     identity, and the member that is added, promoted or removed.
 
     @ivar url: the peer URL of a member that is added; otherwise empty.
-    @ivar judged: the facts for validating the change; None in entries from releases
-        before protocol version 3.
+    @ivar judged: which members were reachable and how far a learner had caught up when
+        the change was proposed; None in entries from releases before protocol version
+        3.
     """
 
     session: int
@@ -379,9 +393,12 @@ def encode_member_change(
     judged: Judged | None = None,
 ) -> bytes:
     """
-    Encode a `MemberChange` for the context field of a Raft membership change.
+    Encode the details of a Raft membership change for its context field: which proposal
+    it is (`session`, `sequence`), and which member it concerns.
 
-    @raise ValueError: `validated` lists more than `MAX_REACHED` members.
+    @param judged: which members were reachable and how far a learner had caught up, so
+        that every member can validate the change; None to leave that out.
+    @raise ValueError: `judged` lists more than `MAX_REACHED` reachable members.
     """
     encoded = url.encode()
     token = len(idempotency_key)

@@ -26,14 +26,15 @@ NO_REVISION: Final = 0
 
 REVISION_STEP: Final = 10**9
 """
-The default number of revisions that a restored cluster skips.  The step is meant to
-exceed what a cluster writes between its last backup and its loss.
+The default number of revisions that a cluster restored from a backup skips, so that it
+does not reuse revisions that clients have already seen.  The step is meant to exceed
+what a cluster writes between its last backup and its loss.
 """
 
 MAX_FIRST_REVISION: Final = 2**53
 """
-The highest revision to which a cluster may skip: JavaScript cannot represent all
-integers above it.
+The highest revision at which a cluster restored from a backup may start, because
+JavaScript cannot represent all integers above it.
 """
 
 MAX_IDEMPOTENCY_KEY_BYTES: Final = 256
@@ -114,8 +115,8 @@ class AdvanceRevision:
 @frozen(slots=True)
 class RegisterInstance:
     """
-    The command that records the instance id of a member's data directory, if none is
-    recorded yet.
+    The command that records the random id that identifies a member's data directory
+    (its instance id), if none is recorded yet.
     """
 
     node_id: int
@@ -158,7 +159,8 @@ class EndLease:
     The command that ends a lease and deletes its keys.
 
     @ivar renewed_index: if not 0, the lease ends only if its grant or last renewal is
-        in the entry with this index.
+        in the log entry with this index, so that a lease that was renewed meanwhile
+        does not expire.
     """
 
     lease_id: int
@@ -169,7 +171,8 @@ class EndLease:
 class AdvanceLeaseClock:
     """
     The command that adds `milliseconds`, measured by the leader of `term`, to the lease
-    clock.  The command is ignored in an entry of another term.
+    clock: the replicated count of elapsed time from which a restarted member learns the
+    age of leases.  The command is ignored in a log entry of another term.
     """
 
     term: int
@@ -312,9 +315,12 @@ class Reason(enum.IntEnum):
     and stored a message instead of a number.
     """
     OTHER_REQUEST = 1
-    """The idempotency key was used for another request."""
+    """The command's idempotency key was already used for a different request."""
     OTHER_DIRECTORY = 2
-    """The member is registered with another data directory."""
+    """
+    The cluster has already recorded the id of a different data directory for the
+    member.
+    """
     NOT_ONE_MEMBER = 3
     """A membership change does not concern exactly one member."""
     NOT_SUPPORTED = 4
@@ -345,7 +351,8 @@ class Reason(enum.IntEnum):
     TOO_MANY_LEASES = 16
     NO_KEY = 17
     """
-    A transaction asks to keep the value or the lease of a key that does not exist.
+    A put in a transaction asks to keep the key's current value or lease (etcd's
+    `ignore_value` or `ignore_lease`), but the key does not exist.
     """
     DUPLICATE_KEY = 18
     """A transaction changes a key twice."""
@@ -379,10 +386,12 @@ class Outcome:
     @ivar revision: the key's mod_revision after the command; for a delete, the revision
         of the deletion.
     @ivar reason: why the command was refused; meaningful only with the status REFUSED.
-    @ivar number: a detail of the reason, if it has one.
-    @ivar results: for a transaction, first 1 or 0 for whether its compares held, then
-        such a number for each nested transaction that was executed, then the number of
-        keys that each deletion deleted.  For `RenewLeases`, 1 or 0 for each lease.
+    @ivar number: a number that some refusals report, such as how many entries a learner
+        lacks.
+    @ivar results: for a transaction, first 1 or 0 for whether its compares held, then 1
+        or 0 for each nested transaction that was executed, then the number of keys that
+        each deletion deleted.  For `RenewLeases`, 1 or 0 for whether each lease was
+        renewed.
     """
 
     status: OutcomeStatus

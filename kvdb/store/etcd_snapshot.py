@@ -40,20 +40,27 @@ from kvdb.wal.filesystem import DiskFull
 BOLT_PIECE_BYTES: Final = 8 << 10
 """
 The size of the pieces in which a snapshot in etcd's format is generated, unless one key
-needs more.  Each piece takes one turn of the reactor, with one engine read for each
-key.
+needs more.  One piece is generated per iteration of the event loop, with one read of
+the storage engine for each key.
 """
 
 SORTED_KEYS: Final = 200
-"""The most keys that are read in one turn while keys are sorted by revision."""
+"""
+The most keys that are read in one iteration of the event loop while keys are sorted by
+revision for a snapshot in etcd's format.
+"""
 
 SORTED_BYTES: Final = 256 << 10
-"""The bytes of records after which sorting keys by revision pauses for one turn."""
+"""
+The most bytes of records that are read in one iteration of the event loop, give or take
+one record, while keys are sorted by revision for a snapshot in etcd's format.
+"""
 
 UNCHECKED_BYTES: Final = 4 << 20
 """
-The bytes of key names that may be sorted without checking for free space, so that a
-full disk does not prevent a snapshot of a small store.
+The bytes of key names that may be sorted on disk, for a snapshot in etcd's format,
+before free space is checked.  A full disk therefore does not prevent a snapshot of a
+small store.
 """
 
 _KEY: Final = b"k"
@@ -68,8 +75,9 @@ class EtcdSnapshot:
     """
     The keys and leases of a store at one moment, to be streamed in etcd's file format.
 
-    The argument `room` returns the bytes of free space that sorting may use, and raises
-    `DiskFull` if there are none.
+    The argument `room` returns the bytes of free space that may be used to sort the
+    keys by revision, as etcd's format requires, and raises `DiskFull` if there are
+    none.
 
     @ivar index, term: the position of the last applied entry.
     @ivar size: the bytes of the file without its checksum; 0 until they are known.
@@ -86,8 +94,9 @@ class EtcdSnapshot:
 
     def pieces(self) -> Iterator[bytes]:
         """
-        Generate the bytes of the file.  An empty piece means that preparation is still
-        in progress, and lets the caller yield to the reactor.
+        Generate the bytes of the snapshot file in etcd's format, in pieces.  An empty
+        piece means that preparation is still in progress, and lets the caller yield to
+        the reactor.
         """
         self._order = order = self._engines.stage()
         yield from self._sort(order)
@@ -108,8 +117,8 @@ class EtcdSnapshot:
 
     def close(self) -> None:
         """
-        Close the engine view, and remove the temporary engine in which keys were
-        sorted.
+        Release the point-in-time view of the store, and remove the temporary database
+        in which keys were sorted by revision.
         """
         self._view.close()
         if self._order is not None:
@@ -119,8 +128,8 @@ class EtcdSnapshot:
     def _sort(self, order: Engine) -> Iterator[bytes]:
         """
         Write the revision, name and encoded length of each key into the temporary
-        engine `order`, which sorts them by revision.  Yields an empty piece after each
-        slice.
+        engine `order`, which sorts them by revision.  Yields `b""` after each batch of
+        keys, so that the caller can let the event loop run.
 
         @raise DiskFull: the disk has no free space for the temporary engine.
         """
@@ -185,8 +194,9 @@ class EtcdSnapshot:
 
 def _keys_by_revision(order: Engine) -> Iterator[tuple[bytes, bytes, int]]:
     """
-    Yield etcd's revision key, the name and the encoded length of each key, in order of
-    revisions.
+    Yield each key of the temporary database `order` in order of revisions: its key in
+    etcd's file format (revision and sub-revision), its name, and the length of its
+    encoded `KeyValue`.
     """
     before, change = 0, 0
     for key, length in order.scan(b"", b"\xff"):

@@ -31,14 +31,18 @@ FIRST_REVISION: Final = 1
 """The revision of a new, empty store, as in etcd.  The first change has revision 2."""
 
 _REMOVALS_PER_WRITE: Final = 1000
-"""The number of stray lease attachments that a restore removes in one engine write."""
+"""
+How many records that attach a key to a nonexistent lease a restore removes in one write
+to the storage engine.
+"""
 
 
 def record_founders(
     batch: WriteBatch, table: MemberTable, founders: Sequence[Member]
 ) -> int:
     """
-    Record the founders as the only members of a new cluster, all of them voters.
+    Record `founders`, the members with which a new cluster is first started, as its
+    only members, all of them voters.
 
     @return: the store format in which the cluster starts.
     """
@@ -59,8 +63,9 @@ def adopt_restored_data(keys: Keyspace, accounts: AccountTable, revision: int) -
     Prepare data that was copied from another cluster for use in a new cluster.
 
     The history was not copied, so its counters are reset.  The function also repairs
-    what a restore by an earlier release may have left in the data: accounts that nobody
-    can manage, and keys that name a lease that has ended.
+    what a restore by an earlier release may have left in the data: access control that
+    is enabled without a user `root`, and records that attach keys to a lease that has
+    ended.
 
     @param revision: the new cluster's first revision, which also counts as compacted.
     @return: whether users and roles were disabled because there was no user `root`.

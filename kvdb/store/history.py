@@ -45,9 +45,10 @@ _JOINING_PUT: Final = _PUT | JOINS
 
 MARK_BYTES: Final = 1 << 20
 """
-The bytes of history between two marks.  A mark records how much history had been
-written at a revision, and compaction by size goes up to a mark.  The value must be
-equal on all members, so changing it requires a new store format.
+The interval, in bytes of history, at which the store records the current revision
+together with the total size of the history written so far.  Compaction by size chooses
+among those revisions.  The value must be equal on all members, so changing it requires
+a new store format.
 """
 
 
@@ -58,7 +59,7 @@ class KeyChange:
 
     @ivar record: the new record; None if the key was deleted.
     @ivar time_ms: when the change was proposed, by the proposer's clock, in
-        milliseconds since 1970; None if compaction has discarded its event.
+        milliseconds since 1970; None if compaction has discarded that time.
     """
 
     revision: int
@@ -75,20 +76,27 @@ def _prefix(key: bytes) -> bytes:
 
 
 def history_key(key: bytes, revision: int) -> bytes:
-    """The engine's key of the record that `key` had from `revision` on."""
+    """
+    The key under which the storage engine keeps a past record of `key`: the one that
+    was written at `revision`.
+    """
     return _prefix(key) + _U64.pack(_MAX_REVISION - revision)
 
 
 def unescape_key(prefix: bytes) -> bytes:
-    """Extract the client's key from a history key whose revision has been cut off."""
+    """
+    Extract the client's key from the storage key of one of its past records
+    (`history_key`), given without the revision at its end.
+    """
     return prefix[1:-2].replace(b"\0\xff", b"\0")
 
 
 def decode_history_key(name: bytes) -> tuple[bytes, int]:
     """
-    Decode the client's key and the revision from a history key without its leading `v`.
+    Decode the client's key and the revision from the storage key of a past record
+    (`history_key`), given without its leading byte `v`.
 
-    @raise ValueError: `name` is not a history key.
+    @raise ValueError: `name` does not have that form.
     """
     prefix, revision = name[:-8], name[-8:]
     if not prefix.endswith(b"\0\x01"):
@@ -99,13 +107,15 @@ def decode_history_key(name: bytes) -> tuple[bytes, int]:
 @define(slots=True, eq=False)
 class History:
     """
-    The replaced records and the events of a store, and the counters that describe them.
+    The past of a store's keys: the records that were overwritten or deleted, and an
+    event for each put and delete.  Compaction first only makes old history unreadable;
+    its space is reclaimed later.
 
     @ivar compacted: the compacted revision; history before that revision is discarded.
     @ivar swept: the revision up to which the space of discarded history was reclaimed.
     @ivar written: bytes of history ever written.
     @ivar joined: the number of changes that shared a revision with an earlier change,
-        since `Store.take_joined` last reset the counter.
+        as in a transaction, since `Store.take_joined` last reset the counter.
     @ivar deleted: bytes of the records that were deleted since the store was opened.
     """
 
@@ -172,8 +182,9 @@ class History:
 
     def end_entry(self, batch: WriteBatch, revision: int) -> None:
         """
-        Add the events collected for the current entry to the batch, under `revision`,
-        the revision of the entry's last change.
+        Add the put and delete events of the log entry being applied to the write batch,
+        as one record.  The record is stored under `revision`, the revision of the
+        entry's last change.
         """
         if self._events:
             # For speed, all events of an entry share one engine record.
@@ -201,8 +212,9 @@ class History:
         self, batch: WriteBatch, key: bytes, revision: int
     ) -> tuple[int, bytes] | None:
         """
-        The revision and the encoded record of the newest history record of `key` at or
-        before `revision`.  The record is empty for a deletion.
+        Find the newest past (overwritten or deleted) record of `key` at or before
+        `revision`, and return its revision and its encoding; None if there is none.
+        The encoding is empty if the key was deleted at that revision.
         """
         prefix = _prefix(key)
         start = prefix + _U64.pack(_MAX_REVISION - revision)
@@ -225,9 +237,10 @@ class History:
         self, batch: WriteBatch, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        Yield each revision above `after` with its events, in order.
+        Yield each revision above `after` with its puts and deletes, in order.
 
-        @param just_applied: include events that are compacted but still in the engine.
+        @param just_applied: also yield revisions that are compacted but not yet removed
+            from the storage engine.
         @raise CompactedRevision: some of the requested revisions have been compacted.
         """
         if after < (self.swept if just_applied else self.start):
@@ -260,8 +273,9 @@ class History:
 
     def replaced(self, batch: WriteBatch, event: Event) -> Record | None:
         """
-        The record that an event replaced; None if the key was missing.  The record is
-        available as long as the event is, because both are removed together.
+        The record that a key had before the put or delete `event`; None if the key did
+        not exist.  The record is available as long as the event is, because both are
+        removed together.
         """
         if not event.previous:
             return None
@@ -282,8 +296,11 @@ class History:
 
     def within(self, batch: WriteBatch, max_bytes: int) -> int:
         """
-        The revision to compact to so that at most `max_bytes` of history remain: the
-        lowest size mark that achieves this, or else the newest mark.
+        The revision to compact to so that at most `max_bytes` of history remain.
+
+        The candidates are the revisions at which the history's size was recorded, about
+        once per MiB.  Return the lowest that suffices, or else the newest; if there is
+        none, return the revision already compacted to.
         """
         last = self.compacted
         for revision, written in self._marks(batch):
@@ -294,8 +311,8 @@ class History:
 
     def _marks(self, batch: WriteBatch) -> Iterator[tuple[int, int]]:
         """
-        Yield the size marks above the compacted revision: each is a revision, and the
-        bytes of history written up to that revision.
+        Yield the uncompacted revisions at which the history's size was recorded (about
+        once per MiB), each with the total bytes of history written up to that revision.
         """
         low, high = (
             b"b" + _U64.pack(self.compacted + 1),
@@ -306,31 +323,38 @@ class History:
 
     def compact(self, revision: int) -> None:
         """
-        Discard the history before `revision`, which is newer than `compacted`.
+        Make the history before `revision` unreadable; `sweep` reclaims its space later.
+        `revision` must not be older than the revision already compacted to.
         """
         self.compacted = revision
 
     @property
     def start(self) -> int:
-        """The revision after which all changes can be read."""
+        """
+        The revision after which every put and delete is still in the history, and can
+        be read or watched.
+        """
         # A restored store has no events at all up to its first revision, so there
         # `swept` equals `compacted`.
         return max(self.compacted - 1, self.swept)
 
     @property
     def is_swept(self) -> bool:
-        """Whether all space of discarded history was reclaimed."""
+        """
+        Whether all compacted history has also been deleted from the storage engine.
+        """
         return self.swept >= self.compacted - 1
 
     def sweep(
         self, batch: WriteBatch, max_events: int, goal: int | None = None
     ) -> None:
         """
-        Add to the batch the removal of about `max_events` discarded events, in whole
-        entries.
+        Reclaim the space of compacted history: add to the write batch the deletion of
+        about `max_events` of the oldest put and delete events, and of the records that
+        they replaced.  The events of one log entry are always deleted together.
 
-        @param goal: the last revision to remove; by default the revision before
-            `compacted`.
+        @param goal: the last revision to remove; by default the one before the
+            compacted revision.
         """
         swept = 0
         before = self.swept
@@ -349,7 +373,10 @@ class History:
     def _sweep_entry(
         self, batch: WriteBatch, entry: Sequence[tuple[int, Sequence[Event]]]
     ) -> None:
-        """Remove the events of an entry, and the records to which only they refer."""
+        """
+        Add to the write batch the deletion of one log entry's put and delete events
+        from the history, and of the past records of keys that only those events need.
+        """
         changes = batch.changes
         for revision, events in entry:
             for event in events:

@@ -27,8 +27,9 @@ from kvdb.store.record_codec import decode_outcome, encode_outcome
 
 MAX_IDEMPOTENCY_KEYS: Final = 100_000
 """
-The number of outcomes that are kept for retries; the oldest is dropped first.  The
-limit must be equal on all members, so changing it requires a new store format.
+The number of requests with an idempotency key whose outcomes are kept, so that a retry
+gets the first outcome; the oldest is dropped first.  The limit must be equal on all
+members, so changing it requires a new store format.
 """
 
 _U64: Final = struct.Struct(">Q")
@@ -67,9 +68,9 @@ class IdempotencyTable:
 
     def known(self, batch: WriteBatch, token: bytes, mark: bytes) -> Outcome | None:
         """
-        The stored outcome for the idempotency key `token`; None if the key is new.  The
-        result is a refusal if the request's fingerprint, `mark`, differs from the
-        stored one.
+        The stored outcome for the idempotency key `token`; None if the key is new.
+        `mark` is a hash of the request's content: if it differs from the stored hash,
+        the key was reused for a different request, and the result is a refusal.
         """
         data = batch.read(b"i" + token)
         if data is None:
@@ -83,8 +84,8 @@ class IdempotencyTable:
         self, batch: WriteBatch, token: bytes, outcome: Outcome, mark: bytes
     ) -> None:
         """
-        Store a request's outcome and its fingerprint, `mark`, under the idempotency key
-        `token`.  The oldest outcome is dropped if the table is full.
+        Store a request's outcome and `mark`, a hash of the request's content, under the
+        idempotency key `token`.  The oldest outcome is dropped if the table is full.
         """
         changes = batch.changes
         changes[b"i" + token] = encode_outcome(outcome, mark)

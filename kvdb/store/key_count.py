@@ -15,12 +15,16 @@ from attrs import define
 from kvdb.store.engine.base import Engine
 
 COUNT_SLICE_KEYS: Final = 5000
-"""The most keys that are counted in one turn of the reactor."""
+"""
+The most keys that are counted in one iteration of the event loop, while the store's
+keys are counted for metrics.
+"""
 
 COUNT_SLICE_BYTES: Final = 4 << 20
 """
-The bytes of records after which counting keys stops for one turn of the reactor.  The
-engine reads each key's record along with the key.
+The bytes of records after which counting the store's keys pauses until the next
+iteration of the event loop.  Bytes matter because the storage engine reads each key's
+value along with the key.
 """
 
 _FIRST: Final = b"k"
@@ -30,11 +34,12 @@ _END: Final = b"l"
 @define(slots=True, eq=False)
 class KeyCount:
     """
-    Counts the current keys of an engine, one slice at a time.
+    Counts the keys in the store, a few thousand per call, so that counting does not
+    block the event loop.
 
-    @ivar keys: the number of keys whose engine keys are below `reached`.  Code that
-        creates or deletes such a key must adjust the number.
-    @ivar reached: the engine key at which counting continues.
+    @ivar keys: the number of keys that counting has passed so far.  Code that creates
+        or deletes a key that sorts before `reached` must adjust the number.
+    @ivar reached: the key in the storage engine at which counting continues.
     """
 
     keys: int = 0
@@ -42,18 +47,21 @@ class KeyCount:
 
     @property
     def has_begun(self) -> bool:
-        """Whether at least one slice of keys has been counted."""
+        """Whether counting the store's keys, which is done in steps, has started."""
         return self.reached != _FIRST
 
     @property
     def is_complete(self) -> bool:
-        """Whether `keys` is the number of all keys."""
+        """
+        Whether counting has reached the end of the store, so that `keys` is the total.
+        """
         return self.reached == _END
 
     def count_slice(self, engine: Engine) -> None:
         """
-        Count the next slice of keys, if any remain.  The caller must have no unwritten
-        batch, because only the engine is read.
+        Count up to `COUNT_SLICE_KEYS` more of the store's keys, if any remain.  All
+        pending changes must have been written to `engine`, because only the engine is
+        read.
         """
         if self.is_complete:
             return

@@ -31,15 +31,17 @@ from kvdb.store.transaction import PutKey
 @define(slots=True, eq=False)
 class Keyspace:
     """
-    Reads and changes current keys, and keeps the history, the leases and the rolling
-    hash in step with each change.
+    Reads and changes current keys, and with each change updates the history, the keys
+    attached to leases, and the hash of the applied state.
 
     @ivar revision: the revision of the newest change.
     @ivar recent: a cache of current records.
-    @ivar rolling_hash: hashes of the applied state.
-    @ivar compared: the number of keys that compares have read since `Store.apply` last
-        reset the counter.
-    @ivar count: the number of keys, as far as they have been counted.
+    @ivar rolling_hash: hashes of the applied changes, which members compare to detect
+        divergence.
+    @ivar compared: the number of keys that the compares of transactions have read since
+        `Store.apply` last reset the counter.
+    @ivar count: the count of the store's keys for metrics, which may still be in
+        progress.
     """
 
     batch: WriteBatch
@@ -62,8 +64,8 @@ class Keyspace:
 
     def current(self, record_key: bytes) -> bytes | None:
         """
-        A key's current encoded record, including the changes of the current batch; None
-        if the key does not exist.
+        A key's current encoded record, including changes that are not yet written to
+        the storage engine; None if the key does not exist.
 
         @param record_key: the engine key, which is `k` followed by the client's key.
         """
@@ -93,7 +95,8 @@ class Keyspace:
 
         @param current: the key's current encoded record; None if the key does not
             exist.
-        @param joins: whether this change has the same revision as the change before it.
+        @param joins: whether this change has the same revision as the change before it,
+            as in a transaction.
         """
         if not joins:
             self.revision += 1
@@ -121,7 +124,8 @@ class Keyspace:
         Delete a key, and move its record to the history.
 
         @param current: the key's current encoded record.
-        @param joins: whether this change has the same revision as the change before it.
+        @param joins: whether this change has the same revision as the change before it,
+            as in a transaction.
         """
         if not joins:
             self.revision += 1
@@ -154,7 +158,7 @@ def record_after(put: PutKey, before: Record | None, revision: int) -> Record:
 
 def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:
     """
-    The lowest engine key and the exclusive highest engine key of the current records in
-    a key range.
+    Translate a range of clients' keys into the range of keys under which the storage
+    engine keeps their current records: the first key, and the exclusive end.
     """
     return b"k" + keys.low, b"l" if keys.high is None else b"k" + keys.high

@@ -45,8 +45,9 @@ format.
 
 MAX_CLOCK_STEP_MS: Final = 3000
 """
-The most milliseconds by which one command advances the lease clock.  The limit must be
-equal on all members, so changing it requires a new store format.
+The most milliseconds by which one command advances the lease clock, the replicated
+count of elapsed time from which a restarted member learns the age of leases.  The limit
+must be equal on all members, so changing it requires a new store format.
 """
 
 _CLOCK_KEY: Final = b"mt"
@@ -60,7 +61,8 @@ class Lease:
     A granted lease: its time to live, and when it was last renewed.
 
     @ivar ttl: the seconds for which the lease lasts after each renewal.
-    @ivar renewed_ms: `LeaseTable.clock_ms` at the grant or the last renewal.
+    @ivar renewed_ms: the replicated count of elapsed milliseconds
+        (`LeaseTable.clock_ms`) at the grant or the last renewal.
     @ivar renewed_index: the index of the entry with the grant or the last renewal.
     @ivar is_ending: whether some of the lease's keys are deleted, and the rest will be.
     """
@@ -91,10 +93,10 @@ class LeaseTable:
     All leases, kept in memory and written through to the engine.
 
     @ivar by_id: the leases, by id.
-    @ivar changed: the ids of leases that were granted, renewed or ended since the node
-        last emptied this collection.
-    @ivar clock_ms: the lease clock: the milliseconds that leaders have recorded as
-        elapsed.
+    @ivar changed: the ids of leases that were granted, renewed or ended and whose
+        expiry the member has yet to reschedule; `kvdb.node.lease_expiry` removes them.
+    @ivar clock_ms: the lease clock: the milliseconds that leaders have recorded in the
+        log as elapsed, from which a restarted member learns the age of leases.
     @ivar removed: the number of leases that have ended since the table was loaded.
     """
 
@@ -159,7 +161,8 @@ class LeaseTable:
 
     def advance(self, batch: WriteBatch, milliseconds: int) -> Outcome:
         """
-        Advance the lease clock by `milliseconds`, but by at most `MAX_CLOCK_STEP_MS`.
+        Add `milliseconds`, but at most `MAX_CLOCK_STEP_MS`, to the replicated count of
+        elapsed time by which the age of leases is measured.
         """
         self.clock_ms += min(milliseconds, MAX_CLOCK_STEP_MS)
         batch.changes[_CLOCK_KEY] = _U64.pack(self.clock_ms)
@@ -169,13 +172,17 @@ class LeaseTable:
         """
         A lower bound on the milliseconds since a lease was last renewed.
 
-        One clock step is subtracted, because the first step after the renewal may
-        include time from before the renewal.
+        The time comes from a replicated clock that leaders advance in steps of at most
+        `MAX_CLOCK_STEP_MS`.  One such step is subtracted, because the first step after
+        the renewal may include time from before the renewal.
         """
         return max(0, self.clock_ms - lease.renewed_ms - MAX_CLOCK_STEP_MS)
 
     def begin_to_end(self, batch: WriteBatch, lease: Lease) -> None:
-        """Mark a lease as ending: some of its keys are deleted, and more remain."""
+        """
+        Record that a lease is being revoked in several commands: some of its keys are
+        deleted, and more remain.  The lease can no longer be renewed or get new keys.
+        """
         self._put(batch, evolve(lease, is_ending=True))
 
     def remove(self, batch: WriteBatch, lease_id: int) -> None:
@@ -217,9 +224,10 @@ class LeaseTable:
 
     def stray(self, engine: Engine, after: bytes) -> Iterator[bytes]:
         """
-        The engine keys of attachments whose lease does not exist, in order.
+        Yield the storage keys of the records that attach a key to a lease that does not
+        exist, in order.
 
-        @param after: the engine key at which the search starts; `b"a"` for the
+        @param after: the storage key at which the search starts; `b"a"` for the
             beginning.
         """
         for name, _ in engine.scan(after, b"b"):
@@ -228,5 +236,8 @@ class LeaseTable:
 
 
 def attachment(lease_id: int, key: bytes = b"") -> bytes:
-    """The engine key by which `key` is attached to a lease."""
+    """
+    The key of the empty record in the storage engine that says that `key` is attached
+    to the lease `lease_id`.
+    """
     return b"a" + _U64.pack(lease_id) + key

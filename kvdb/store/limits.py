@@ -49,17 +49,18 @@ MAX_KEY_BYTES: Final = 8 << 10
 The longest key, and the longest bound of a key range in a role.  `--max-key-bytes`
 cannot exceed this limit.
 
-A role keeps up to 1000 ranges in one engine record, and a request line of 16 KiB must
-have space for the percent-encoded key.
+The limit is this low because one record holds a role's key ranges (up to 1000),
+and because a percent-encoded key has to go into an HTTP request line of 16 KiB.
 """
 
 MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
 """
 The longest value, and the highest setting of `--max-request-bytes`.
 
-The remaining MiB of an entry is for the encoding of a transaction with the most
-operations.  Every release can carry such an entry and the record that it stores, but a
-leader of an earlier release may drop a forwarded write with a value over 8 MiB.
+The limit is 1 MiB below the largest log entry, which leaves space for the encoding of a
+transaction with the most operations allowed.  Every release can replicate and store a
+value of this size, but a leader of an earlier release may drop a forwarded write with a
+value over 8 MiB.
 """
 
 MAX_NAME_BYTES: Final = 256

@@ -40,18 +40,25 @@ clients of etcd, because jq and JavaScript keep only the first 53 bits of a numb
 """
 
 ROTATION_FORMAT: Final = 4
-"""The first store format that records the rotation of member ids."""
+"""
+The first version of the store's format that can record that member ids are shown to
+clients of etcd with their bits rotated, so that jq and JavaScript do not round them.
+"""
 
 ROTATE_IDS: Final = RegisterInstance(NO_NODE, ID_ROTATION)
 """
-The command that records on every member that member ids are shown rotated to clients of
-etcd.
+The command that records on every member that clients of etcd see member ids with their
+bits rotated by 32, so that jq and JavaScript do not round them.  It is encoded as the
+registration of a data directory for the nonexistent member 0, which earlier releases
+ignore.
 """
 
 KEEP_IDS: Final = RegisterInstance(NO_NODE, 0)
 """
-The command that makes members show plain, unrotated member ids unless a rotation is
-recorded.  The command changes nothing in the engine.
+The command that makes members show clients of etcd the plain member ids instead of
+bit-rotated ones, unless the store has already recorded `ROTATE_IDS`.  It registers a
+data directory for the nonexistent member 0, so it changes nothing in the engine and
+earlier releases ignore it.
 """
 
 _KEY: Final = b"mi"
@@ -61,11 +68,14 @@ _U64: Final = struct.Struct(">Q")
 @define(slots=True, eq=False)
 class MemberIdForm:
     """
-    Whether this member shows member ids to clients of etcd plain or bit-rotated.
+    Whether this member shows member ids to clients of etcd as they are, or with their
+    bits rotated so that jq and JavaScript, which keep only 53 bits of a number, do not
+    round them.
 
-    @ivar recorded: the rotation in the store, in bits; 0 if it has none.
-    @ivar is_pending: whether this member shows rotated ids although the log has not yet
-        recorded the rotation on every member.
+    @ivar recorded: the number of bits to rotate by, as the store records it; 0 if the
+        store records none.
+    @ivar is_pending: whether this member shows rotated ids provisionally, before a log
+        entry has made that choice for all members.
     """
 
     recorded: int = 0
@@ -74,8 +84,10 @@ class MemberIdForm:
     @classmethod
     def load(cls, engine: Engine, store_format: int) -> MemberIdForm:
         """
-        Load the rotation of member ids from an engine whose store has the format
-        `store_format`.
+        Load from `engine` whether clients of etcd see member ids with their bits
+        rotated, which keeps jq and JavaScript from rounding them.
+
+        @param store_format: the version of the format of the store in `engine`.
         """
         recorded = int.from_bytes(engine.get(_KEY) or b"", "big")
         # In an earlier format only a founder of release 5ce5d46 can have written the
@@ -86,21 +98,23 @@ class MemberIdForm:
     def rotation(self) -> int:
         """
         The number of bits by which this member rotates the member ids that it shows to
-        clients of etcd; 0 for plain ids.
+        clients of etcd, so that jq and JavaScript do not round them; 0 for plain ids.
         """
         return self.recorded or (ID_ROTATION if self.is_pending else 0)
 
     def expect_rotation(self) -> None:
         """
-        Show rotated member ids provisionally, until the log or a member of an earlier
-        release rules the rotation out.
+        Provisionally show member ids to clients of etcd with their bits rotated by 32,
+        so that jq and JavaScript do not round them.  This lasts until the log records
+        the rotation, or until the log or a member of an earlier release rules it out.
         """
         self.is_pending = True
 
     def expect_no_rotation(self) -> None:
         """
-        Show unrotated member ids to clients of etcd, unless the store has recorded a
-        rotation.
+        Stop provisionally showing member ids to clients of etcd with their bits rotated
+        (which keeps jq and JavaScript from rounding them), and show the plain ids.  Do
+        nothing if the store has recorded that ids are rotated.
         """
         if not self.recorded:
             self.is_pending = False
@@ -109,8 +123,9 @@ class MemberIdForm:
         self, batch: WriteBatch, command: RegisterInstance, store_format: int
     ) -> None:
         """
-        Apply `ROTATE_IDS` or `KEEP_IDS` to a store with the format `store_format`, and
-        ignore any other command.
+        Apply a command that decides how clients of etcd see member ids: `ROTATE_IDS`
+        for ids with their bits rotated, or `KEEP_IDS` for plain ids.  Any other command
+        is ignored, and so is `ROTATE_IDS` if `store_format` is too old to record it.
         """
         if command == KEEP_IDS:
             self.expect_no_rotation()

@@ -29,7 +29,8 @@ from kvdb.store.peer_urls import MAX_URL_BYTES, read_url, url_problem
 CAUGHT_UP_ENTRIES: Final = 100
 """
 The most entries that a learner may lack when it is promoted to a voter.  The limit must
-be equal on all members, so changing it requires a new form of entry.
+be equal on all members, so changing it requires a new encoding of membership changes in
+the log.
 """
 
 TRANSIENT: Final = frozenset({Reason.TOO_FEW_REACHED, Reason.NOT_CAUGHT_UP})
@@ -139,7 +140,10 @@ def _url_taken_refusal(
 
 
 def update_refusal(command: SetMember, members: Mapping[int, Member]) -> Outcome | None:
-    """The outcome that refuses `command`; None if it is valid."""
+    """
+    Validate a change of a member's URLs or name: return the outcome that refuses it if
+    the member is unknown or the peer URL is invalid or taken, and otherwise None.
+    """
     if command.node_id not in members:
         return _refused(Reason.NO_MEMBER)
     if not command.url:

@@ -52,9 +52,10 @@ class MemberTable:
     @ivar by_id: the current members, in order of ids.  Each change of members or URLs
         replaces the dictionary, so callers can detect a change by identity.
     @ivar removed: ids of former members.
-    @ivar former_urls: the (member id, peer URL) tuples of URLs that were replaced since
-        the node last emptied the set.
-    @ivar id_form: the form in which clients of etcd see the ids.
+    @ivar former_urls: the (member id, peer URL) tuples of members' previous peer URLs,
+        which stay here until `kvdb.node.membership` has noted them.
+    @ivar id_form: whether clients of etcd see member ids plain, or with their bits
+        rotated so that JavaScript does not round them.
     """
 
     by_id: dict[int, Member] = field(factory=dict)
@@ -65,7 +66,10 @@ class MemberTable:
 
     @property
     def id_rotation(self) -> int:
-        """The number of bits by which member ids are rotated for clients of etcd."""
+        """
+        The number of bits by which member ids are rotated for clients of etcd, so that
+        jq and JavaScript do not round them; 0 for plain ids.
+        """
         return self.id_form.rotation
 
     @classmethod
@@ -115,8 +119,9 @@ class MemberTable:
         self, batch: WriteBatch, command: RegisterInstance
     ) -> Outcome:
         """
-        Record the instance id of a member's data directory.  The command is refused if
-        another instance id is already recorded for the member.
+        Record the random id that identifies a member's data directory (its instance
+        id).  The command is refused if another instance id is already recorded for the
+        member.
         """
         member = self.by_id.get(command.node_id)
         if member is None:

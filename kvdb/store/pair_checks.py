@@ -57,8 +57,8 @@ class WrongPair(ValueError):
 
 def check_record(found: tuple[bytes, Record], beside: Beside) -> None:
     """
-    Check that a key's revisions exist, and that a key with a lease is attached to that
-    lease.
+    Check that a key's create and mod revisions are in order and not beyond the store's
+    revision, and that a key that names a lease is also listed among that lease's keys.
     """
     key, record = found
     if not 0 < record.create_revision <= record.mod_revision <= beside.newest:
@@ -100,8 +100,8 @@ def check_lease(lease: Lease, beside: Beside) -> None:
 
 def check_attached(found: tuple[int, bytes], beside: Beside) -> None:
     """
-    Check that the lease of an attachment exists, and that the attached key's record
-    names that lease.
+    Check a record that attaches a key to a lease: the lease must exist, and the key's
+    own record must name that lease.
     """
     lease, key = found
     if beside.get(b"l" + _U64.pack(lease)) is None:
@@ -112,7 +112,9 @@ def check_attached(found: tuple[int, bytes], beside: Beside) -> None:
 
 
 def check_replaced(found: tuple[int, Record | None], beside: Beside) -> None:
-    """Check that a history record has the mod revision under which it is stored."""
+    """
+    Check that a past record of a key has the mod revision that its storage key names.
+    """
     revision, record = found
     if record is not None and record.mod_revision != revision:
         raise ValueError(f"a record of {record.mod_revision} kept as of {revision}")
@@ -120,7 +122,8 @@ def check_replaced(found: tuple[int, Record | None], beside: Beside) -> None:
 
 def check_events(found: tuple[int, Sequence[Event]], beside: Beside) -> None:
     """
-    Check that an entry's history events are puts and deletes at revisions that exist.
+    Check the history that is stored for one log entry: its events must be puts and
+    deletes, at revisions that the store has reached.
     """
     last, events = found
     if not events or events[0].joins:
@@ -133,13 +136,19 @@ def check_events(found: tuple[int, Sequence[Event]], beside: Beside) -> None:
 
 
 def check_mark(found: tuple[int, int], beside: Beside) -> None:
-    """Check that a mark of the history's size is not beyond the store's revision."""
+    """
+    Check that a record of the history's size at some revision, which compaction by size
+    uses, does not name a revision beyond the store's.
+    """
     if found[0] > beside.newest:
         raise ValueError("a mark for a revision that does not exist")
 
 
 def check_token(found: tuple[int, bytes], beside: Beside) -> None:
-    """Check that an outcome is stored for a listed idempotency key."""
+    """
+    Check that an idempotency key in the oldest-first list of such keys also has the
+    outcome of its request stored.
+    """
     if beside.get(b"i" + found[1]) is None:
         raise ValueError("the outcome is missing")
 

@@ -58,13 +58,14 @@ T = TypeVar("T")
 Fields = dict[str, Any]
 """
 The fields that `kvdbctl dump` shows for one engine record.  A value of type bytes is a
-name that a client chose.
+name that a client chose, such as a key.
 """
 
 
 def _check_nothing(found: object, beside: Beside) -> None:
     """
-    Accept any record: the default check, for kinds that only need to be decodable.
+    Accept any record.  This is the default consistency check of `kvdbctl fsck`, for
+    kinds of records that only need to be decodable.
     """
 
 
@@ -74,7 +75,7 @@ class PairKind(Generic[T]):
     One kind of engine record, and how to decode, restore, check and show it.
 
     @ivar prefix: the bytes with which the engine keys of this kind begin.
-    @ivar name: what reports call a record of this kind.
+    @ivar name: what `kvdbctl fsck` and `kvdbctl dump` call a record of this kind.
     @ivar owner: the module that writes such records.
     @ivar decode: decodes an engine key without its prefix, and its value.  Raises
         ValueError or struct.error if the record is damaged.
@@ -109,8 +110,9 @@ def _copy_unchanged(key: bytes, value: bytes) -> Iterable[Pair]:
 
 def _record_and_lease(key: bytes, value: bytes) -> Iterable[Pair]:
     """
-    Copy a key's record, and recreate the key's attachment to its lease.  Attachments
-    are not copied, because stores that an earlier release restored lack them.
+    Copy a key's record to a restored cluster and, if the key has a lease, create the
+    record that attaches the key to that lease.  Those records are recreated instead of
+    copied, because stores that an earlier release restored lack them.
     """
     lease = RECORD.unpack_from(value)[3]
     if not lease:
@@ -120,8 +122,8 @@ def _record_and_lease(key: bytes, value: bytes) -> Iterable[Pair]:
 
 def _renewed_lease(key: bytes, value: bytes) -> Iterable[Pair]:
     """
-    Copy a lease as if the new cluster's first entry had renewed it, so that the lease
-    gets its full time to live.
+    Copy a lease to a restored cluster as if that cluster's first log entry had renewed
+    it, so that the lease gets its full time to live.
     """
     lease = decode_lease(0, value)
     renewed = evolve(lease, renewed_ms=0, renewed_index=BOOTSTRAP_INDEX)
@@ -130,8 +132,8 @@ def _renewed_lease(key: bytes, value: bytes) -> Iterable[Pair]:
 
 def _without_token_key(key: bytes, value: bytes) -> Iterable[Pair]:
     """
-    Copy the state of the accounts without the signing key, so that tokens of the old
-    cluster are not valid in the new one.
+    Copy the global state of access control to a restored cluster without the key that
+    signs authentication tokens, so that the old cluster's tokens are not valid there.
     """
     state = decode_accounts(value)
     return ((key, encode_accounts(evolve(state, token_key=b""))),)
@@ -394,7 +396,10 @@ def pairs_taken_over(pairs: Iterable[Pair]) -> Iterator[Pair]:
 
 
 def is_of_accounts(key: bytes) -> bool:
-    """Whether an engine key is that of a user, a role, or their common state."""
+    """
+    Whether a key of the storage engine belongs to access control: to a user, a role, or
+    the global state, such as whether access control is enabled.
+    """
     return kind_of(key).owner == "kvdb.store.accounts"
 
 

@@ -30,8 +30,8 @@ _MAX_REVISION: Final = 2**64 - 1
 
 SKIPPED_ONE_BY_ONE: Final = 8
 """
-The number of unwanted history records that a scan steps over one at a time before it
-seeks past the rest of the key's records.
+When a range is read at a past revision, the number of unneeded past records of keys
+that the scan steps over one at a time before it seeks past them instead.
 """
 
 
@@ -77,8 +77,9 @@ class RangeView:
 
     def hold(self) -> None:
         """
-        Declare that the view stays open for as long as a client takes to read, so that
-        it counts towards `MAX_HELD_VIEWS`.
+        Declare that this view of the store stays open for as long as a client takes to
+        read the response.  An open view keeps the storage engine from deleting old
+        files, so at most `MAX_HELD_VIEWS` may be held in this way.
 
         @raise Unavailable: slow readers already hold too many views.
         """
@@ -86,7 +87,8 @@ class RangeView:
 
     def close(self) -> None:
         """
-        Release the view's hold on the engine's files.  A second call does nothing.
+        Close this view of the store, so that the storage engine can delete the files
+        that it kept for the view.  A second call does nothing.
         """
         if not self._is_open:
             return
@@ -123,8 +125,8 @@ class RangeView:
         self, view: View, keys: KeyRange
     ) -> Iterator[tuple[bytes, bytes]]:
         """
-        Yield each key in the range with its newest history record at or before the
-        view's revision.  The record is empty if the key was deleted.
+        Yield each key in the range with its newest past (overwritten or deleted) record
+        at or before the view's revision.  The record is empty if the key was deleted.
         """
         low = history_key(keys.low, _MAX_REVISION)
         end = b"w" if keys.high is None else history_key(keys.high, _MAX_REVISION)

@@ -29,8 +29,8 @@ key's previous mod revision, and time.  The key follows.
 
 JOINS: Final = 0x80
 """
-The flag in an event's operation byte that says that the event has the same revision as
-the event before it.
+The flag in the operation byte of an encoded put or delete event that says that the
+event has the same revision as the event before it, as in a transaction.
 """
 
 _PUT: Final = CommandType.PUT
@@ -77,7 +77,7 @@ class Event:
 
 
 def encode_event(event: Event) -> bytes:
-    """Encode an event of the history."""
+    """Encode the event that the history keeps for one put or delete of a key."""
     operation = event.operation | JOINS if event.joins else event.operation
     head = EVENT.pack(len(event.key), operation, event.previous, event.time_ms)
     return head + event.key
@@ -107,7 +107,11 @@ def decode_events(data: bytes) -> list[Event]:
 
 
 def encode_outcome(outcome: Outcome, fingerprint: bytes) -> bytes:
-    """Encode an outcome for retries, with the fingerprint of its request."""
+    """
+    Encode the outcome of a request with an idempotency key, to be stored for retries.
+    `fingerprint` is a hash of the request, which tells a retry from a different
+    request.
+    """
     fixed = _OUTCOME.pack(outcome.status, outcome.revision, fingerprint)
     if outcome.results:
         return fixed + struct.pack(f">{len(outcome.results)}I", *outcome.results)
@@ -119,7 +123,8 @@ def encode_outcome(outcome: Outcome, fingerprint: bytes) -> bytes:
 
 def decode_outcome(data: bytes) -> tuple[Outcome, bytes]:
     """
-    Decode an outcome that was stored for retries, and the fingerprint of its request.
+    Decode the stored outcome of a request with an idempotency key, and the hash of that
+    request, which tells a retry from a different request.
     """
     status, revision, fingerprint = _OUTCOME.unpack_from(data)
     reason, number = Reason.NOT_KEPT, 0
@@ -151,7 +156,10 @@ def encode_member(member: Member) -> bytes:
 
 
 def decode_member(data: bytes) -> Member:
-    """Decode a member's id, instance id, URLs and name from its engine record."""
+    """
+    Decode a member's id, the id of its data directory, its URLs and its name from its
+    engine record.
+    """
     node, instance = _MEMBER.unpack_from(data)
     url, *texts = data[_MEMBER.size :].decode().split("\0")
     if not texts:  # it has not started since it was added

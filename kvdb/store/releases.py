@@ -85,8 +85,9 @@ COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
 
 NEWEST: Final = RenewLeases(())
 """
-A command of the newest protocol version whose only effect is to raise the store's
-format.
+A command that only the newest peer protocol version knows, and that changes no data: it
+renews no leases.  Applying it raises the store's format version, which records that all
+members support that protocol version.
 """
 
 OPERATIONS: Final[Mapping[type[Operation], int]] = {
@@ -152,8 +153,8 @@ store the lease id, but have no leases.
 STRICT_COMPACTION: Final = 4
 """
 The first protocol version that refuses a `Compact` whose revision is compacted or in
-the future.  Earlier releases do nothing in the first case, and compact up to the newest
-revision in the second.
+the future.  Earlier releases ignore a compacted revision, and treat a future revision
+as the newest one.
 """
 
 LONG_COMPARES: Final = 6
@@ -172,14 +173,17 @@ The first protocol version in which members send each other reports of their sta
 
 STARTS_VERSION: Final = 3
 """
-The first protocol version in which a HELLO lists the recent starts of its sender's data
-directory.
+The first protocol version in which the handshake message (HELLO) lists the random ids
+of the sender's recent process starts, by which peers detect a data directory that was
+replaced with an older copy.
 """
 
 JUDGED_VERSION: Final = 3
 """
-The first protocol version in which membership entries record the facts for their
-validation, and the hashes in reports leave out the reasons of refusals.
+The first protocol version in which a membership change records which members were
+reachable and how far a learner had caught up, so that every member can validate it.
+From this version on, the state hashes that members compare also leave out why a command
+was refused.
 """
 
 STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6}
@@ -189,14 +193,16 @@ contain a store, so the table also applies to them.
 """
 
 FOUNDING_FORMAT: Final = 3
-"""The store format in which a new cluster of several members starts.  Each founder
+"""
+The store format in which a new cluster of several members starts.  Each initial member
 creates that state by itself, perhaps with another release, so it must stay exactly what
-release 0.2.0 creates: whatever is newer must come through the log."""
+release 0.2.0 creates: whatever is newer must come through the log.
+"""
 
 FOUNDING_VERSION: Final = 4
 """
-The first protocol version in which a new cluster starts at revision 1.  Founders of
-earlier versions start at 0, and would give every write a different revision.
+The first protocol version in which a new cluster starts at revision 1.  Initial members
+that speak earlier versions start at 0, and would give every write a different revision.
 """
 
 RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
@@ -205,8 +211,12 @@ RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
     3: frozenset(),
     4: frozenset({b"mi"}),
 }
-"""The kinds of records that each store format adds, by their prefixes.  Founders of
-release 5ce5d46 wrote ``mi`` in format 3, and such stores still open."""
+"""
+The kinds of records that each store format adds, by the prefixes of their keys in the
+storage engine.  As an exception, clusters created by release 5ce5d46 have the record
+``mi`` (how member ids are shown to clients of etcd) already in format 3, and such
+stores still open.
+"""
 
 SNAPSHOT_FORMATS: Final[Mapping[int, int]] = {1: 1}
 """The first protocol version that can read each format of a snapshot's chunks."""
@@ -256,6 +266,9 @@ def _since_kind(kind: IntEnum) -> int:
 
 def newest_format(formats: Mapping[int, int], version: int) -> int:
     """
-    The newest format in the table `formats` that members of protocol `version` support.
+    The newest format that members of peer protocol `version` support.
+
+    @param formats: maps each format's number to the first protocol version that
+        supports it.
     """
     return max(number for number, since_ in formats.items() if since_ <= version)

@@ -20,14 +20,15 @@ from attrs import define, field
 
 WINDOW_ENTRIES: Final = 256
 """
-The number of log entries that one hash covers.  A window ends at each index that is a
+The number of consecutive log entries whose results go into one hash, which members
+compare to detect divergence.  Each such window of entries ends at an index that is a
 multiple of this number.
 """
 
 MAX_WINDOWS: Final = 64
 """
-The number of recent window hashes that a member keeps for comparison with other
-members.
+The number of recent hashes, each over the results of `WINDOW_ENTRIES` log entries, that
+a member keeps to compare with other members and so detect divergence.
 """
 
 HASH_BYTES: Final = 8
@@ -40,8 +41,8 @@ def _new() -> blake2b:
 @define(slots=True, eq=False)
 class RollingHash:
     """
-    Hashes the results of applied entries in fixed windows, so that members can detect
-    that their states have diverged.
+    Hashes the results of applied entries in windows of `WINDOW_ENTRIES` consecutive log
+    entries, so that members can detect that their states have diverged.
 
     @ivar hashes: the hashes of complete windows, by each window's last index, oldest
         first.
@@ -59,14 +60,16 @@ class RollingHash:
 
     def fold(self, data: bytes) -> None:
         """
-        Add the result of a command, such as a new record, to the current window's hash.
+        Add the result of a command, such as a key's new record, to the hash of the
+        current group of log entries, which members compare to detect divergence.
         """
         self._hash.update(data)
 
     def ended(self, index: int) -> None:
         """
-        Record that the entry at `index` is applied, and finish the current window if
-        the entry is its last.
+        Record that the log entry at `index` is applied.  After every `WINDOW_ENTRIES`
+        entries, keep the hash of their results, unless some were missed, and start a
+        new hash.
         """
         if index % WINDOW_ENTRIES:
             return

@@ -24,15 +24,17 @@ from kvdb.telemetry.limits import Limit
 
 MAX_HELD_VIEWS: Final = 256
 """
-The maximum number of engine views that slow readers may keep open.  A view that several
-readers share counts once.
+The maximum number of point-in-time views of the storage engine that slow clients of
+range reads may keep open.  Each view keeps the engine from deleting old files.  A view
+that several readers share counts once.
 """
 
 REOPENED_FROM: Final = 32
 """
-The number of open views from which the newest view is reopened for a new revision.
-With fewer views, a new revision gets a new view, which spares the earlier readers a
-scan of the history.
+The number of open point-in-time views of the storage engine at which range reads stop
+opening one for each new revision.  The newest view is then moved forward to the new
+revision instead.  That has a cost: its earlier readers must then look up their revision
+in the history of keys.
 """
 
 Scan = Generator[Pair, None, None]
@@ -41,14 +43,15 @@ Scan = Generator[Pair, None, None]
 @define(slots=True, eq=False, repr=False)
 class SharedView:
     """
-    The content of an engine at one revision, for any number of readers.
+    A point-in-time view of the store that any number of range reads share.  It consists
+    of two iterators of the storage engine.
 
     @ivar revision: the newest revision in the view.
     @ivar oldest_read: the lowest revision that any of its readers has asked for.
-    @ivar current: the engine view for scans of current records.
-    @ivar replaced: the engine view for scans of the history.
-    @ivar scan: the scan that has positioned the two engine views.  Any other reader
-        must seek again before it continues.
+    @ivar current: the iterator for scans of current records.
+    @ivar replaced: the iterator for scans of overwritten and deleted records.
+    @ivar scan: the scan that last positioned the two iterators.  Any other reader must
+        seek again before it continues.
     """
 
     engine: Engine
@@ -60,14 +63,18 @@ class SharedView:
     scan: Scan | None = None
 
     def interrupt_scan(self) -> None:
-        """End the current scan, so that it no longer refers to the engine views."""
+        """
+        End the scan that is using this shared view's iterators, so that another reader
+        can move them.  The interrupted reader seeks again when it continues.
+        """
         if self.scan is not None:
             self.scan.close()
             self.scan = None
 
     def reopen(self, revision: int) -> None:
         """
-        Point this view at the engine's present content, whose revision is `revision`.
+        Move this point-in-time view forward to the storage engine's present content,
+        whose revision is `revision`.
         """
         self.close()
         self.current, self.replaced = self.engine.open_view(), self.engine.open_view()
@@ -75,7 +82,8 @@ class SharedView:
 
     def close(self) -> None:
         """
-        Close the engine views, so that the engine can delete the files that they use.
+        Close this view's iterators, so that the storage engine can delete the files
+        that it kept for them.
         """
         self.interrupt_scan()
         self.current.close()
@@ -84,7 +92,10 @@ class SharedView:
 
 @define(slots=True, eq=False, repr=False)
 class SharedViews:
-    """The open engine views of a store, which reads of ranges share."""
+    """
+    The open point-in-time views of a store.  Range reads share them, because each view
+    keeps the storage engine from deleting old files.
+    """
 
     _open: set[SharedView] = field(factory=set)
     _held: set[SharedView] = field(factory=set)
@@ -95,7 +106,8 @@ class SharedViews:
 
     def acquire(self, engine: Engine, newest: int, swept: int, read: int) -> SharedView:
         """
-        Return a view for one more reader, who must pass the view to `release` later.
+        Return a point-in-time view of `engine` for one more range read, shared with
+        other reads if possible.  The caller must pass the view to `release` later.
 
         @param newest: the store's revision.
         @param swept: the revision up to which the engine's history has been removed.
@@ -121,7 +133,8 @@ class SharedViews:
 
     def hold(self, view: SharedView) -> None:
         """
-        Count `view` as held by a slow reader, until it is closed.
+        Record that a point-in-time view of the store stays open for as long as a client
+        takes to read.  Until it is closed, the view counts towards `MAX_HELD_VIEWS`.
 
         @raise Unavailable: slow readers hold too many other views.
         """

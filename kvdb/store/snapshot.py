@@ -34,12 +34,13 @@ The usual size of a snapshot's chunks.  A chunk is larger if one engine record n
 
 MAX_PAIR_BYTES: Final = 65 << 18
 """
-The longest engine record, with its length fields, that a snapshot sends in one chunk.
-Members accept such a record after almost `CHUNK_BYTES` of other records.
+The longest record of the storage engine, with its length fields, that a snapshot sends
+in one chunk.  A receiver accepts a chunk with a record of this length after almost
+`CHUNK_BYTES` of other records.
 
-No command stores a longer record (`kvdb.store.limits`), but commands of earlier
-releases did.  A longer record is sent in pieces.  Those releases cannot read pieces,
-but could not read so long a chunk either.
+A longer record is split over several chunks.  Only commands of earlier releases could
+store one (`kvdb.store.limits`).  Those releases cannot read a split record, but could
+not read it as one chunk either.
 """
 
 SNAPSHOT_MAGIC: Final = b"kvdbsnap"
@@ -120,8 +121,9 @@ class SnapshotReader:
 
     @ivar index: the index of the last entry that the snapshot includes, from its
         header.
-    @ivar whole: whether the trailer was received, and everything was valid.
-    @ivar term: the term of that entry.
+    @ivar whole: whether the final chunk, with the checksum, was received, and
+        everything was valid.
+    @ivar term: the term of the last entry that the snapshot includes.
     """
 
     index: int = 0
@@ -187,7 +189,10 @@ class SnapshotReader:
         return pairs
 
     def _gather(self, piece: bytes) -> list[Pair]:
-        """Add a piece of a long record; return the record once it is complete."""
+        """
+        Add a piece of a record that was too long for one snapshot chunk.  Return a list
+        with the record once it is complete, and an empty list until then.
+        """
         self._checksum = extend_crc32c(self._checksum, piece)
         self._pieces += piece
         key_length, value_length = _PAIR.unpack_from(self._pieces)
@@ -243,7 +248,7 @@ class SnapshotReceiver:
         """
         Make the new store durable, once all chunks were received.
 
-        @raise BadSnapshot: the end is missing.
+        @raise BadSnapshot: the snapshot's final chunk has not arrived.
         """
         if not self._reader.whole:
             raise BadSnapshot("the end of the snapshot is missing")
@@ -253,7 +258,8 @@ class SnapshotReceiver:
     @property
     def finished(self) -> Engine:
         """
-        The engine with the completely received snapshot; available until `hand_over`.
+        The storage engine that holds the completely received snapshot.  It is available
+        until `hand_over` passes its ownership to the store.
         """
         assert self._engine is not None, "a snapshot was taken twice, or aborted"
         assert self._reader.whole, "an incomplete snapshot was taken"
@@ -270,7 +276,8 @@ class SnapshotReceiver:
 
     def abort(self) -> None:
         """
-        Remove the engine with the partly received snapshot, unless it was handed over.
+        Remove the engine with the partly received snapshot, unless the store has
+        already taken it over (`hand_over`).
         """
         if self._engine is not None:
             self._engines.discard(self._engine)

@@ -126,7 +126,10 @@ the end of an entry, so that one call does not block the reactor for long.
 _OUTCOME: Final = struct.Struct(">BQ")
 
 Settled = tuple[int, int, Outcome]
-"""The session and the sequence number that identify a proposal, and its outcome."""
+"""
+The result of one applied command: the session (the id of the proposing member's run)
+and the sequence number that together identify the proposal, and its outcome.
+"""
 
 
 @frozen(slots=True)
@@ -134,8 +137,8 @@ class AppliedChange:
     """
     The result of applying a membership change.
 
-    @ivar record: the decoded context of the change, which names the proposer and the
-        member.
+    @ivar record: the details of the change: which proposal it is, and which member it
+        concerns.
     @ivar changed: whether the membership changed; false for a refusal or a retry.
     """
 
@@ -146,7 +149,9 @@ class AppliedChange:
     @property
     def settled(self) -> Settled:
         """
-        The outcome of the change, with the session and sequence number of its proposal.
+        The outcome of the membership change, after the two numbers by which the
+        proposer finds the waiting request: the id of its run (session), and a sequence
+        number.
         """
         return self.record.session, self.record.sequence, self.outcome
 
@@ -176,7 +181,8 @@ class Store(StoreReads):
     @classmethod
     def open(cls, engines: Engines) -> Store:
         """
-        Open the store that is kept in the current engine of `engines`.
+        Open the store that is kept in the directory `engines`, in the storage engine
+        that is marked as in use.
 
         @raise StoreFormatError: a later release wrote the store.
         """
@@ -187,8 +193,8 @@ class Store(StoreReads):
     @staticmethod
     def _read_state(engine: Engine) -> tuple[int, ...] | None:
         """
-        Read the format version and the counters of the store in `engine`; None if the
-        engine has no store yet.
+        Read the format version and the counters (applied index, revision and others) of
+        the store in `engine`; None if the engine has no store yet.
 
         @raise StoreFormatError: a later release wrote the store.
         """
@@ -233,14 +239,17 @@ class Store(StoreReads):
     @property
     def former_urls(self) -> set[tuple[int, str]]:
         """
-        The (member id, peer URL) tuples of URLs that were replaced.  The node empties
-        the set when it has noted them.
+        The (member id, peer URL) tuples of the peer URLs that members had before an
+        update.  `kvdb.node.membership` empties the set when it has noted them.
         """
         return self._members.former_urls
 
     @property
     def id_form(self) -> MemberIdForm:
-        """Whether member ids are shown to clients of etcd plain or bit-rotated."""
+        """
+        Whether member ids are shown to clients of etcd as they are, or with their bits
+        rotated so that jq and JavaScript do not round them.
+        """
         return self._members.id_form
 
     @property
@@ -255,8 +264,8 @@ class Store(StoreReads):
 
     def bootstrap(self, cluster_id: int, members: Sequence[Member]) -> None:
         """
-        Create the initial state of a new, empty cluster.  Every founder creates the
-        same state, as if it came from a snapshot at index 1.
+        Create the initial state of a new, empty cluster.  Each of the initial `members`
+        creates the same state, as if it came from a snapshot at index 1.
         """
         assert self.applied_index == 0, "bootstrap of a store that is not empty"
         self._keys.revision = FIRST_REVISION
@@ -473,8 +482,8 @@ class Store(StoreReads):
 
     def _write(self, command: Put | Delete | Transaction, time_ms: int) -> Outcome:
         """
-        Apply a put, a delete or a transaction.  An active alarm refuses those that can
-        set a key.
+        Apply a put, a delete or a transaction.  While etcd's alarm `NOSPACE` is active,
+        commands that can set a key are refused.
         """
         if self.alarms.active and (
             isinstance(command, Put)
@@ -524,7 +533,10 @@ class Store(StoreReads):
         return Outcome(OutcomeStatus.DONE, revision)
 
     def _advance_revision(self, revision: int) -> Outcome:
-        """Apply an `AdvanceRevision` command, which skips to `revision`."""
+        """
+        Apply an `AdvanceRevision` command, which raises the store's revision to
+        `revision` if it is lower, and compacts the history before `revision`.
+        """
         if revision > self.revision:
             # The events in one engine record must have consecutive revisions, because
             # only the last revision is stored.  So finish the record before the gap.
@@ -536,10 +548,11 @@ class Store(StoreReads):
 
     def compact_slice(self, max_events: int) -> bool:
         """
-        Reclaim the space of about `max_events` events that compaction has discarded, in
-        whole entries.  Reads are not affected.
+        Delete about `max_events` already compacted put and delete events from the
+        storage engine, to reclaim their space.  The events of one log entry are deleted
+        together.  Reads are not affected.
 
-        @return: whether discarded events remain.
+        @return: whether compacted events remain to be deleted.
         """
         history = self._history
         if history.is_swept:
@@ -551,7 +564,8 @@ class Store(StoreReads):
     def take_joined(self) -> int:
         """
         Return and reset the number of key changes that shared their revision with an
-        earlier change, as the second and later changes of a transaction do.
+        earlier change, as the second and later changes of a transaction do.  The caller
+        uses the number to reclaim old history as fast as new history is written.
         """
         joined, self._history.joined = self._history.joined, 0
         return joined
@@ -586,7 +600,7 @@ class Store(StoreReads):
     ) -> AppliedChange:
         """
         Apply a committed membership change.  A change that is invalid, or is a retry,
-        is passed to `switch` without its member ids, and so changes nothing.
+        is still passed to Raft, but without its member ids, and so changes nothing.
 
         @param switch: applies a change to the Raft core, and returns the new
             membership.
@@ -663,7 +677,8 @@ class Store(StoreReads):
         Open a snapshot of the current keys and leases, to be streamed in the file
         format of etcd.
 
-        @param room: returns the bytes of free space that sorting the keys may use.
+        @param room: returns the bytes of free space that may be used to sort the keys
+            by revision, as etcd's format requires.
         """
         return EtcdSnapshot(
             self.engine.open_view(),
@@ -708,7 +723,8 @@ class Store(StoreReads):
 
 def _hashed_part(outcome: Outcome) -> bytes:
     """
-    The part of an outcome that goes into the rolling hash.
+    The part of an outcome that goes into the hash that members compare to detect
+    divergence.
 
     The reason of a refusal is left out.  Earlier releases stored it as text, so members
     may have different reasons for the same retried request.

@@ -36,7 +36,8 @@ from kvdb.telemetry.limits import Limit
 MAX_OPEN_RANGES: Final = 65_536
 """
 The maximum number of range reads in flight; further reads are refused.  The reads share
-the engine's views (`kvdb.store.shared_views`), so each needs little memory.
+point-in-time views of the storage engine (`kvdb.store.shared_views`), so each needs
+little memory.
 """
 
 
@@ -67,14 +68,18 @@ class StoreReads:
 
     @property
     def id_rotation(self) -> int:
-        """The number of bits by which member ids are rotated for clients of etcd."""
+        """
+        The number of bits by which member ids are rotated for clients of etcd, so that
+        jq and JavaScript do not round them; 0 for plain ids.
+        """
         return self._members.id_rotation
 
     @property
     def known_version(self) -> int:
         """
-        The peer protocol version that all members are known to support, as the store's
-        format records it (`kvdb.store.releases`).
+        The peer protocol version that all members are known to support.  It follows
+        from the store's format version, which is raised only by a command that all
+        members know (`kvdb.store.releases`).
         """
         return STORE_FORMATS[self.format_version]
 
@@ -126,7 +131,8 @@ class StoreReads:
     def written(self, key: bytes, revision: int) -> Record | None:
         """
         The record that `key` had at `revision`, without a check for compaction.  The
-        revision must be one that `events` has just yielded.
+        caller must have just read that revision's changes from the history with
+        `events`, which proves that the record is still stored.
         """
         data = self._keys.current(b"k" + key)
         if data is not None and RECORD.unpack_from(data)[1] <= revision:
@@ -164,7 +170,8 @@ class StoreReads:
     def count_keys(self) -> int | None:
         """
         The number of keys in the store; None while they are still being counted.  Each
-        call counts one more slice of keys, as `continue_count` does.
+        call counts a few thousand more keys, so that no call blocks the event loop for
+        long.
         """
         count = self._keys.count
         try:
@@ -175,7 +182,9 @@ class StoreReads:
 
     def continue_count(self) -> None:
         """
-        Count another slice of the store's keys, if `count_keys` has started a count.
+        Count a few thousand more of the store's keys, if `count_keys` has started a
+        count or the store is new.  Counting is done in steps so as not to block the
+        event loop.
         """
         # A new store is counted at once, while that costs nothing.
         is_wanted = self._keys.count.has_begun or self.revision <= 1
@@ -196,8 +205,8 @@ class StoreReads:
     def before(self, key: bytes, revision: int) -> Record | None:
         """
         The record that `key` had before the change at `revision`.  The change must have
-        been applied in this turn of the reactor, because the history may be removed
-        afterwards.
+        been applied in the current iteration of the event loop, because compaction may
+        remove the old record afterwards.
         """
         return self._history.record_at(self._batch, key, revision - 1)
 
@@ -209,7 +218,9 @@ class StoreReads:
 
     @property
     def is_swept(self) -> bool:
-        """Whether the space of all discarded history was reclaimed."""
+        """
+        Whether all compacted history has also been deleted from the storage engine.
+        """
         return self._history.is_swept
 
     def keys_of_lease(self, lease_id: int, after: bytes, limit: int) -> Sequence[bytes]:
@@ -221,7 +232,8 @@ class StoreReads:
     def range(self, keys: KeyRange, limit: int) -> Iterator[tuple[bytes, Record]]:
         """
         Yield up to `limit` keys of a range with their current records, in order.  The
-        caller must finish iterating in this turn of the reactor.
+        caller must finish iterating before it returns to the event loop, where the
+        store may change.
         """
         for count, (key, data) in enumerate(self._keys.scan(keys)):
             if count >= limit:
@@ -243,8 +255,8 @@ class StoreReads:
 
     def open_range(self, revision: int | None = None) -> RangeView:
         """
-        Open a view of all keys as they are now, or were at `revision`, to be read in
-        slices.
+        Open a view of all keys as they are now, or were at `revision`, which can be
+        read a part at a time while the store changes.
 
         @raise CompactedRevision: that revision has been compacted.
         @raise ValueError: `revision` is in the future.
@@ -257,8 +269,9 @@ class StoreReads:
 
     def admit_range(self) -> None:
         """
-        Check that another range read may start.  A request that reads a range after its
-        commit calls this method before it is proposed.
+        Check that another range read may start.  A write request that also reads a
+        range, such as a transaction, calls this method before it is proposed, because
+        it must not be refused once it has committed.
 
         @raise Unavailable: too many range reads are in flight.
         """
@@ -272,8 +285,9 @@ class StoreReads:
     def open_range_before(self, revision: int) -> RangeView:
         """
         Open a view of all keys as they were before the change at `revision`, which was
-        applied in this turn of the reactor.  No limit is checked, because the request
-        may have committed; callers use `admit_range` beforehand.
+        applied in the current iteration of the event loop.  The limit on range reads in
+        flight is not checked, because a request that has committed must not be refused;
+        callers check it beforehand with `admit_range`.
         """
         views, read = self.shared_views, revision - 1
         shared = views.acquire(self.engine, self.revision, self._history.swept, read)
@@ -285,17 +299,18 @@ class StoreReads:
         self, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        Yield each revision above `after` with its events, in order.
+        Yield each revision above `after` with its puts and deletes, in order.
 
-        @param just_applied: whether `after` was the newest revision before this turn of
-            the reactor.  Events that were applied and compacted within the turn are
-            then included.
+        @param just_applied: whether `after` was the newest revision before the current
+            iteration of the event loop.  Changes that were both applied and compacted
+            in this iteration are then included.
         @raise CompactedRevision: some of the requested revisions have been compacted.
         """
         return self._history.events(self._batch, after, just_applied=just_applied)
 
     def replaced(self, event: Event) -> Record | None:
         """
-        The record that a history event replaced; None if the key did not exist before.
+        The record that a key had before the put or delete `event`; None if the key did
+        not exist then.
         """
         return self._history.replaced(self._batch, event)

@@ -18,9 +18,10 @@ STORE_FORMAT: Final = 4
 """
 The newest store format that this release reads and writes.
 
-Format 2 added events that share a revision, leases, users, alarms and the names of
-members.  Format 3 added skipped revisions.  Format 4 raised the limits for compares,
-and added the record of the rotation of member ids.
+Format 2 added several changes at one revision (transactions), leases, users, alarms and
+the names of members.  Format 3 added jumps in the revision (`AdvanceRevision`).  Format
+4 raised the number of keys that a transaction may compare, and added the record which
+says that clients of etcd see member ids with their bits rotated.
 """
 
 BOOTSTRAP_INDEX: Final = 1
@@ -36,14 +37,16 @@ class StoreFormatError(Exception):
 
 def encode_state(*numbers: int) -> bytes:
     """
-    Encode the store's format version and its counters, given in their order on disk.
+    Encode the store's format version and its counters (applied index, revision and
+    others), given in their order on disk.
     """
     return _STATE.pack(*numbers)
 
 
 def decode_state(data: bytes) -> tuple[int, ...]:
     """
-    Decode the store's format version and its counters, in their order on disk.
+    Decode the store's format version and its counters (applied index, revision and
+    others), in their order on disk.
 
     @raise StoreFormatError: a later release wrote the store.
     """

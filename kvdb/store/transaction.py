@@ -30,14 +30,14 @@ deletions match counts once for each deletion.
 
 MAX_REPLACED_BYTES: Final = 8 << 20
 """
-The maximum bytes of records that one transaction may delete, not counting the last
-record.
+The maximum bytes of records that one transaction may delete.  The limit is checked
+before each record, so the last record may exceed it.
 """
 
 MAX_COMPARED_KEYS: Final = 50_000
 """
 The maximum number of keys that the compares of one transaction may read.  Reading that
-many takes less than a tick.
+many takes less than one Raft tick (100 ms by default).
 """
 
 FORMER_COMPARED_KEYS: Final = 2048
@@ -48,8 +48,8 @@ members support the higher `MAX_COMPARED_KEYS` (`kvdb.store.releases`).
 
 MAX_COMPARED_BYTES: Final = 8 << 20
 """
-The maximum bytes of records that one transaction's compares of key ranges may read, not
-counting the last record.
+The maximum bytes of records that one transaction's compares of key ranges may read.
+The limit is checked before each record, so the last record may exceed it.
 """
 
 MAX_DEPTH: Final = 16
@@ -95,8 +95,9 @@ class Compare:
     """
     One condition of a transaction, which must hold for every key in `keys`.
 
-    A missing key counts as having all numbers 0 and no value, so a compare of values
-    never holds for it.  An empty range is treated like one missing key.
+    A missing key counts as having version, revisions and lease 0, and no value, so a
+    compare of values never holds for it.  An empty range is treated like one missing
+    key.
 
     @ivar operand: bytes for `Target.VALUE`, otherwise a signed 64-bit number.
     """
@@ -131,8 +132,9 @@ class DeleteKeys:
 @frozen(slots=True)
 class ReadAt:
     """
-    Stands for a transaction's read as of `revision`.  The transaction is refused if
-    that revision is compacted or in the future.
+    The placeholder in a transaction for a read as of `revision`; the proposing member
+    does the read itself after the transaction is applied.  The transaction is refused
+    if that revision is compacted or in the future.
     """
 
     revision: int
@@ -189,8 +191,9 @@ def branches_of(
     Yield the operations of the branches that a transaction took, in order, with nested
     transactions flattened.
 
-    @param results: an iterator over `Outcome.results`, from which the results of the
-        compares are consumed.
+    @param results: yields 1 or 0 for whether the compares held, first for the
+        transaction and then for each nested one that was executed, as in
+        `Outcome.results`.
     """
     held = next(results)
     for operation in transaction.success if held else transaction.failure:

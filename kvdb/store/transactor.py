@@ -102,8 +102,9 @@ def _choose_branches(
     keys: Keyspace, transaction: Transaction, budget: _CompareBudget
 ) -> list[int]:
     """
-    Evaluate the compares.  The result has 1 (held) or 0 for the transaction, and then
-    for each transaction that is nested in the chosen branch, in order.
+    Evaluate a transaction's compares.  The result has 1 if they all held and otherwise
+    0, followed by the same for each transaction that is nested in the chosen branch, in
+    order.
     """
     held = all(_holds(keys, compare, budget) for compare in transaction.compares)
     branches = [int(held)]

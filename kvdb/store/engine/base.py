@@ -30,10 +30,16 @@ reserves only its own size.
 """
 
 SLOW_BACKLOG: Final = 50
-"""The value of `Engine.backlog` from which callers must slow their writes down."""
+"""
+The percentage of `Engine.backlog`, the measure of how far the disk is behind the
+writes, from which callers must slow their writes down.
+"""
 
 FULL_BACKLOG: Final = 100
-"""The value of `Engine.backlog` from which callers must stop writing."""
+"""
+The percentage of `Engine.backlog`, the measure of how far the disk is behind the
+writes, from which callers must stop writing.
+"""
 
 
 class EngineError(Exception):
@@ -51,10 +57,10 @@ class EngineDamaged(EngineError, Unavailable):
 @define(slots=True, eq=False)
 class Damage:
     """
-    Remembers that a read of an engine, or of one of its views, has failed.
+    Remembers that a read of an engine, or of a point-in-time view of it, has failed.
 
-    Readers handle errors in many places.  Recording the failure where it is raised lets
-    the member learn of it, whichever request has met it.
+    Read errors are caught in many places.  Recording the failure here, as it is raised,
+    lets the member learn that its data is damaged, whichever request did the read.
 
     @ivar reason: the message of the first failure, with the remedy; empty if none.
     """
@@ -68,7 +74,10 @@ class Damage:
 
 
 class View(Protocol):
-    """The engine's content at one moment, for one scan at a time."""
+    """
+    A read-only view of a storage engine's content at one moment, which later writes do
+    not affect.  Only one scan of a view may be in progress at a time.
+    """
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         """Yield the key and value of each record with `low <= key < high`, in order."""
@@ -143,8 +152,9 @@ class Engine(Protocol):
     @property
     def backlog(self) -> int:
         """
-        How far the disk is behind the writes, in percent.  Callers slow down at
-        `SLOW_BACKLOG`, and stop writing at `FULL_BACKLOG`.
+        How far the disk is behind the writes, as a percentage of the most unflushed or
+        uncompacted data that is tolerated.  Callers slow down at `SLOW_BACKLOG`, and
+        stop writing at `FULL_BACKLOG`.
         """
 
     def reclaim(self) -> None:
@@ -158,7 +168,11 @@ class Engine(Protocol):
 
 
 class Engines(Protocol):
-    """A directory of engines, of which one is current."""
+    """
+    A directory of storage engines (embedded databases).  The store uses one of them,
+    the current engine; others are created beside it, for example to receive a snapshot
+    that then replaces the current engine.
+    """
 
     @property
     def directory(self) -> str:
@@ -174,12 +188,15 @@ class Engines(Protocol):
         """
 
     def stage(self) -> Engine:
-        """Create a new, empty engine beside the current one."""
+        """
+        Create a new, empty storage engine beside the one in use, for example to receive
+        a snapshot.
+        """
 
     def switch(self, staged: Engine) -> None:
         """
-        Make `staged`, which was flushed, the current engine, in one durable step; close
-        and remove the previous one.
+        Make `staged`, a flushed engine that `stage` created, the engine in use, in one
+        durable step.  Close and remove the engine that was in use before.
         """
 
     def discard(self, staged: Engine) -> None:

@@ -19,8 +19,8 @@ from kvdb.store.engine.base import Engine, Pair
 
 class _Missing:
     """
-    The type of the marker for a key that is not in the batch, as opposed to a key that
-    the batch deletes.
+    The type of the sentinel value for a key that is not in the batch, as opposed to a
+    key that the batch deletes.
     """
 
 

@@ -163,13 +163,17 @@ class MemoryEngines:
         pass
 
     def crash(self) -> None:
-        """Simulate a crash: lose all unflushed writes and all staged engines."""
+        """
+        Simulate a crash: lose all unflushed writes and all engines other than the one
+        in use.
+        """
         self.current.crash()
 
     def copy(self) -> MemoryEngines:
         """
-        Create independent engines with the same content.  The current engine must have
-        been flushed or crashed first.
+        Create an independent `MemoryEngines` with a copy of the records of the engine
+        in use.  That engine must have no unflushed writes: call its `flush` or `crash`
+        first.
         """
         other = MemoryEngines(self.flush_polls)
         pairs = dict(self.current.open_view().scan(b"", b"\xff"))

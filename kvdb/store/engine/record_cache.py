@@ -19,8 +19,8 @@ from attrs import define, field
 
 MAX_CACHED_BYTES: Final = 4 << 20
 """
-The memory limit of the cache of current records, for both of its generations together
-and including the overhead of a dictionary.
+The memory limit of the cache of recently used keys' records.  The limit covers both of
+the cache's dictionaries (newer and older records), including their overhead.
 """
 
 CACHE_OVERHEAD_BYTES: Final = 200
@@ -32,7 +32,8 @@ The approximate memory that a cached record needs in addition to its key and con
 @define(slots=True, eq=False)
 class RecordCache:
     """
-    A cache of recently used current records by engine key, limited to `max_bytes`.
+    A cache of the current encoded records of recently used keys, limited to
+    `max_bytes`.  Records are looked up by their keys in the storage engine.
     """
 
     max_bytes: int = MAX_CACHED_BYTES

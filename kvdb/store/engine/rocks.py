@@ -69,25 +69,27 @@ from kvdb.wal.instance import INSTANCE_FILE as INSTANCE
 WRITE_BUFFER_BYTES: Final = 64 << 20
 """
 The size of a RocksDB write buffer (memtable), which is written out as one file when
-full.  Much of the history is discarded before then, and never reaches the disk.
+full.  Many old revisions of keys are compacted away while they are still in the buffer,
+and so never reach the disk.
 """
 
 WRITE_BUFFERS: Final = 3
 """
-The number of full write buffers at which the backlog reaches `FULL_BACKLOG` and writes
-stop: one being filled, and the others being written out.
+The number of full RocksDB write buffers (memtables) at which kvdb stops writing until
+the disk has caught up (`FULL_BACKLOG`): one buffer being filled, and the others being
+written out.
 """
 
 LEVEL_0_FILES: Final = 24
 """
-The number of files in RocksDB's level 0 at which the backlog reaches `FULL_BACKLOG` and
-writes stop.
+The number of files in RocksDB's level 0 at which kvdb stops writing until compactions
+have caught up (`FULL_BACKLOG`).
 """
 
 UNCOMPACTED_BYTES: Final = 64 << 30
 """
-The bytes waiting for RocksDB's compactions at which the backlog reaches `FULL_BACKLOG`
-and writes stop.
+The bytes waiting for RocksDB's compactions at which kvdb stops writing until the
+compactions have caught up (`FULL_BACKLOG`).
 """
 
 INFO_LOG_BYTES: Final = 256 << 10
@@ -187,8 +189,9 @@ class RocksView:
     """
     A `View` of a RocksDB database at one moment, for one scan at a time.
 
-    The view is a RocksDB iterator, which sees the content at its creation. rocksdict's
-    snapshots do so for single keys, but not when they are iterated.
+    The view is a RocksDB iterator, which sees the content at its creation. A snapshot
+    of rocksdict, the Python binding, would not do: it preserves old content for reads
+    of single keys, but not for iteration.
     """
 
     _path: str
@@ -361,7 +364,11 @@ def _engine_error(path: str, error: Exception) -> Exception:
 
 
 def _read_error(path: str, damage: Damage, error: Exception) -> Exception:
-    """The error to raise for a failed read; a lasting failure is recorded as damage."""
+    """
+    The error to raise for a failed read of RocksDB.  Unless the cause is temporary (too
+    many open files, no memory), the failure is also recorded in `damage`, so that the
+    member learns that its data is damaged.
+    """
     failure = _engine_error(path, error)
     text = str(error)
     if "Too many open files" in text or "Cannot allocate memory" in text:
@@ -371,8 +378,8 @@ def _read_error(path: str, damage: Damage, error: Exception) -> Exception:
 
 def current_engine(filesystem: FileSystem, directory: str) -> str | None:
     """
-    The name of the current engine's subdirectory of `directory`, from the file
-    `CURRENT`; None if that file does not exist.
+    The name of the subdirectory of `directory` that holds the RocksDB database in use,
+    as the file `CURRENT` gives it; None if that file does not exist.
     """
     path = f"{directory}/{_CURRENT}"
     if not filesystem.exists(path):
@@ -390,7 +397,7 @@ class RocksReader:
     A read-only `Engine` for a RocksDB database that no member has open.
 
     RocksDB writes to the directory of a database even if it is opened read-only, so the
-    files are linked into another one.
+    database's files are linked into a scratch directory, which is opened instead.
 
     @ivar scratch: the directory for the links, which must be empty.
     """
@@ -518,10 +525,11 @@ class RocksEngines:
 
     def _check_unnamed(self) -> None:
         """
-        Check that a directory without the file `CURRENT` is new, so that opening it
-        does not remove an engine with data.
+        Check that a store directory is new if it lacks the file `CURRENT`, which names
+        the RocksDB database in use.  Opening the directory removes all databases but
+        one, and must not remove one with data.
 
-        @raise EngineError: an engine other than the first exists.
+        @raise EngineError: a database other than the initial `engine-00000001` exists.
         """
         for other in self.filesystem.list(self.directory):
             if _ENGINE_NAME.fullmatch(other) and other != _FIRST:
