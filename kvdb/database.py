@@ -109,14 +109,15 @@ class MemberStatus:
         that creates the status.
     @ivar started: whether the member is known to have run at any time.
 
-    The fields below are from the member's last report, `age_seconds` ago.  They are
-    None if no report arrived for some seconds, or if an earlier release does not send
-    them.
+    The fields below are from the last status report that the member sent to its peers,
+    `age_seconds` ago.  They are None if no report arrived for some seconds, or if an
+    earlier release does not send them.
 
     @ivar client_url: the URL at which the member serves clients.
     @ivar last_index: the index of the last entry in the member's log.
     @ivar links: the ids of the members that the member is connected to.
-    @ivar conditions: the names of the member's conditions (`kvdb.health`).
+    @ivar conditions: the names of the member's health conditions, such as `disk-full`
+        (`kvdb.health`).
     """
 
     id: int
@@ -146,12 +147,13 @@ class NodeStatus:
     @ivar cluster_id: sixteen hexadecimal digits.
     @ivar leader: the leader's id; None if unknown.
     @ivar alarms: faults, each a sentence that says what to do.
-    @ivar warnings: less urgent findings, in the same form (a cluster of even size).
+    @ivar warnings: less urgent findings, in the same form; for example, that the number
+        of voters is even.
     @ivar sync_interval: seconds for which writes may be acknowledged before they are on
         this member's disk; 0: they are synced first.
     @ivar free_member_id: the lowest id that no member has or had.
-    @ivar conditions: the names of this member's conditions (`kvdb.health`); empty if it
-        is healthy.
+    @ivar conditions: the names of this member's health conditions, such as `disk-full`
+        (`kvdb.health`); empty if it is healthy.
     """
 
     id: int
@@ -207,13 +209,15 @@ class BatchListener(Protocol):
 @frozen(slots=True)
 class Selection:
     """
-    The keys that a watch selects.
+    The keys that a watch selects, and the options of the watch.
 
-    @ivar replaced: whether changes include the record that they replaced.
+    @ivar replaced: whether each change includes the key's previous record, like etcd's
+        `prev_kv`.
     @ivar refusal: called with the reason when clients may have lost permissions;
         returns the error that ends the watch, or None if it goes on.
-    @ivar ends_in_outage: whether the watch ends during an outage, so that its client
-        can move to another member; see `Database.is_in_outage`.
+    @ivar ends_in_outage: whether the watch ends when this member has had no leader for
+        a while, so that its client can move to another member; see
+        `Database.is_in_outage`.
     """
 
     keys: KeyRange = ALL_KEYS
@@ -242,8 +246,8 @@ class Change:
 
     @ivar record: the new record; None if the key was deleted.
     @ivar previous: the key's mod_revision before the change; 0 if it was absent.
-    @ivar replaced: the record before the change, if the watch selects it; None if the
-        key was absent.
+    @ivar replaced: the record before the change, if the watch asked for previous
+        records; None if the key was absent.
     @ivar time_ms: when the change was proposed, by the proposer's clock, in
         milliseconds since 1970.
     """
@@ -339,11 +343,15 @@ class Database(Protocol):
 
     @property
     def health(self) -> Health:
-        """This member's health conditions, and the abilities that they rule out."""
+        """
+        What is currently wrong with this member, such as a full disk, and what it
+        therefore must not do, such as serve reads.
+        """
 
     def begin_stale_read(self) -> None:
         """
-        Call this before reading `store` without a `read_barrier`.
+        Check that this member may serve a read from its local `store` without asking
+        the leader.  Call this before every read that does not follow a `read_barrier`.
 
         @raise Unavailable: this member's data must not be shown now.
         """
@@ -490,4 +498,7 @@ class Database(Protocol):
         """Whether this member has known no leader for longer than an election takes."""
 
     def is_ready(self) -> bool:
-        """Whether clients should be sent to this member: see `Ability.READY`."""
+        """
+        Whether this member is healthy enough for clients to be sent to it, as readiness
+        probes report (`Ability.READY`).
+        """

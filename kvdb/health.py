@@ -42,9 +42,11 @@ class Condition(enum.Enum):
     NO_LEADER = "no-leader"
     """The member knows no leader."""
     LEAVING = "leaving"
-    """The member was removed, and runs only until the others know of its removal."""
+    """The member was removed from the cluster, and runs only until the other members
+    know of its removal."""
     NO_SPACE = "no-space"
-    """The disk has only its reserve left, which is kept for deletions and renewals."""
+    """The disk is nearly full: new data is refused, and the remaining space is kept for
+    deletions and lease renewals."""
     DISK_FULL = "disk-full"
     """The log cannot be appended to, for lack of disk space."""
     DISK_HUNG = "disk-hung"
@@ -60,7 +62,10 @@ class Condition(enum.Enum):
 
 
 class Ability(enum.Enum):
-    """Something that a healthy member does, and that a condition can rule out."""
+    """
+    Something that a healthy member does, such as serving reads, and that a health
+    condition, such as a full disk, can rule out.
+    """
 
     READY = enum.auto()
     """The member reports to readiness probes that clients should be sent to it."""
@@ -71,14 +76,15 @@ class Ability(enum.Enum):
     REPLICATE = enum.auto()
     """The member votes in elections, and acknowledges the leader's entries."""
     WRITE = enum.auto()
-    """The member accepts writes.  `WriteGate` still checks the free space for each."""
+    """The member accepts writes, although it may still refuse one for lack of disk
+    space (`WriteGate`)."""
     READ = enum.auto()
     """The member accepts linearizable reads."""
     STALE_READ = enum.auto()
     """The member serves reads from its local store without asking the leader."""
     CHECK_RIGHTS = enum.auto()
-    """The member checks permissions against its local accounts without asking the
-    leader."""
+    """The member checks clients' permissions against its local copy of the users and
+    roles, without asking the leader."""
     WATCH = enum.auto()
     """The member accepts new watches, and keeps existing ones open."""
     BACKUP = enum.auto()
@@ -150,8 +156,8 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
         is_alarm=True,
     ),
 }
-"""For each health condition, the abilities that it rules out, and whether it is an
-alarm."""
+"""For each health condition, such as a full disk, what a member must not do while it
+holds, and whether an operator has to act."""
 
 
 class Unhealthy(Unavailable):
@@ -164,7 +170,8 @@ class Unhealthy(Unavailable):
 @define(slots=True, eq=False)
 class Health:
     """
-    The conditions of one member, and the abilities that follow from them.
+    The current health conditions (faults) of one member, such as a full disk, and what
+    the member may still do (its abilities), such as serve reads.
 
     @ivar conditions: the conditions that hold, each with a sentence for the operator.
     @ivar ruled_out: the abilities that the member lacks, each with the sentence of a
@@ -177,7 +184,8 @@ class Health:
 
     def update(self, conditions: Mapping[Condition, str]) -> None:
         """
-        Replace the member's conditions, and recompute the abilities that they rule out.
+        Replace the member's current health conditions with `conditions`, each with its
+        description, and recompute what they prevent the member from doing.
         """
         self.conditions = conditions
         # Alarms come last, so that their sentences are the ones that clients get.
@@ -190,20 +198,25 @@ class Health:
 
     def allows(self, ability: Ability) -> bool:
         """
-        Whether the member has `ability`, which is so unless a condition rules it out.
+        Whether the member may do what `ability` stands for, such as serving reads.  It
+        may unless one of its current health conditions rules that out.
         """
         return ability not in self.ruled_out
 
     def refusal(self, ability: Ability) -> Unhealthy | None:
-        """The error for a request that needs `ability`; None if it can be served."""
+        """
+        The error for a request that needs `ability`, such as serving reads, if a health
+        condition of this member rules that out; otherwise None.
+        """
         reason = self.ruled_out.get(ability)
         return None if reason is None else Unhealthy(reason, "Ask another member.")
 
     def require(self, ability: Ability) -> None:
         """
-        Check that this member has `ability`.
+        Check that this member is healthy enough to do what `ability` stands for, such
+        as serving reads.
 
-        @raise Unhealthy: a condition rules it out.
+        @raise Unhealthy: one of its health conditions rules it out.
         """
         if error := self.refusal(ability):
             raise error
@@ -213,7 +226,10 @@ class Health:
         return [condition.value for condition in self.conditions]
 
     def alarms(self) -> list[str]:
-        """The description of each current condition on which an operator has to act."""
+        """
+        The description of each current health condition on which an operator has to
+        act.
+        """
         return [text for one, text in self.conditions.items() if EFFECTS[one].is_alarm]
 
 

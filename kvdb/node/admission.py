@@ -23,9 +23,11 @@ from kvdb.wal.starts import NO_INSTANCE
 @define(slots=True, eq=False)
 class Admission(PumpObserver):
     """
-    Checks the handshake of each peer against the membership.
+    Decides whether another member may connect to this one, by checking its handshake
+    against the cluster's membership.
 
-    @ivar identity: the identity of this member.
+    @ivar identity: what this member says about itself in a handshake, such as its
+        member id and cluster id.
     """
 
     identity: MemberIdentity
@@ -35,7 +37,8 @@ class Admission(PumpObserver):
 
     def judge(self, hello: Hello) -> Refusal | None:
         """
-        Return the reason to refuse the peer that sent `hello`, or None to admit it.
+        Return the reason to refuse the connection of the peer that sent the handshake
+        `hello`, or None to admit it.
         """
         instances = {m.id: m.instance_id for m in self.store.members.values()}
         # Until the log has recorded a member's data directory, hold the member to the
@@ -66,13 +69,16 @@ class Admission(PumpObserver):
         )
 
     def cluster_learned(self, cluster_id: int) -> None:
-        """Admit only peers of the cluster `cluster_id`, which was just joined."""
+        """
+        From now on, admit only peers of the cluster `cluster_id`, which this member has
+        just joined.
+        """
         self.identity = evolve(self.identity, cluster_id=cluster_id)
 
     def instance_of(self, node_id: int) -> int:
         """
-        The instance id of a member's data directory; `NO_INSTANCE` if the member has
-        not connected yet.
+        The random id that identifies the data directory of the member `node_id`, or
+        `NO_INSTANCE` if that member has not connected yet.
         """
         if node_id == self.identity.node_id:
             return self.identity.instance_id

@@ -43,12 +43,15 @@ class Applier:
     them.
 
     @ivar apply_change: applies a membership entry.
-    @ivar deliver: receives the responses of a message whose entries are all applied.
+    @ivar deliver: sends the Raft core its acknowledgements for a message in `queue`,
+        once all entries in the message are applied.
     @ivar applied: receives the number of entries applied, and of commands in them.
     @ivar remember: makes the commit index durable after a membership change.
-    @ivar listeners: notified when a batch of outcomes begins and ends.
+    @ivar listeners: notified before and after several requests are completed in a row,
+        so that their responses can be sent together.
     @ivar queue: the Raft core's messages whose entries are yet to be applied.
-    @ivar latency: the time that each slice of entries took to apply.
+    @ivar latency: a histogram of the time that the store took to apply each batch of
+        entries.
     """
 
     store: Store
@@ -87,7 +90,8 @@ class Applier:
 
     def release_reads(self) -> None:
         """
-        Complete the linearizable reads whose commit index the store has now applied.
+        Complete each waiting linearizable read for which the store has now applied the
+        log up to the commit index that the leader returned.
         """
         if self.reads.confirmed:
             for listener in self.listeners:

@@ -24,8 +24,8 @@ MAX_BACKUPS: Final = 2
 storage engine could otherwise delete."""
 
 BACKUP_PIECE_BYTES: Final = 32 << 10
-"""The bytes of records in one piece of a backup, unless a single record is longer.  A
-piece is read in one reactor turn, which blocks everything else meanwhile."""
+"""The bytes of store records that a backup reads and sends at a time, unless a single
+record is longer.  The amount is small because reading it blocks the reactor."""
 
 
 @define(slots=True, eq=False)
@@ -60,8 +60,8 @@ class Backups:
     Opens backups of a member's store, at most `MAX_BACKUPS` at a time.
 
     @ivar time_of_day: returns the seconds since the epoch, which a backup records.
-    @ivar room: returns the free space, in bytes, that the temporary files of a snapshot
-        in etcd's format may use.
+    @ivar room: returns the free space, in bytes, for the temporary files that are
+        needed to write a backup in the format of etcd's snapshot files.
     @ivar open: the number of open backups.
     """
 

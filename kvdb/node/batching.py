@@ -22,15 +22,17 @@ from kvdb.raft.log import RaftLog
 
 MAX_BATCHES: Final = 2
 """The number of uncommitted batches at which the leader starts to collect new proposals
-instead of proposing them at once.  With only one batch in flight, the members would
-wait for each other."""
+instead of proposing them at once.  With a limit of one, the leader and its followers
+would take turns being idle."""
 
 GATHER_SECONDS: Final = 0.005
 """The longest time for which the leader holds proposals back to form a larger batch.
-Where a commit takes longer than this, waiting for the commit gains nothing."""
+Normally they wait until an earlier batch commits, but waiting for a slower commit gains
+nothing."""
 
 GATHER_BYTES: Final = 8 << 10
-"""The bytes of collected proposals at which the leader stops waiting for more."""
+"""The total size of the proposals held back to form a larger batch at which the leader
+stops waiting and proposes them."""
 
 
 @define(slots=True, eq=False)
@@ -48,7 +50,8 @@ class Batching:
 
     def should_wait(self, log: RaftLog, waiting_bytes: int) -> bool:
         """
-        Whether the queued proposals should wait for more.
+        Whether the leader should hold the queued proposals back so that more can join
+        their batch.
 
         @param waiting_bytes: the total size of the queued proposals.
         """

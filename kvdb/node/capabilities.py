@@ -33,13 +33,15 @@ from kvdb.store.store_state import STORE_FORMAT
 log = Logger(namespace="kvdb.node")
 
 NOT_UPGRADED: Final = "not available until all members are upgraded"
-"""The phrase in errors and warnings about a feature that some member lacks."""
+"""The phrase in errors and warnings about a feature that cannot be used because some
+member runs an earlier release."""
 
 
 @define(slots=True, eq=False)
 class Capabilities(PumpObserver):
     """
-    Refuses commands that the release of some member cannot apply.
+    Refuses a command if some member runs an earlier release of kvdb that cannot apply
+    it, as happens during a rolling upgrade.
 
     @ivar versions: returns the peer protocol version last negotiated with each other
         member.
@@ -60,8 +62,9 @@ class Capabilities(PumpObserver):
 
     def _version(self) -> int:
         """
-        The peer protocol version that the store has recorded for all members, or the
-        newest version while this member has no data.
+        The peer protocol version that, according to the store, all members speak.
+        While this member has no data, it is the newest version that this release
+        speaks.
         """
         return self.store.known_version if self.store.members else MAX_VERSION
 
@@ -77,7 +80,10 @@ class Capabilities(PumpObserver):
         return not (is_assumed and self.has_met_earlier_than(version))
 
     def has_met_earlier_than(self, version: int) -> bool:
-        """Whether a member was last seen to speak a version below `version`."""
+        """
+        Whether some other member spoke a peer protocol version below `version` when it
+        last connected to this one.
+        """
         return any(self._members_below(version).values())
 
     def _members_below(self, version: int) -> dict[int, int]:

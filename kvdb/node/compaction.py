@@ -39,8 +39,8 @@ from kvdb.store.history import MARK_BYTES
 log = Logger(namespace="kvdb.node")
 
 SLICE_EVENTS: Final = 500
-"""The number of compacted history events that are deleted from the store at each
-tick."""
+"""How many changes of keys are deleted from the store's history at each tick of the
+member's timer, after a compaction has made them obsolete."""
 
 SWEEP_AHEAD: Final = 4
 """Under load, compacted history is deleted faster than new history is written, by the
@@ -54,22 +54,26 @@ AGE_CHECK_SECONDS: Final = 60.0
 """The longest time between two compactions when history is limited by its age."""
 
 FULL_SECONDS: Final = 10.0
-"""How long a disk must stay full before the leader discards all history to free space.
-Until then space may come back, or another member may take over."""
+"""How long a disk must stay full before the leader discards all past revisions of keys
+to free space.  Until then space may come back, or another member may become the
+leader."""
 
 GARBAGE: Final = 4
-"""While free space is low, the storage engine is asked to reclaim space once the
-fraction 1 / `GARBAGE` of the store has been discarded."""
+"""While free space is low, the storage engine is asked to compact its files once the
+data deleted since the last such request exceeds the fraction 1 / `GARBAGE` of the
+store's size."""
 
 RECLAIM_SECONDS: Final = 60.0
-"""How long after a disk was last full the storage engine is still asked to reclaim
-space.  Deletions usually continue after the first ones have freed some."""
+"""For this many seconds after a disk was last full, the storage engine is still asked
+to give the space of deleted data back to the file system.  Clients usually continue to
+delete keys after the disk has stopped being full."""
 
 
 @define(slots=True, eq=False)
 class Compaction(PumpObserver):
     """
-    Cuts the log and compacts the history, to keep both within their limits.
+    Removes old entries from the Raft log and old revisions from the history of keys, to
+    keep both within their limits.
 
     @ivar connected: returns the ids of the members that this one is connected to.
     """
@@ -100,7 +104,10 @@ class Compaction(PumpObserver):
             self._sweep(changes + changes // SWEEP_AHEAD)
 
     def _sweep(self, events: int) -> None:
-        """Delete about `events` events of compacted history from the store."""
+        """
+        Delete from the store about `events` past changes of keys that a compaction has
+        made obsolete.
+        """
         store = self.pump.store
         # Reading a corrupt block here would stop a member that can still vote.
         if not store.engine.damage.reason:
@@ -119,8 +126,9 @@ class Compaction(PumpObserver):
 
     def _keep_log_bounded(self) -> None:
         """
-        Cut the log, or start a flush of the store, if the log is at its size limit.
-        This runs at each tick, because at the limit no applied entry may come to
+        If the Raft log is at its size limit, remove old entries from it, or start the
+        flush of the store that allows their removal.  This runs at each tick of the
+        timer, because a log at its limit holds back the writes that would otherwise
         trigger it.
         """
         store, wal = self.pump.store, self.pump.log
@@ -149,7 +157,10 @@ class Compaction(PumpObserver):
         self.pump.store.begin_flush()
 
     def _free_space(self) -> None:
-        """Free space on a full disk by cutting the log as far as possible."""
+        """
+        Free space on a full disk by removing as many old entries from the Raft log as
+        possible.
+        """
         store, wal = self.pump.store, self.pump.log
         settings, disk = self.pump.settings, self.pump.disk
         if self._flushing:
@@ -175,7 +186,10 @@ class Compaction(PumpObserver):
             self._begin_flush()
 
     def _schedule_reclaim(self) -> None:
-        """Schedule the engine to reclaim discarded data if free space is short."""
+        """
+        If free space is short, schedule a request to the storage engine to give the
+        space of deleted data back to the file system.
+        """
         store, now = self.pump.store, self.pump.clock.seconds()
         disk = self.pump.disk
         is_full = disk.full or self.pump.gate.others_full
@@ -203,7 +217,8 @@ class Compaction(PumpObserver):
 
     def _run_scheduled_reclaim(self) -> None:
         """
-        Ask the storage engine to reclaim space once the scheduled delay has passed.
+        Ask the storage engine to give the space of deleted data back to the file
+        system, if such a request is scheduled and its delay has passed.
 
         The engine flushes first, and a flush that runs out of space ends the process.
         The delay is the time needed to measure how fast the disk is filling.
@@ -216,8 +231,9 @@ class Compaction(PumpObserver):
 
     def ticked(self) -> None:
         """
-        Check the running flush, delete a slice of compacted history, and on the leader
-        propose a compaction if the history exceeds its limits.
+        Do the periodic work: shorten the Raft log if a flush of the store has finished,
+        delete some revisions that were already compacted, and on the leader propose a
+        compaction if the history of keys exceeds its limits.
         """
         if self._flushing:
             self._cut_log()
@@ -271,7 +287,10 @@ class Compaction(PumpObserver):
             return 0  # this member is about to hand over to one that can read it
 
     def _must_drop_history(self) -> bool:
-        """Whether the leader should discard all history because a disk is full."""
+        """
+        Whether the leader should discard all past revisions of keys because a disk is
+        full.
+        """
         store, now = self.pump.store, self.pump.clock.seconds()
         has_lasted = now - self._had_space_at >= FULL_SECONDS
         is_emptied = store.deleted_bytes - self._deleted_bytes >= MARK_BYTES
@@ -288,8 +307,8 @@ class Compaction(PumpObserver):
 
     def _cut_behind(self, durable: int, *, keeps_tail: bool = True) -> None:
         """
-        Remove entries up to the index `durable`, which the store has flushed, from the
-        log.
+        Remove from the Raft log the entries up to the index `durable`, whose effects
+        the store has flushed to disk.
 
         @param keeps_tail: whether to keep the last of those entries for followers that
             are slightly behind.
@@ -314,12 +333,13 @@ class Compaction(PumpObserver):
 
     def _index_unneeded_by_followers(self, durable: int) -> int:
         """
-        The index, at most `durable`, up to which the log can be cut without harming a
-        follower that is catching up.
+        The index, at most `durable`, up to which entries can be removed from the log
+        without forcing a snapshot on a follower that is catching up.
 
         Entries are kept for such a follower unless they are larger than a snapshot
-        would be.  A small snapshot may be out of date when it arrives, so
-        `snapshot_bytes` of entries may always be kept.
+        would be.  A small snapshot may be out of date when it arrives, so up to
+        `NodeSettings.snapshot_bytes` of entries are kept even if the store is smaller
+        than that.
         """
         if not self.pump.leading:
             return durable

@@ -36,16 +36,18 @@ from kvdb.wal.filesystem import DiskFull, Space
 log = Logger(namespace="kvdb.node")
 
 SPARE_SEGMENTS: Final = 2
-"""The free space kept for the log, in segment files, besides the space for the store's
-unflushed data.  The log may allocate two at once: a segment and the one prepared after
-it."""
+"""How much free space is kept for the Raft log, counted in log files (segments), in
+addition to the space kept for the store's unflushed data.  The log may allocate two
+files at once: one to write to, and the next one in advance."""
 
 UNDER_WAY: Final = 8
-"""Proposals stop earlier than the log does, by the fraction 1 / `UNDER_WAY` of the
-log's spare space, so that writes already in flight still fit."""
+"""As a disk fills up, a member refuses new writes somewhat before its Raft log refuses
+entries, so that the writes in flight still fit.  The margin is the free space kept for
+new log files, divided by this number."""
 
 TREND_TICKS: Final = 10
-"""The number of ticks over which the rate of losing free space is measured."""
+"""The number of ticks of the member's timer over which it measures how fast its disk is
+filling up."""
 
 SPACE_POLL_SECONDS: Final = 10.0
 """Seconds between the checks that log a warning when free disk space is low."""
@@ -54,14 +56,16 @@ SPACE_POLL_SECONDS: Final = 10.0
 @define(slots=True, eq=False)
 class DiskHealth:
     """
-    Measures the free space under the log and the store, and notices a hung disk.
+    Measures the free space on the disks of the Raft log and the store, and notices a
+    hung disk.
 
     @ivar stalled_for: the seconds for which the disk has not responded, once that is
         longer than an election timeout; otherwise 0.
-    @ivar full: the reason why no data may be added, or None.  `room` and `check` update
-        it.
-    @ivar usable_bytes: the free space under the store that is not reserved, or None if
-        it is unknown.  `room` and `check` update it.
+    @ivar full: an error that says which disk has too little free space for new data, or
+        None.
+    @ivar usable_bytes: the free space on the store's disk, less what is kept for
+        flushes, compactions and new log files; None if it is unknown.  The methods
+        `room` and `check` update this and `full`.
     """
 
     _replica: Replica
@@ -76,8 +80,9 @@ class DiskHealth:
 
     def room(self) -> int:
         """
-        Measure the free space, and return how many bytes of new entries fit besides the
-        store's unflushed data and the log's spare segments.
+        Measure the free space, and return how many bytes of new entries fit after
+        setting aside space for the store's unflushed data and for the next files of the
+        Raft log.
 
         @raise DiskFull: no entries fit.
         """
@@ -116,7 +121,8 @@ class DiskHealth:
     def fullest(self) -> tuple[str, Space] | None:
         """
         The directory, of the log or the store, whose disk has the least free space,
-        together with that disk's figures.  None if the file system reports none.
+        together with that disk's free and total bytes.  None if the file system does
+        not report them.
         """
         return min(self._spaces(), key=lambda found: found[1].free, default=None)
 
@@ -134,8 +140,8 @@ class DiskHealth:
         Whether a flush of the store is likely to find enough free space.
 
         A flush that runs out of space ends the process, and another program may be
-        filling the disk.  So this assumes that the flush will see twice the loss of the
-        last `TREND_TICKS` ticks, and requires that the unflushed data still fits.
+        filling the disk.  So the unflushed data must fit even if the free space shrinks
+        by twice as much as it did in the last `TREND_TICKS` ticks of the timer.
         """
         lost = max([self._free, *self._recent_free]) - self._free
         return self._free - 2 * lost >= self._replica.store.unflushed_bytes
@@ -164,7 +170,11 @@ class DiskHealth:
         )
 
     def check(self) -> None:
-        """Update `full` and `stalled_for`, and log when the disk hangs or recovers."""
+        """
+        Measure the free space and how long the pending sync of the log has taken, and
+        store the findings in `full` and `stalled_for`.  Log when the disk hangs or
+        recovers.
+        """
         with suppress(DiskFull):
             self.room()
         self._recent_free.append(self._free)

@@ -26,15 +26,17 @@ from kvdb.raft.messages import NO_NODE
 log = Logger(namespace="kvdb.node")
 
 MAX_CAMPAIGNS: Final = 5
-"""The most early elections that a follower starts after its leader's process has
-exited.  After these it waits for the normal election timeout."""
+"""The most elections that a follower starts without waiting for an election timeout,
+once it knows that its leader's process has exited.  If all of them fail, it waits for
+the normal timeout."""
 
 FIRST_SECONDS: Final = 0.06
 """The longest delay between the exit of the leader's process and a follower's first
 campaign.  The delay is random, so that two followers do not split the votes."""
 
 NEXT_SECONDS: Final = (0.05, 0.15)
-"""The range of the random delay, in seconds, between a follower's early campaigns."""
+"""The range of the random delay, in seconds, between the elections that a follower
+starts in quick succession once it knows that its leader's process has exited."""
 
 
 @define(slots=True, eq=False)
@@ -84,7 +86,10 @@ class Failover(PumpObserver):
             self._schedule_campaign(self.random.uniform(*NEXT_SECONDS))
 
     def stop(self) -> None:
-        """Cancel the next early campaign, if one is scheduled."""
+        """
+        Cancel the election, if any, that was scheduled because the leader's process had
+        exited.
+        """
         if self._next_campaign is not None:
             self._next_campaign.cancel()
             self._next_campaign = None

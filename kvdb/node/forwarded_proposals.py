@@ -40,15 +40,15 @@ log = Logger(namespace="kvdb.node")
 
 MAX_FORWARDED_BYTES: Final = 4 * MAX_PASSED_BYTES
 """The most bytes of forwarded proposals that the leader holds for one follower, except
-that one entry of any size is accepted.  It is several times a follower's window,
-because a follower that reconnects, or whose clients time out, forwards another
-window."""
+that one entry of any size is accepted.  It is several times what a follower may have in
+flight (`MAX_PASSED_BYTES`), because a follower that reconnects, or whose clients time
+out, stops counting what it has already forwarded and sends more."""
 
 
 def is_acceptable(entry: Entry) -> bool:
     """
-    Whether a forwarded proposal can be decoded and is within the size limits.  If not,
-    the reason is logged.
+    Whether a proposal that a follower has forwarded to the leader can be decoded and is
+    within the size limits.  If not, the reason is logged.
     """
     try:
         if entry.type is EntryType.NORMAL:
@@ -134,7 +134,10 @@ class ForwardedProposals:
         self.size_bytes += held.entry.size
 
     def expire(self, now: float) -> None:
-        """Drop the proposals whose proposers have given up."""
+        """
+        Drop the forwarded proposals that have waited so long that the followers that
+        sent them have timed out.
+        """
         while self._held and self._held[0].deadline <= now:
             held = self._held.popleft()
             self._sizes[held.sender] -= held.entry.size

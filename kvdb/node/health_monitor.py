@@ -28,7 +28,7 @@ log = Logger(namespace="kvdb.node")
 
 STALL_PATIENCE: Final = 3
 """The number of election timeouts for which the storage engine must refuse writes
-before the member reports the condition `ENGINE_STALLED`."""
+before the member reports itself as unhealthy, with the condition `ENGINE_STALLED`."""
 
 REPLAY_PATIENCE: Final = 3
 """The number of election timeouts for which a member that has just started waits to
@@ -36,12 +36,12 @@ learn from a leader whether the last entries of its log are committed."""
 
 BEHIND_PATIENCE: Final = 5
 """The number of election timeouts within which a member must apply a committed entry.
-A slower member reports the condition `BEHIND`."""
+A slower member reports itself as unhealthy, with the condition `BEHIND`."""
 
 CANNOT_APPLY: Final = frozenset(
     {Condition.DISK_FULL, Condition.DISK_HUNG, Condition.ENGINE_STALLED}
 )
-"""The conditions under which a member cannot append or apply new entries."""
+"""The health conditions under which a member cannot append or apply new entries."""
 
 _LEVELS: Final = {
     Condition.ENGINE_STALLED: LogLevel.warn,
@@ -49,17 +49,20 @@ _LEVELS: Final = {
     Condition.STORE_DAMAGED: LogLevel.critical,
     Condition.DATA_GONE: LogLevel.critical,
 }
-"""The log level of each condition that the health monitor logs.  Other conditions are
-part of every start, or are logged in more detail by the part that observes them."""
+"""The log level at which the health monitor announces that a health condition has
+begun.  The conditions not listed here are normal whenever a member starts, or are
+logged in more detail by the code that detects them."""
 
 
 @define(slots=True, eq=False)
 class HealthMonitor(PumpObserver):
     """
-    Keeps the `Health` of a member up to date.
+    Detects what is wrong with this member, such as a full disk or a missing leader, and
+    records those conditions in its `Health`.
 
     @ivar is_leaving: returns whether this member was removed from the cluster.
-    @ivar caught_up: called once, when the member has caught up after its start.
+    @ivar caught_up: called once, when the member has applied everything that the
+        cluster committed before the member started.
     """
 
     health: Health
@@ -98,8 +101,8 @@ class HealthMonitor(PumpObserver):
 
     def ask_whether_caught_up(self) -> None:
         """
-        Start a read barrier whose completion shows that this member has applied
-        everything that the cluster committed before the member's start.
+        Start a linearizable read (ReadIndex) whose completion shows that this member
+        has applied everything that the cluster committed before the member's start.
         """
         self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
 
@@ -111,8 +114,10 @@ class HealthMonitor(PumpObserver):
 
     def _limit_replay(self) -> None:
         """
-        End the replay at the last known commit index if no leader confirms the later
-        entries of the log within `REPLAY_PATIENCE`.
+        Stop waiting for the last entries of the log to be applied after a restart, if
+        the member has been without a leader, or unable to apply entries, for
+        `REPLAY_PATIENCE` election timeouts.  Its replay of the log then counts as
+        complete at the commit index that it knew when it started.
         """
         settings = self.pump.settings
         if self.pump.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
@@ -122,7 +127,10 @@ class HealthMonitor(PumpObserver):
             self._replay_until = self._committed_at_start
 
     def _follow_commits(self) -> None:
-        """Record since when this member has not applied entries that are committed."""
+        """
+        Record how long committed entries have been waiting for this member to apply
+        them, in order to detect that it is falling behind.
+        """
         pump, now = self.pump, self.pump.clock.seconds()
         follows = pump.leader != NO_NODE and not pump.leading
         awaited = self._unapplied_commits
@@ -157,8 +165,8 @@ class HealthMonitor(PumpObserver):
 
     def refresh(self) -> None:
         """
-        Recompute this member's conditions, log the changes, and give up leadership if a
-        new condition requires that.
+        Recompute this member's health conditions (such as a hung disk), log the
+        changes, and give up leadership if a new condition requires that.
         """
         before, found = self.health.conditions, dict(self._conditions())
         if not (before or found):

@@ -31,7 +31,8 @@ from kvdb.store.member_rules import voters_of
 log = Logger(namespace="kvdb.node")
 
 AGAIN_SECONDS: Final = 5.0
-"""Seconds between an unhealthy leader's attempts to transfer its leadership."""
+"""Seconds between the attempts of an unhealthy leader, such as one with a full disk, to
+transfer its leadership."""
 
 
 def _log_failed_transfer(failure: Failure) -> None:
@@ -150,7 +151,10 @@ class Leadership(PumpObserver):
             self._transfer_to_healthy_member()
 
     def _transfer_to_healthy_member(self) -> None:
-        """Transfer leadership to a member that is fit to lead, if one can win."""
+        """
+        Transfer leadership from this unhealthy member to a healthy voter, if there is
+        one that reaches enough voters to win the election.
+        """
         voters = self._voters()
         reached = {self.pump.node_id, *self.reports.connected()}
         able = voters & {n for n in reached if self._could_vote(n)}

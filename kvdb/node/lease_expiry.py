@@ -59,11 +59,13 @@ from kvdb.store.leases import Lease
 from kvdb.store.store import Store
 
 GRACE_SECONDS: Final = 0.5
-"""Seconds added to the TTL of every lease.  A client counts the TTL from the response,
-which it gets later than the member applies the renewal."""
+"""Seconds added to the TTL of every lease, so that it does not expire earlier than its
+client expects.  The member counts the TTL from when it applies a renewal, but the
+client counts from the later moment when it gets the response."""
 
 MAX_ENDED_PER_TICK: Final = 100
-"""The most expired leases whose end the leader proposes in one tick."""
+"""The most expired leases that the leader proposes to revoke in one tick of its
+timer."""
 
 MAX_EXAMINED_PER_TICK: Final = 5000
 """The most leases that a member checks for expiry in one tick.  Most of those checked
@@ -74,25 +76,28 @@ END_RETRY_SECONDS: Final = 0.5
 the leader and must end the lease."""
 
 MAX_UNDER_WAY: Final = 1000
-"""The most proposals to end a lease that the leader has in flight at once."""
+"""The most proposals to revoke an expired lease that the leader has in flight at
+once."""
 
 MAX_NOTED_AT_ONCE: Final = 5000
 """The most new or changed leases whose expiry is scheduled in one reactor turn.  A
 snapshot may bring very many at once."""
 
 FIRST_STEP_SECONDS: Final = 0.25
-"""Seconds after an election or an outage until the leader first records in the log how
-much time has passed for leases.  The interval then doubles up to `CLOCK_SECONDS`, so
-that leases age even if the cluster works only for moments."""
+"""The leader regularly records in the Raft log how much time has passed, so that the
+age of leases survives restarts.  This is the delay in seconds before the first record
+after an election or an outage.  The interval then doubles up to `CLOCK_SECONDS`; it
+starts short so that leases age even if the cluster works only for moments."""
 
 LEASE_POLL_SECONDS: Final = 60.0
 """The longest time between two checks of one lease for expiry.  It also bounds how long
-a lease that has ended takes up memory."""
+the scheduled check of a lease that no longer exists stays in memory."""
 
 PROMPT_SECONDS: Final = 0.1
-"""The time within which an `AdvanceLeaseClock` command is normally applied.  If one
-takes longer, the wait is not counted against leases.  Must be less than
-`GRACE_SECONDS`."""
+"""The seconds within which an `AdvanceLeaseClock` command, which records in the log how
+much time has passed for leases, is normally applied.  If one takes longer, that wait is
+not added to the age of leases.  Must be less than `GRACE_SECONDS`, the margin added to
+every TTL."""
 
 
 @frozen(slots=True)
@@ -101,7 +106,9 @@ class _Due:
     When a lease expires, as computed from its last renewal.
 
     @ivar renewed_index: the log index of that renewal.
-    @ivar at: the working time at which the lease expires if no outage extends it.
+    @ivar at: the time of the expiry in working time, a clock that stands still while
+        the cluster cannot commit.  It excludes the extra time that clients get to
+        reconnect after an outage.
     """
 
     renewed_index: int
@@ -111,10 +118,12 @@ class _Due:
 @define(slots=True, eq=False)
 class LeaseExpiry:
     """
-    Tracks when each lease is over, and ends leases while this member leads.
+    Tracks when each lease expires, and revokes the expired ones while this member is
+    the leader.
 
-    @ivar write: proposes a command.
-    @ivar time: the time in which leases are measured.
+    @ivar write: proposes a command to the Raft log.
+    @ivar time: the clock by which leases age.  In a cluster it stands still while no
+        entry can be committed.
     """
 
     store: Store
@@ -138,8 +147,8 @@ class LeaseExpiry:
 
     def seconds_left(self, lease_id: int) -> float | None:
         """
-        Seconds until a lease expires, not counting `GRACE_SECONDS`, or None if there is
-        no lease with this id.
+        Seconds until a lease expires, without the margin that is added to every TTL
+        (`GRACE_SECONDS`), or None if there is no lease with this id.
         """
         lease = self.store.leases.by_id.get(lease_id)
         if lease is None:
@@ -174,8 +183,9 @@ class LeaseExpiry:
 
     def _end_of(self, lease: Lease, now: float) -> float:
         """
-        Compute and remember the working time at which `lease` expires if no outage
-        extends it.
+        Compute and remember when `lease` expires, without the extra time that clients
+        get to reconnect after an outage.  `now` and the result are in working time, a
+        clock that stands still while the cluster cannot commit.
         """
         left = lease.ttl - self.store.leases.ms_since_renewal(lease) / 1000
         at = self.time.proven() if lease.is_ending else now + left + GRACE_SECONDS
@@ -187,8 +197,9 @@ class LeaseExpiry:
 
     def _extended(self, lease: Lease, at: float) -> float:
         """
-        The working time at which `lease`, nominally due at `at`, expires once its
-        client has had time to reconnect after recent outages.
+        The expiry time `at` of `lease`, postponed if its client still needs time to
+        reconnect after a recent outage.  Both times are in working time, a clock that
+        stands still while the cluster cannot commit.
         """
         reconnected = self.time.reconnect_until(lease.ttl)
         if reconnected is None or lease.is_ending:
@@ -199,8 +210,8 @@ class LeaseExpiry:
 
     def _schedule_check(self, lease_id: int, at: float, now: float) -> None:
         """
-        Make sure that a lease is checked for expiry no later than the working time
-        `at`.
+        Make sure that a lease is checked for expiry no later than `at`.  Times are in
+        working time, a clock that stands still while the cluster cannot commit.
         """
         at = min(at, now + LEASE_POLL_SECONDS)
         planned = self._next_check.get(lease_id)
@@ -210,8 +221,9 @@ class LeaseExpiry:
 
     def ticked(self, term: int | None) -> None:
         """
-        Check the leases that are due.  On the leader, also end the expired ones and
-        record in the log how much time has passed.
+        Check the leases that may have expired.  On the leader, also revoke those that
+        have, and record in the Raft log how much time has passed, so that the age of
+        leases survives a restart.
 
         @param term: the term in which this member leads, or None if it does not lead.
         """
@@ -226,13 +238,18 @@ class LeaseExpiry:
             self._record_time(term)
 
     def _begin_step(self) -> None:
-        """Start measuring the time that the next `AdvanceLeaseClock` will record."""
+        """
+        Start measuring the next interval that the leader will add to the age of all
+        leases by proposing an `AdvanceLeaseClock` command.
+        """
         self._step_began, self._stepped_at = self.time.seconds(), self.clock.seconds()
 
     def _record_time(self, term: int) -> None:
         """
-        Propose an `AdvanceLeaseClock` command if one is due, or if an expired lease
-        waits for an applied entry to prove that the cluster still works.
+        Propose an `AdvanceLeaseClock` command, which records in the log how much time
+        has passed for leases, if one is due.  It is proposed early if a lease has
+        expired, because a lease is revoked only after an entry applied since its expiry
+        has shown that the cluster was available for a renewal.
         """
         store = self.store
         if not store.leases.by_id or store.applied_term < term:
@@ -256,7 +273,7 @@ class LeaseExpiry:
 
     def _examine_due(self) -> None:
         """
-        Check the leases that may have expired, and propose the end of those that have.
+        Check the leases that may have expired, and propose to revoke those that have.
         """
         self._awaits_proof = False
         now = self.time.seconds()
@@ -282,8 +299,9 @@ class LeaseExpiry:
 
     def _examine(self, lease_id: int, now: float) -> tuple[Lease, float] | None:
         """
-        Return a lease and the time of its expiry, if it has expired and this member is
-        the leader.  Otherwise schedule the next check of the lease, and return None.
+        Return the lease and the time of its expiry, if it has expired and this member
+        is the leader.  Otherwise return None, and schedule the lease's next check
+        unless the lease no longer exists.
         """
         lease = self.store.leases.by_id.get(lease_id)
         if lease is None:

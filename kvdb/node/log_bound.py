@@ -27,7 +27,11 @@ from kvdb.raft.log import RaftLog
 
 @frozen(slots=True)
 class LogBound:
-    """Compares the log of a member with `NodeSettings.max_log_bytes`."""
+    """
+    Decides whether a member's Raft log has reached its size limit
+    (`NodeSettings.max_log_bytes`), so that new entries must wait until old ones can be
+    removed.
+    """
 
     _replica: Replica
     _settings: NodeSettings
@@ -35,8 +39,9 @@ class LogBound:
 
     def cut_index(self, durable: int) -> int:
         """
-        The index up to which the log is cut if the store is durable up to `durable`.
-        The tail after it stays for followers that are slightly behind.
+        The index up to which entries may be removed from the Raft log once the store
+        has flushed the entries up to `durable`.  The last of those entries stay in the
+        log, for followers that are slightly behind.
         """
         settings = self._settings
         by_entries = durable - min(settings.catch_up_entries, settings.snapshot_count)
@@ -86,8 +91,9 @@ class LogBound:
 
     def _will_shrink(self, last: int) -> bool:
         """
-        Whether waiting will let the log be cut: a flush of the store is running, or
-        entries up to the index `last` are unflushed and there is space to flush them.
+        Whether waiting will allow old entries to be removed from the Raft log: a flush
+        of the store is running, or entries up to the index `last` are unflushed and
+        there is space to flush them.
         """
         store = self._replica.store
         if store.flushing:

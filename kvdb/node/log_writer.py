@@ -51,19 +51,25 @@ ENTRY_BYTES: Final = 256
 
 
 REPEATED: Final = 8
-"""How many of the last waiting responses a new response is compared with to detect a
-duplicate.  A message that the leader repeats causes only a few responses, the same each
-time."""
+"""How many of the Raft responses that wait for a sync of the log (the most recent ones)
+are searched for a duplicate of a new response.  A small number suffices, because a
+message that the leader repeats causes the same few responses each time."""
 
 
 def add_responses(waiting: list[Message], more: Sequence[Message]) -> None:
-    """Append `more` to the responses that wait for a sync, leaving out duplicates."""
+    """
+    Append the Raft responses `more` to those that are `waiting` for a sync of the log,
+    leaving out duplicates.
+    """
     last = waiting[-REPEATED:]
     waiting += [one for one in more if one not in last]
 
 
 class WritableLog(Protocol):
-    """The part of `kvdb.wal.log.WriteAheadLog` that `LogWriter` uses."""
+    """
+    The methods of the Raft log on disk (`kvdb.wal.log.WriteAheadLog`) that `LogWriter`
+    needs in order to append and sync entries.
+    """
 
     @property
     def hard_state(self) -> HardState:
@@ -84,8 +90,8 @@ class WritableLog(Protocol):
 
     def begin_install(self) -> None:
         """
-        Record durably that a snapshot is being installed, so that the store may be
-        ahead of the log until `reset` is called.
+        Record durably that a snapshot is being installed, so that a restart accepts a
+        store that is ahead of the log.  The record holds until `reset` is called.
         """
 
     def reset(self, index: int, term: int, hard_state: HardState) -> None:
@@ -95,11 +101,14 @@ class WritableLog(Protocol):
 @define(slots=True, eq=False)
 class _Job:
     """
-    One write to the log, with the responses that may be sent once it is durable.
+    One write to the log, with the Raft messages that may be sent once it is durable.
 
-    @ivar is_urgent: whether the write must be synced first even with a `sync_interval`.
-    @ivar installed: whether the snapshot is already in the store, so that a retry after
-        a full disk does not install it again.
+    @ivar is_urgent: whether the write must be synced before it is acknowledged even if
+        the member is configured to acknowledge entries first and sync them later
+        (`sync_interval`).  This holds for votes, for example.
+    @ivar installed: whether the received snapshot that this write carries, if any, is
+        already in the store, so that a retry after a full disk does not install it
+        again.
     @ivar began: the time at which the sync started.
     """
 
@@ -116,24 +125,24 @@ class _Job:
 @define(slots=True, eq=False)
 class LogWriter:
     """
-    Writes what the Raft core requires to the log, and releases the core's responses
-    once the writes are durable.
+    Writes the Raft core's entries, term and vote to the log on disk, and releases the
+    messages that depend on a write, such as acknowledgements and votes, once it is
+    durable.
 
-    @ivar deliver: receives responses that may now be sent.
+    @ivar deliver: receives the messages that may now be sent.
     @ivar install: installs a received snapshot, durably, before the log drops the
         entries that led to it.
     @ivar failed: receives fatal errors.
     @ivar room: returns the bytes of entries that fit on the disk besides the store's
         unflushed data, or raises `DiskFull`.
     @ivar takes_from_reserve: returns whether the given entries may be written although
-        `room` has raised `DiskFull`.
-    @ivar slow_seconds: a sync that takes this long is logged: heartbeats do not wait
-        for it, but votes and writes do.
+        the disk is full, as deletions may.
+    @ivar slow_seconds: the duration of a sync from which a warning is logged, because a
+        slow sync delays votes and writes.
     @ivar sync_interval: the seconds for which entries may be acknowledged before they
         are synced, or 0 for never.  A sync starts after half of the interval, to end in
         time.
-    @ivar full: the error with which the disk refused the first job in the queue, or
-        None.
+    @ivar full: the error with which the disk refused the oldest queued write, or None.
     @ivar durations: the durations of syncs.
     """
 
@@ -236,7 +245,10 @@ class LogWriter:
         return not self._jobs and not self._syncing and is_synced
 
     def stop(self) -> None:
-        """Cancel the sync that `sync_interval` has scheduled, and schedule no more."""
+        """
+        Cancel the timer that syncs the entries that were acknowledged before being
+        synced (see `sync_interval`), and start no further one.
+        """
         self._stopped = True
         if self._sync_call is not None:
             self._sync_call.cancel()
@@ -244,8 +256,9 @@ class LogWriter:
 
     def write(self) -> None:
         """
-        Write the queued jobs to the log, in order.  If the disk is full, this sets
-        `full` and leaves the rest queued for a later call.
+        Carry out the queued writes to the Raft log, in order.  If the disk is full,
+        store the error in `full`, and leave the remaining writes queued for a later
+        call.
         """
         if self._writing:
             return  # re-entrant call: the loop below continues

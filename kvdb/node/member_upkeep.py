@@ -49,10 +49,13 @@ log = Logger(namespace="kvdb.node")
 @define(slots=True, eq=False)
 class MemberUpkeep(PumpObserver):
     """
-    Proposes, at each tick, the changes that keep the replicated membership up to date.
+    Proposes the routine changes that keep the replicated membership up to date, such as
+    promoting a learner that has caught up, or recording a member's client URL.  It
+    looks for them at each tick of the timer.
 
-    @ivar forget_moves: called once the store has durably recorded the peer URLs that
-        were changed while the cluster was stopped.
+    @ivar forget_moves: called once the store has durably recorded the new peer URLs
+        that an operator set with `kvdbctl readdress` while the cluster was stopped, so
+        that the file that lists them can be removed.
     """
 
     pump: Pump
@@ -146,8 +149,10 @@ class MemberUpkeep(PumpObserver):
 
     def _check_founders(self) -> None:
         """
-        Show member ids to etcd clients in their plain form if a founding member runs a
-        release that cannot show the rotated form (`kvdb.store.member_ids`).
+        Show etcd clients the plain member ids if one of the cluster's initial members
+        runs an earlier release.  A new cluster otherwise shows the ids with their bits
+        rotated so that JavaScript does not round them, which earlier releases cannot do
+        (`kvdb.store.member_ids`).
         """
         version = STORE_FORMATS[ROTATION_FORMAT]
         if self.membership.capabilities.has_met_earlier_than(version):
@@ -155,8 +160,9 @@ class MemberUpkeep(PumpObserver):
 
     def _settle_ids(self) -> None:
         """
-        Propose the form, plain or rotated, in which all members show member ids to etcd
-        clients, if the members might otherwise disagree (`kvdb.store.member_ids`).
+        If the members might otherwise disagree, propose a command that decides how all
+        of them show member ids to etcd clients: unchanged, or with their bits rotated
+        so that JavaScript does not round them (`kvdb.store.member_ids`).
         """
         store = self.pump.store
         if store.format_version >= ROTATION_FORMAT:
@@ -184,7 +190,8 @@ class MemberUpkeep(PumpObserver):
 
     def _record_name_and_client_url(self) -> None:
         """
-        Propose this member's name and client URL if the membership has other values.
+        Propose to record this member's name and client URL in the replicated
+        membership, if the values there differ.
         """
         node = self.pump.node_id
         known = self.membership.store.members.get(node)
@@ -198,7 +205,10 @@ class MemberUpkeep(PumpObserver):
             self._start_task("record", node, partial(self.pump.write, command))
 
     def _record_moves(self) -> None:
-        """Propose the peer URLs that were changed while the cluster was stopped."""
+        """
+        Propose to record in the replicated membership the new peer URLs that an
+        operator set with `kvdbctl readdress` while the cluster was stopped.
+        """
         membership = self.membership
         if not membership.moves:
             return
@@ -224,8 +234,9 @@ class MemberUpkeep(PumpObserver):
         self, what: str, node: int, begin: Callable[[], Deferred[Any]]
     ) -> None:
         """
-        Call `begin`, unless the task `what` is already in flight for the member `node`.
-        A failure is only logged, since the next tick tries again.
+        Start a membership task, such as a promotion, by calling `begin`, unless the
+        task named `what` is already in flight for the member `node`.  A failure is only
+        logged, since the next tick tries again.
         """
         if (what, node) in self._in_flight:
             return

@@ -54,9 +54,9 @@ log = Logger(namespace="kvdb.node")
 
 
 REMOVED_SECONDS: Final = 60.0
-"""The longest time for which a removed member keeps running until a majority of the
-others knows of its removal.  The wait is bounded because all members that it knows may
-be gone."""
+"""The longest time for which a removed member keeps running, and voting, while it waits
+for a majority of the others to learn of its removal.  The wait is bounded because the
+other members may all be gone."""
 
 REMOVED: Final = "this member was removed from the cluster"
 """The reason given for requests that fail because this member was removed."""
@@ -66,7 +66,10 @@ START_OTHERS: Final = "Start the others first, and retry."
 
 
 class MemberNetwork(Protocol):
-    """The part of the peer connections that `Membership` uses."""
+    """
+    The operations on the connections to other members that `Membership` needs: choosing
+    whom to connect to, and listing who is connected.
+    """
 
     def set_members(self, urls: dict[int, str]) -> None:
         """
@@ -82,10 +85,10 @@ class Membership(PumpObserver):
     """
     Proposes and applies membership changes, and stops this member after its removal.
 
-    @ivar identity: the identity with which this member started.
+    @ivar identity: this member's id, cluster id and peer URL at the time it started.
     @ivar removed: called when this member has been removed and should stop.
-    @ivar moves: the peer URLs that were changed while the cluster was stopped, by
-        member id, until the store has recorded them.
+    @ivar moves: the new peer URLs that an operator set with `kvdbctl readdress` while
+        the cluster was stopped, by member id, until the store has recorded them.
     @ivar promoted: the learners that have become voters since this member started.
     """
 
@@ -121,7 +124,10 @@ class Membership(PumpObserver):
 
     @inlineCallbacks
     def update(self, node_id: int, url: str) -> Generator[Deferred[Any], Any, None]:
-        """Change a member's peer URL: `Database.update_member`."""
+        """
+        Propose `url` as the new peer URL of the member `node_id` (see
+        `Database.update_member`).
+        """
         problem = url_problem(url)
         if problem is not None:
             raise MembershipRefused(f"a member needs a peer URL: {problem}")
@@ -184,7 +190,10 @@ class Membership(PumpObserver):
         return {self.identity.node_id, *self.network.connected()}
 
     def voters(self) -> set[int]:
-        """The ids of the voters, of both configurations during a joint change."""
+        """
+        The ids of the voters.  During joint consensus, these are the voters of both the
+        old and the new configuration.
+        """
         return voters_of(self.store.conf_state)
 
     @inlineCallbacks
@@ -200,8 +209,8 @@ class Membership(PumpObserver):
         Propose a membership change.  The result fires once the change is applied.
 
         @param check: validates the change against what this member knows now.  It
-            raises `DatabaseError`, or returns the index up to which a learner is known
-            to hold the log.
+            raises `DatabaseError`, or returns the match index of the learner that is
+            being promoted (0 for other changes).
         @raise MembershipRefused: the change is not allowed.
         """
         if not 0 < node_id <= MAX_MEMBER_ID:
@@ -287,9 +296,10 @@ class Membership(PumpObserver):
 
     def _end_moves(self) -> None:
         """
-        Stop overriding the peer URL of each moved member that has since left its new
-        URL. Such a member may have returned to an old URL, even while this member was
-        down.
+        Stop applying a peer URL that an operator set with `kvdbctl readdress`, if the
+        store shows that the member had this URL and has been given another since.  The
+        override would otherwise redirect a member that has returned to an old URL,
+        perhaps while this member was down.
         """
         former = self.store.former_urls
         for node, move in self.moves.items():
@@ -301,10 +311,11 @@ class Membership(PumpObserver):
         """
         Update the membership after a snapshot has replaced the store.
 
-        A snapshot does not show which URLs the members have left meanwhile.  So this
-        member stops overriding the URLs of other moved members, which record their own.
-        It stops overriding its own URL once the snapshot shows that the moves were
-        recorded.
+        Peer URLs that an operator set with `kvdbctl readdress` override those in the
+        store, and a snapshot does not show whether they have become outdated.  So this
+        member drops the overrides for the other members, each of which records its own
+        new URL.  It drops its own override once the snapshot contains one of the new
+        URLs.
         """
         members = self.store.members
         are_recorded = any(
@@ -318,8 +329,9 @@ class Membership(PumpObserver):
 
     def url_of(self, member: Member) -> str:
         """
-        The peer URL at which `member` is reached: the recorded one, unless the member
-        was moved while the cluster was stopped.
+        The peer URL at which `member` is reached: the one in the replicated membership,
+        unless an operator replaced it with `kvdbctl readdress` while the cluster was
+        stopped.
         """
         return moved_url(self.moves, member.id, member.url)
 
@@ -354,7 +366,10 @@ class Membership(PumpObserver):
 
     @property
     def is_leaving(self) -> bool:
-        """Whether this member was removed, and keeps running only to vote."""
+        """
+        Whether this member was removed from the cluster, and keeps running only because
+        the others may need its vote until they learn of the removal.
+        """
         return self._removed_since is not None
 
     def _note_removal(self) -> None:

@@ -65,8 +65,9 @@ from kvdb.wal.moves import Move
 log = Logger(namespace="kvdb.node")
 
 WATCH_PATIENCE: Final = 3
-"""The number of election timeouts without a leader after which a member counts as being
-in an outage, and ends watches so that their clients can move elsewhere."""
+"""The number of election timeouts without a leader after which a member considers the
+cluster unavailable, and ends watches so that their clients can move to another
+member."""
 
 
 class NodeNetwork(Protocol):
@@ -107,8 +108,8 @@ class Node(PumpObserver):
         itself.
     @ivar time_of_day: returns the seconds since the epoch.
     @ivar more_warnings: returns warnings to add to the node's status.
-    @ivar moves: the peer URLs that were changed while the cluster was stopped, by
-        member id.
+    @ivar moves: the new peer URLs that an operator set with `kvdbctl readdress` while
+        the cluster was stopped, by member id.
     @ivar forget_moves: called once the store has durably recorded all of `moves`.
     """
 
@@ -300,7 +301,11 @@ class Node(PumpObserver):
             self.stop(why, 1)
 
     def _update_log_identity(self, **changes: Any) -> None:
-        """Change fields of the identity record that this member keeps in its log."""
+        """
+        Change fields of the record, stored with the Raft log, that says which member
+        and cluster the log belongs to, and whether the member was removed or its data
+        has diverged.
+        """
         identity = self.replica.log.identity
         assert identity is not None, "a node on a log without identity"
         try:
@@ -333,8 +338,8 @@ class Node(PumpObserver):
 
     def _before_degraded_read(self) -> Unhealthy | None:
         """
-        Return the error for a linearizable read if a condition of this member rules
-        such reads out, and otherwise None.
+        Return the error for a linearizable read if a health condition of this member,
+        such as a damaged store, rules such reads out, and otherwise None.
         """
         error = self.health.refusal(Ability.READ)
         if error is None and not self.monitor.has_caught_up:
@@ -448,7 +453,8 @@ class Node(PumpObserver):
 
     def judge(self, hello: Hello) -> Refusal | None:
         """
-        Return the reason to refuse the peer that sent `hello`, or None to admit it.
+        Return the reason to refuse the connection of the peer that sent the handshake
+        `hello`, or None to admit it.
         """
         return self.admission.judge(hello)
 
@@ -473,7 +479,8 @@ class Node(PumpObserver):
 
     def has_room(self, node_id: int) -> None:
         """
-        Note that the connection to member `node_id` accepts data again after a pause.
+        Note that the connection to member `node_id` accepts data again after its send
+        buffer was full.
         """
         self.pump.has_room(node_id)
 
@@ -489,7 +496,8 @@ class Node(PumpObserver):
 
     def process_gone(self, node_id: int) -> None:
         """
-        Start an early election if `node_id`, whose process has exited, was the leader.
+        Start an election without waiting for the election timeout if the member
+        `node_id`, whose process has exited, was the leader.
         """
         self.failover.process_gone(node_id)
 
@@ -523,7 +531,11 @@ class Node(PumpObserver):
     # Events of the pump.
 
     def ticked(self) -> None:
-        """Do the periodic work of watches, leases and reports, once per tick."""
+        """
+        Do the work that is due at each tick of the member's timer, such as notifying
+        idle watches, expiring leases, and comparing this member's data hashes with
+        those of the others.
+        """
         if refusal := self.health.refusal(Ability.WATCH):
             self.watches.end_all(refusal)
         patience = WATCH_PATIENCE * self.settings.election_timeout
@@ -543,11 +555,11 @@ class Node(PumpObserver):
 
     def _flush_accounts(self) -> None:
         """
-        Flush the store once after accounts were enabled.
+        Flush the store to disk once after authentication was enabled.
 
         While a member replays its log after a start, it shows its status without
-        credentials if its store has no accounts enabled.  So the store must not forget
-        that they are.
+        credentials if authentication is disabled in its store.  Without the flush, a
+        restart could briefly expose the status in this way.
         """
         is_enabled = self.store.accounts.state.is_enabled
         if is_enabled and not self._has_flushed_accounts:
@@ -558,8 +570,9 @@ class Node(PumpObserver):
 
     def _raise_log_format(self) -> None:
         """
-        Switch the log from format 1 to format 2 once every member runs a release that
-        reads format 2.  Until then this member can still be downgraded.
+        Switch the Raft log's on-disk format from format 1 to format 2 once every member
+        runs a release that reads format 2.  Until then this member can still be
+        downgraded.
         """
         identity = self.replica.log.identity
         if identity is None or not identity.is_format_1 or self.is_full():
@@ -569,8 +582,8 @@ class Node(PumpObserver):
 
     def applied(self, entries: int, commands: int) -> None:
         """
-        Pass newly applied changes to the watches and the leases, and end the condition
-        `REPLAYING` as soon as the replay of the log is complete.
+        Pass newly applied changes to the watches and the leases, and clear the health
+        condition `REPLAYING` as soon as a restarted member has applied its log again.
         """
         if self.health.ruled_out and Condition.REPLAYING in self.health.conditions:
             self.monitor.refresh()

@@ -87,7 +87,8 @@ class Outbox:
 
     def reconnected(self) -> None:
         """
-        Forget the last acknowledgement sent, since it may be lost with its connection.
+        Forget the last acknowledgement sent to the leader, which may have been lost
+        with the old connection, so that the next one is not omitted as a duplicate.
         """
         self._acknowledged = None
 
@@ -124,7 +125,10 @@ class Outbox:
 
 
 def _supersedes(message: Message, late: Message) -> bool:
-    """Whether `message` makes the delayed append `late` unnecessary."""
+    """
+    Whether `message` makes it unnecessary to send `late`, an append without entries
+    that was delayed because it only carries the commit index.
+    """
     return (
         message.type is MessageType.APP
         and message.term == late.term

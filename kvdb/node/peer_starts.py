@@ -25,24 +25,29 @@ from kvdb.wal.starts import MAX_PEERS, PeerStart
 
 
 class StartsLog(Protocol):
-    """The part of `kvdb.wal.log.WriteAheadLog` that `PeerStarts` uses."""
+    """
+    The part of the Raft log on disk (`kvdb.wal.log.WriteAheadLog`) that stores, for
+    each peer, the number and random id of the latest start of its process.
+    """
 
     peer_starts: Mapping[int, PeerStart]
 
     def note_peer_starts(self, peer_starts: Mapping[int, PeerStart]) -> Deferred[None]:
         """
-        Write each peer's newest start to the log.  The result fires once it is durable.
+        Write to the log, for each peer, the number and random id of the latest start of
+        its process.  The result fires once the write is durable.
         """
 
 
 @define(slots=True, eq=False)
 class PeerStarts:
     """
-    Remembers the newest start of each other member, so that a member that comes back
-    with an older copy of its data directory is detected.
+    Detects a member that comes back with an older copy of its data directory.  Each
+    time a member's process starts, it records a random start id in its directory.  This
+    class remembers the newest start id of each other member, which an older copy lacks.
 
-    @ivar failed: called with the error if the starts can no longer be made durable.
-    @ivar known: the newest start of each peer, by member id.
+    @ivar failed: called with the error if the start ids can no longer be made durable.
+    @ivar known: the number and id of the newest start of each peer, by member id.
     """
 
     log: StartsLog
@@ -54,7 +59,11 @@ class PeerStarts:
         self.known = dict(self.log.peer_starts)
 
     def met(self, peer: MemberIdentity, members: Container[int]) -> None:
-        """Record the newest start of a member that was admitted."""
+        """
+        Record the random id that `peer`, whose connection was just admitted, drew when
+        its process last started.  If the peer later returns without that id, its data
+        directory is an older copy.
+        """
         newest = peer.starts.newest
         if newest is None:
             return
@@ -68,7 +77,8 @@ class PeerStarts:
 
     def ticked(self) -> None:
         """
-        Retry writing the peers' starts to the log if a full disk refused them before.
+        Retry writing to the log the ids that identify the latest start of each peer's
+        process, if a full disk refused that write before.
         """
         if self._unwritten:
             self._write()

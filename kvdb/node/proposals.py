@@ -49,8 +49,10 @@ from kvdb.telemetry.limits import Limit
 _QUEUED: Final = 0
 """The value of a proposal's `term` while no leader has accepted the proposal."""
 _UNKNOWN: Final = 2**64
-"""The value of a proposal's `term` once a snapshot has hidden whether it was applied.
-It exceeds every real term, so the proposal is never queued again."""
+"""The value of a proposal's `term` if a snapshot replaced the store while the proposal
+was in flight, so that it is unknown whether it was applied.  Only proposals of earlier
+terms are retried, and this value exceeds every real term, so the proposal is never
+applied twice."""
 
 FAILURE_REASONS: Final = (
     "busy",
@@ -69,21 +71,22 @@ MAX_WAITING: Final = 65_536
 refused."""
 
 MAX_QUEUED_BYTES: Final = 64 << 20
-"""The bytes of proposals that no leader has accepted yet at which a member refuses
-further writes."""
+"""A member refuses further writes once the proposals that no leader has accepted yet
+take this many bytes."""
 
 MAX_PASSED_BYTES: Final = 4 << 20
-"""A follower's window: the most bytes of proposals that it has forwarded to its leader
-without knowing their outcome.  A single proposal may be larger.  The leader holds
-several windows for each follower (`kvdb.node.forwarded_proposals`)."""
+"""The most bytes of proposals that a follower may have forwarded to its leader without
+knowing their outcome: its flow-control window.  A single proposal may be larger.  The
+leader queues up to several times this amount for each follower
+(`kvdb.node.forwarded_proposals`)."""
 
 MAX_BATCH_BYTES: Final = 1 << 20
 """The most bytes of entries proposed in one batch.  A single entry may be larger."""
 
 GATHERED_ENTRY_BYTES: Final = 8 << 10
 """The most bytes of commands that share one log entry; a single command may be larger.
-This is enough to make the overhead of an entry small, and little enough to apply the
-entry in a short turn."""
+This is enough to make the overhead of an entry small, and little enough that applying
+the entry blocks the reactor only briefly."""
 
 HINT: Final = (
     "It may still be applied.  Retry with the same Idempotency-Key, or read back."
@@ -97,12 +100,14 @@ class _Proposal:
     A write or membership change whose caller waits for its outcome.
 
     @ivar data: the encoded command or membership change.
-    @ivar renew: if not None, encodes `data` again each time the proposal leaves the
-        queue.
+    @ivar renew: if not None, a function that validates the proposal and encodes `data`
+        again each time it is about to be handed to a leader.
     @ivar is_long: whether the command may be slow to apply, and so gets its own entry.
-    @ivar term: the term whose leader accepted the proposal; or `_QUEUED`; or `_UNKNOWN`
-        if the outcome can no longer be determined.
-    @ivar window: the number of the forwarding window that counts the proposal, or 0.
+    @ivar term: the term whose leader accepted the proposal; `_QUEUED` if none has yet;
+        or `_UNKNOWN` if the outcome can no longer be determined.
+    @ivar window: 0 unless the proposal was forwarded to the leader.  A follower limits
+        the bytes that it has forwarded and restarts that count at times, such as after
+        reconnecting; this number says which count includes the proposal.
     """
 
     caller: Completion[Outcome]
@@ -118,15 +123,15 @@ class _Proposal:
 @define(slots=True)
 class Proposals:
     """
-    The writes that this member's clients wait for, from the queue until they are
-    applied.
+    The writes that this member's clients wait for, from the time they are queued for
+    the leader until they are applied.
 
     @ivar session: a random 64-bit number that identifies this run of this member's
         process.
     @ivar timeout: the most seconds that a caller waits.
     @ivar queued_bytes: the size of the proposals that no leader has accepted yet.
     @ivar passed_bytes: the size of the proposals that were forwarded to the leader and
-        count towards the current window.
+        count towards the limit on forwarded bytes in flight (`MAX_PASSED_BYTES`).
     @ivar failed: the number of failed proposals, by the reasons in `FAILURE_REASONS`.
     @ivar durations: the time from queueing to applying, sampled for one proposal at a
         time.
@@ -183,8 +188,9 @@ class Proposals:
         """
         Queue a proposal.
 
-        @param data: the command, or the membership change, which contains the session
-            and `sequence`.
+        @param data: the encoded command or membership change.  It contains the random
+            id of this process (`session`) and `sequence`, by which it is recognized
+            when it is applied.
         @param caller: gets the outcome once it is applied.
         @param renew: for `data` that depends on what may change while it is queued:
             encodes the data again whenever it is proposed, or raises the
@@ -241,8 +247,8 @@ class Proposals:
         """
         Collect the next queued proposals into one batch of entries.
 
-        @param room: the bytes left in a follower's forwarding window, or None on the
-            leader.
+        @param room: the bytes that a follower may still forward to the leader before it
+            reaches its limit on bytes in flight, or None on the leader.
         @return: the entries, the proposals in them, the size of those proposals in
             bytes, and the sequence number after the last of them.
         """
@@ -290,8 +296,9 @@ class Proposals:
 
     def open_window(self) -> None:
         """
-        Start a new forwarding window: the proposals forwarded to the leader so far no
-        longer count towards `MAX_PASSED_BYTES`.
+        Restart the count of the bytes that this follower has forwarded to its leader,
+        so that the proposals forwarded so far no longer count towards the limit on
+        bytes in flight (`MAX_PASSED_BYTES`).
         """
         self._window += 1
         self.passed_bytes = 0
@@ -318,8 +325,9 @@ class Proposals:
 
     def settle(self, session: int, sequence: int, outcome: Outcome) -> None:
         """
-        Pass the outcome of an applied command to its caller, if this run of this member
-        proposed the command.
+        Pass the outcome of an applied command to its caller, if this process proposed
+        the command.  `session` is the random id of the proposing process, and
+        `sequence` is the number that it gave the proposal.
         """
         if session == self.session:
             if sequence == self._timed_sequence:
@@ -331,7 +339,11 @@ class Proposals:
                 waiting.caller.callback(outcome)
 
     def _subtract_bytes(self, waiting: _Proposal) -> None:
-        """Subtract a proposal's size from `queued_bytes` or `passed_bytes`."""
+        """
+        Subtract a proposal's size from the total that includes it: the bytes that no
+        leader has accepted yet (`queued_bytes`), or the bytes forwarded to the leader
+        (`passed_bytes`).
+        """
         if waiting.term == _QUEUED:
             self.queued_bytes -= len(waiting.data)
         elif waiting.window == self._window:

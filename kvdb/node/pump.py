@@ -101,8 +101,8 @@ MAX_INFLIGHT_BYTES: Final = 8 << 20
 """The most bytes of entries sent to one follower and not yet acknowledged."""
 
 MAX_APPLY_BYTES: Final = 512 << 10
-"""The most bytes of committed entries that the Raft core hands to the applier before
-the applier has finished with them."""
+"""The most bytes of committed entries that the Raft core may have handed out to be
+applied and that are not applied yet."""
 
 MAX_UNCOMMITTED_BYTES: Final = 128 << 20
 """The most bytes of entries that a leader has accepted and not yet applied.  Further
@@ -111,8 +111,8 @@ proposals stay queued."""
 log = Logger(namespace="kvdb.node")
 
 MAX_READYS_PER_TURN: Final = 16
-"""The most batches of the Raft core's output (`Ready`) that the pump processes before
-it lets the reactor handle other events."""
+"""The most batches of the Raft core's output (`Ready`) that a member processes in a row
+before it lets the reactor handle other events."""
 
 MISSED_HEARTBEATS: Final = 3
 """The number of heartbeats that a follower may miss and still count as being in contact
@@ -121,8 +121,9 @@ with its leader."""
 
 class PumpObserver:
     """
-    Base class of the parts of a node that react to the pump's events.  Each method does
-    nothing unless a subclass overrides it.
+    Base class of the parts of a node that react to the events of its Raft loop
+    (`Pump`): timer ticks, leader changes and applied entries.  Each method does nothing
+    unless a subclass overrides it.
     """
 
     __slots__ = ()
@@ -135,9 +136,9 @@ class PumpObserver:
 
     def applied(self, entries: int, commands: int) -> None:
         """
-        Called after a slice of the log was applied to the store.
+        Called after a batch of committed log entries was applied to the store.
 
-        @param entries: the number of entries in the slice.
+        @param entries: the number of entries in the batch.
         @param commands: the number of commands in those entries.
         """
 
@@ -151,15 +152,16 @@ class Pump:
     @ivar session: a random number that identifies this run of this member's process.
     @ivar stop: called with the reason and the exit status when the node must stop.
     @ivar time_of_day: returns the seconds since the epoch, which each write records.
-    @ivar apply_change: applies a membership entry, and returns the session, sequence
-        number and outcome of its proposal.
+    @ivar apply_change: applies a membership entry, and returns its outcome with the
+        proposer's `session` and the proposal's sequence number.
     @ivar install: replaces the store with a snapshot that was received.
     @ivar send_snapshot: streams the store to the receiver of a snapshot message.
     @ivar check: raises `DatabaseError` for a command that some member's release may be
         unable to apply.
     @ivar full_voters: returns the other voters whose disks are full, if no majority can
         commit without them.
-    @ivar health: the conditions of this member, which limit its part in the cluster.
+    @ivar health: what is wrong with this member, such as a full disk, and what it
+        therefore must not do.
     @ivar writer: writes entries to the log; the Raft core calls it the append thread.
     @ivar applier: applies entries to the store; the Raft core calls it the apply
         thread.
@@ -273,10 +275,11 @@ class Pump:
 
     def start(self, observers: Sequence[PumpObserver]) -> None:
         """
-        Start ticking and processing requests.
+        Start the timer that drives Raft, and start processing requests.
 
-        @param observers: notified of each event, in this order.  They are not passed to
-            the constructor, because most of them are constructed with the pump.
+        @param observers: notified, in this order, of timer ticks, leader changes and
+            applied entries.  They are not passed to the constructor, because most of
+            them need this object in order to be constructed.
         """
         self.running = True
         self._observers = observers
@@ -297,7 +300,8 @@ class Pump:
 
     def halt(self, why: str) -> None:
         """
-        Stop the pump for good, and fail all waiting requests with the reason `why`.
+        Stop this member's Raft processing for good, and fail all waiting requests with
+        the reason `why`.
         """
         self.running = False
         if self._ticking is not None and self._ticking.running:
@@ -316,7 +320,10 @@ class Pump:
         self.reads.refuse_all(Stopping(why))
 
     def fail(self, failure: Failure) -> None:
-        """Log a fatal error, halt the pump, and have the process exit with status 1."""
+        """
+        Log a fatal error, stop this member's Raft processing, and have the process exit
+        with status 1.
+        """
         if not self.running:
             return
         why = log_fatal_error(failure, self.log.directory)
@@ -422,7 +429,10 @@ class Pump:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this member's conditions allow it to start an election."""
+        """
+        Whether this member is healthy enough to start an election.  It is not if its
+        disk hangs, for example.
+        """
         return self.health.allows(Ability.CAMPAIGN)
 
     @property
@@ -472,9 +482,10 @@ class Pump:
         """
         Propose a membership change.
 
-        @param encode: returns the entry's data for a session, a sequence number and a
-            time in milliseconds; called again when the change leaves the queue.  Raises
-            `DatabaseError` to refuse the change.
+        @param encode: returns the entry's data given the random id of this process, the
+            proposal's sequence number, and a time in milliseconds.  It is called again
+            just before the change is handed to a leader, and raises `DatabaseError` to
+            refuse the change.
         """
         done: Deferred[Outcome] = Deferred()
         try:
@@ -578,8 +589,8 @@ class Pump:
 
     def has_room(self, node: int) -> None:
         """
-        Resume forwarding proposals if `node`, whose connection accepts data again, is
-        the leader.
+        Resume forwarding queued proposals if `node` is the leader.  Called when the
+        connection to `node` accepts data again after its send buffer was full.
         """
         if node == self.leader and self.proposals.queued_bytes:
             self.wake()
@@ -631,7 +642,8 @@ class Pump:
 
     def _advance(self) -> None:
         """
-        Process the output of the Raft core, and apply one slice of committed entries.
+        Process the output of the Raft core, and apply as many committed entries as fit
+        in one reactor turn (`APPLY_SLICE_BYTES`).
         """
         raw_node, applier = self.raw_node, self.applier
         self._advancing = True
@@ -789,7 +801,10 @@ class Pump:
             observer.leader_changed()
 
     def _deliver_responses(self, responses: Sequence[Message]) -> None:
-        """Deliver the messages that waited for a write to the log or for an apply."""
+        """
+        Deliver Raft messages that were held back until entries were written to the log
+        or applied.  Each goes to this member's own Raft core or to a peer.
+        """
         if not self.running:
             return
         outgoing: dict[int, list[Message]] = {}

@@ -12,7 +12,7 @@ log = Logger(namespace="kvdb.raft")
 
 @define(slots=True, eq=False, repr=False)
 class _LazyText:
-    """A log message that is formatted only if an observer writes it out."""
+    """A log message that is formatted only if a Twisted log observer writes it out."""
 
     template: str
     values: tuple[object, ...]
@@ -24,7 +24,8 @@ class _LazyText:
 @define(slots=True, eq=False)
 class NodeRaftLogger:
     """
-    The `RaftLogger` of a running member, which logs in the namespace `kvdb.raft`.
+    Passes the log messages of the Raft core to Twisted's logger, in the namespace
+    `kvdb.raft`.  Implements `RaftLogger`.
 
     @ivar repeats: whether `info` messages are lowered to `debug`.  `NoLeaderLog` sets
         this while elections keep failing, so that they do not fill the log.
@@ -33,7 +34,10 @@ class NodeRaftLogger:
     repeats: bool = False
 
     def routine(self, text: str, *values: object) -> None:
-        """Discard a message that may occur in every busy turn."""
+        """
+        Discard a log message of the Raft core that is too frequent under load to be
+        written even at the debug level.
+        """
 
     def debug(self, text: str, *values: object) -> None:
         log.debug("{text}", text=_LazyText(text, values))

@@ -34,8 +34,9 @@ MAX_WAITING: Final = 65_536
 refused."""
 
 MAX_ROUNDS: Final = 4
-"""The most requests for the leader's commit index that a member has in flight.  Later
-reads wait until one of these rounds ends."""
+"""The most requests for the leader's commit index that a member has in flight.  Further
+linearizable reads wait until one of these requests ends, and then share the next
+one."""
 
 ASK_AGAIN_AFTER: Final = 0.3
 """Seconds after which a request for the leader's commit index is sent again if it got
@@ -81,7 +82,8 @@ class Reads:
 
     def submit(self, now: float, caller: Completion[None]) -> None:
         """
-        Queue a linearizable read for the next request to the leader.
+        Queue a linearizable read until the next request for the leader's commit index
+        (ReadIndex) is sent.
 
         @param caller: notified when a read of the local store is linearizable.
         @raise Unavailable: too many reads are waiting.  This is raised, not passed to
@@ -102,20 +104,25 @@ class Reads:
     @property
     def rounds(self) -> int:
         """
-        The number of groups of reads that wait for the leader or for entries to be
-        applied.
+        The number of groups of linearizable reads that wait for the leader's commit
+        index, or for entries up to it to be applied.  The reads in a group share one
+        request to the leader.
         """
         return len(self._asked) + len(self.confirmed)
 
     @property
     def can_ask(self) -> bool:
         """
-        Whether new reads are waiting and another request to the leader may be sent.
+        Whether some linearizable reads have yet to request the leader's commit index,
+        and the limit on such requests in flight allows another.
         """
         return bool(self._gathering) and len(self._asked) < MAX_ROUNDS
 
     def ask(self, now: float, read_index: Callable[[bytes], None]) -> None:
-        """Request the leader's commit index for all new reads, as one round."""
+        """
+        Send one request for the leader's commit index (ReadIndex) on behalf of all
+        linearizable reads that have not asked for it yet.
+        """
         if not self.can_ask:
             return
         self._number += 1
@@ -128,7 +135,7 @@ class Reads:
         self, now: float, read_index: Callable[[bytes], None], *, all_rounds: bool
     ) -> None:
         """
-        Request the leader's commit index again for each round of reads that has had no
+        Repeat each request for the leader's commit index (ReadIndex) that has had no
         response for `ASK_AGAIN_AFTER` seconds.
 
         @param all_rounds: whether to repeat recent requests too, because the leader has
@@ -141,7 +148,10 @@ class Reads:
                 read_index(round_id + _ATTEMPT.pack(round_.attempt))
 
     def confirm(self, state: ReadState) -> None:
-        """Record the commit index that the leader has returned for a round of reads."""
+        """
+        Record the commit index that the leader has returned for a group of linearizable
+        reads, which now wait until this member has applied the log up to that index.
+        """
         round_ = self._asked.pop(state.context[: _ROUND_ID.size], None)
         if round_ is not None:
             self._lowest_awaited = (

@@ -77,10 +77,12 @@ class Replica:
 
 def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     """
-    Make `log` and `store` consistent.
+    Make a member's Raft log and store consistent when it starts, and return them as a
+    `Replica`.
 
-    A store ahead of its log is a snapshot install interrupted by a crash, or a
-    bootstrap: the log restarts after it.
+    The store may be ahead of the log if a crash interrupted the installation of a
+    snapshot, or if the cluster was just created.  The log is then emptied, and
+    continues after the store's applied index.
 
     @raise PartsDiffer: the log and the store are not parts of the same data directory,
         or one of them is an older copy.
@@ -123,7 +125,8 @@ def _check_owner(log: WriteAheadLog, store: Store) -> None:
     """
     Check that the store and the log belong to the same data directory.
 
-    @raise PartsDiffer: the store is of another cluster or instance than the log.
+    @raise PartsDiffer: the store records a different cluster id or data directory id
+        than the log.
     """
     identity = log.identity
     if identity is None or store.applied_index == 0:
@@ -144,7 +147,10 @@ def _check_owner(log: WriteAheadLog, store: Store) -> None:
 
 
 def continues(log: WriteAheadLog, store: Store) -> bool:
-    """Whether `log` continues where `store` ends."""
+    """
+    Whether the Raft log continues where the store ends: it reaches the index that the
+    store applied last, and has the same term there.
+    """
     applied = store.applied_index
     return applied <= log.last_index() and log.term(applied) == store.applied_term
 

@@ -37,9 +37,10 @@ FRESH_SECONDS: Final = 5.0
 """The age in seconds after which another member's status report is no longer used."""
 
 REPORTED_WINDOWS: Final = 8
-"""How many of its newest hashes of applied entries a member includes in each report.
-Each hash covers a window of the log, and usually fewer windows are applied between two
-reports."""
+"""How many of its newest hashes of applied entries a member includes in the status
+report that it sends to its peers, which compare them to detect diverged data.  Each
+hash covers a fixed number of consecutive entries, and usually fewer hashes than this
+are completed between two reports."""
 
 
 _ROLES: Final = {
@@ -51,15 +52,18 @@ _ROLES: Final = {
 
 
 def own_role(core: Status) -> str:
-    """This member's role for a status: leader, follower, candidate or learner."""
+    """
+    This member's role as its status shows it: leader, follower, candidate or learner.
+    """
     return "learner" if core.is_learner else _ROLES[core.role]
 
 
 @define(slots=True, eq=False)
 class Reports:
     """
-    Creates this member's status reports, keeps those of the other members, and compares
-    the hashes in them to detect diverged data.
+    Creates the status reports that this member regularly sends to its peers, and keeps
+    the reports that it receives.  Each report includes hashes of the applied entries,
+    which are compared to detect a member whose data has diverged.
 
     @ivar client_url: the URL at which this member serves clients; empty until it does.
     @ivar connected: returns the ids of the members that this one is connected to.
@@ -79,7 +83,10 @@ class Reports:
     _differs_since: dict[int, float] = field(factory=dict)
 
     def set_client_url(self, url: str) -> None:
-        """Include `url`, at which this member serves clients, in its future reports."""
+        """
+        Include `url`, at which this member serves clients, in the status reports that
+        it sends to its peers from now on.
+        """
         self.client_url = url
 
     def own(self) -> MemberReport:
@@ -137,7 +144,10 @@ class Reports:
         return found[1].takes_writes and not found[1].is_full
 
     def is_fit_to_lead(self, node: int) -> bool:
-        """Whether a member's last report, if any, shows no reason against leading."""
+        """
+        Whether the member `node` is healthy enough to be the leader, judging by the
+        last status report that it sent.  True if there is no recent report.
+        """
         found = self.latest(node)
         if found is None:
             return True
@@ -150,15 +160,16 @@ class Reports:
 
     def store_bytes(self, node: int) -> int:
         """
-        The size of the store of member `node` by its last report, or 0 if unknown.
+        The size of the store of member `node` according to the last status report that
+        it sent, or 0 if unknown.
         """
         found = self.latest(node)
         return 0 if found is None else found[1].store_bytes
 
     def received(self, sender: int, report: MemberReport) -> None:
         """
-        Keep the report of the member `sender`, and compare its hashes with this
-        member's.
+        Keep the status report of the member `sender`, and compare the hashes of applied
+        entries in it with this member's own, to detect diverged data.
         """
         if sender not in self.pump.store.members:
             return
@@ -175,8 +186,8 @@ class Reports:
 
     def latest(self, node: int) -> tuple[float, MemberReport] | None:
         """
-        The age in seconds and the content of the last report of the member `node`, or
-        None if no report has arrived within `FRESH_SECONDS`.
+        The age in seconds and the content of the last status report from the member
+        `node`, or None if no report has arrived within `FRESH_SECONDS`.
         """
         if node == self.pump.node_id:
             return 0.0, self.own()
@@ -189,7 +200,8 @@ class Reports:
     def behind(self, node: int) -> int | None:
         """
         The number of entries by which the log of the member `node` was behind this
-        member's when its last report arrived, or None if there is no recent report.
+        member's when its last status report arrived, or None if there is no recent
+        report.
         """
         found = self._latest.get(node)
         if found is None or self.latest(node) is None:
@@ -202,8 +214,9 @@ class Reports:
 
     def ticked(self) -> None:
         """
-        Forget the reports of removed members, and compare the hashes that other members
-        have reported with those that this member has computed since.
+        Forget the status reports of removed members.  Also compare the hashes of
+        applied entries that other members have reported with this member's own, which
+        it may have computed only after their reports arrived.
         """
         for node in self._latest.keys() - self.pump.store.members.keys():
             self._forget(node)
@@ -211,7 +224,10 @@ class Reports:
             self._compare(index)
 
     def _forget(self, node: int) -> None:
-        """Forget a removed member, and the alarms that name it."""
+        """
+        Forget the status report of the removed member `node`, and clear the alarms
+        about diverged data that name it.
+        """
         del self._latest[node]
         for heard in self._peer_hashes.values():
             heard.pop(node, None)
@@ -262,7 +278,11 @@ class Reports:
             )
 
     def _raise_alarm(self, alarm: str, others: list[int]) -> None:
-        """Record and log `alarm`, unless it repeats an earlier one at another index."""
+        """
+        Record and log `alarm`, a message that the data of some members has diverged,
+        unless the same was already reported for another log index.  `others` are the
+        ids of the other members that it names.
+        """
         kind = alarm.partition(" at index ")[0]
         if not any(known.startswith(kind) for known in self.alarms):
             self.alarms[alarm] = others

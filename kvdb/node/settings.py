@@ -12,7 +12,8 @@ from kvdb.node.watches import PROGRESS_SECONDS
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
 
 NO_HISTORY: Final = -1
-"""The value of `NodeSettings.history_revisions` that keeps no history at all."""
+"""The value of `NodeSettings.history_revisions` that keeps no past revisions of keys at
+all."""
 
 
 @frozen(slots=True, kw_only=True)
@@ -20,8 +21,9 @@ class NodeSettings:
     """
     The timing of a member, and the limits on its log and history.
 
-    @ivar name: the name of this member; empty for `member-ID`.
-    @ivar tick: the seconds between ticks.
+    @ivar name: the name of this member; if empty, the name is `member-` followed by its
+        id.
+    @ivar tick: the seconds between two ticks of the timer that drives Raft.
     @ivar election_ticks: the least number of ticks without a leader before a follower
         campaigns.  The actual number is random, up to twice as many.
     @ivar heartbeat_ticks: the ticks between a leader's heartbeats.
@@ -30,11 +32,11 @@ class NodeSettings:
     @ivar request_timeout: the seconds that a caller waits for a write or a read.
     @ivar progress_seconds: the seconds between progress notifications to a watch.
     @ivar snapshot_count: the number of applied entries after which the store is flushed
-        and the log is cut.
-    @ivar snapshot_bytes: the bytes of applied entries after which the store is flushed
-        and the log is cut, if `snapshot_count` is not reached first.
-    @ivar catch_up_entries: the number of entries kept when the log is cut, so that a
-        follower that is slightly behind needs no snapshot; at most `snapshot_count`.
+        to disk and old entries are removed from the log.
+    @ivar snapshot_bytes: the bytes of applied entries that trigger the same flush and
+        removal, if `snapshot_count` is not reached first.
+    @ivar catch_up_entries: the number of flushed entries that stay in the log, so that
+        a follower that is slightly behind needs no snapshot; at most `snapshot_count`.
     @ivar catch_up_bytes: the most bytes that the `catch_up_entries` may take.
     @ivar max_log_bytes: the size of the log at which writes wait for a flush.  It holds
         `catch_up_bytes`, the `snapshot_bytes` that are being flushed, and another

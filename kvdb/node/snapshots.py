@@ -38,13 +38,17 @@ PAUSE_SECONDS: Final = 10.0
 The pause starts at one second, and doubles with each refusal."""
 
 NO_ROOM_SECONDS: Final = 600.0
-"""For this many seconds after a snapshot ran out of disk space, a member accepts
-another only if the sender's whole store would fit.  Normally half is enough to try,
-because the size of a store includes obsolete records."""
+"""For this many seconds after a member ran out of disk space while receiving a
+snapshot, it accepts another only if its free space is at least the size of the sender's
+store.  Normally half of that size is enough to try, because the size includes obsolete
+records that a snapshot omits."""
 
 
 class SnapshotNetwork(Protocol):
-    """The part of the peer connections that `Snapshots` uses."""
+    """
+    The operation on the connections to other members that `Snapshots` needs: streaming
+    a snapshot to one of them.
+    """
 
     def send_snapshot(
         self, to: int, message: Message, chunks: Iterator[bytes]
@@ -87,7 +91,10 @@ class Snapshots(PumpObserver):
                 self.pump.report_snapshot(node, False)
 
     def stop(self) -> None:
-        """Discard the incoming snapshot if it is waiting for the disk."""
+        """
+        Discard the snapshot that is being received, if its transfer is paused until the
+        disk catches up.  Called when the member stops.
+        """
         if self._incoming is not None and self._incoming.is_waiting:
             self._incoming.abort()
 
@@ -97,7 +104,10 @@ class Snapshots(PumpObserver):
     # Sending.
 
     def send(self, message: Message) -> None:
-        """Send a snapshot to the receiver of `message`, as the core requires."""
+        """
+        Stream a snapshot of the store to the follower to which the Raft core has
+        addressed the snapshot message `message`.
+        """
         view = self.store.open_snapshot()
         snapshot = Snapshot(view.index, view.term, view.conf_state)
         log.info(
@@ -200,7 +210,7 @@ class Snapshots(PumpObserver):
 
     def install(self, snapshot: Snapshot) -> None:
         """
-        Install a snapshot that the core has accepted.
+        Replace the store with a received snapshot that the Raft core has accepted.
 
         @raise DiskFull: there is no space for it; nothing was changed.
         """

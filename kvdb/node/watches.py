@@ -55,16 +55,18 @@ MAX_WATCHES: Final = 20_000
 """The most watches that may be open on one member."""
 
 SLICE_EVENTS: Final = 500
-"""The number of history events read in one reactor turn for watches that are catching
-up."""
+"""The number of past changes that are read from the store's history in one reactor
+turn, for the watches that have not reached the current revision yet."""
 
 MAX_TOLD_PER_TURN: Final = 2_000
-"""The number of changes, counted once per receiving watch, after which no further
-revision is delivered in the same reactor turn."""
+"""Once this many changes were delivered to watches in one reactor turn, further
+revisions wait for a later turn.  A change counts once for each watch that receives
+it."""
 
 MAX_TOLD_BYTES_PER_TURN: Final = 1 << 20
-"""The bytes of changes, counted once per receiving watch, after which nothing more is
-delivered in the same reactor turn."""
+"""Once more than this many bytes of changes were delivered to watches in one reactor
+turn, all further deliveries wait for a later turn.  A change counts once for each watch
+that receives it."""
 
 CHANGE_BYTES: Final = 100
 """The approximate bytes that a change takes in a watch's response besides its key and
@@ -104,19 +106,26 @@ class Turn:
 
     @property
     def is_over(self) -> bool:
-        """Whether this turn has delivered so much that the next revision must wait."""
+        """
+        Whether so many changes were delivered to watches in this iteration of the event
+        loop that the next revision must wait for a later one.
+        """
         return self._changes >= MAX_TOLD_PER_TURN or self.is_full
 
     @property
     def is_full(self) -> bool:
         """
-        Whether this turn has delivered so many bytes that even the remaining watches of
-        the current revision must wait.
+        Whether so many bytes were delivered to watches in this iteration of the event
+        loop that delivery must stop at once, even if some watches have not received the
+        current revision yet.
         """
         return self._bytes > MAX_TOLD_BYTES_PER_TURN
 
     def count(self, changes: Sequence[Change]) -> None:
-        """Count `changes` as delivered to one more watch in this turn."""
+        """
+        Add `changes`, which one watch is receiving, to the number and bytes of the
+        changes delivered in this iteration of the event loop.
+        """
         self._changes += len(changes)
         for change in changes:
             self._bytes += CHANGE_BYTES + len(change.key)
@@ -130,8 +139,9 @@ class StoreWatch:
     """
     One client's watch on the store.  Implements `kvdb.database.Watch`.
 
-    @ivar position: the revision up to which all selected changes were delivered.  A
-        live watch has also got everything up to the newest revision.
+    @ivar position: the revision up to which all selected changes were delivered.  While
+        the watch is up to date (state `LIVE`), this may lag behind the store's
+        revision, because only changes of the watched keys advance it.
     """
 
     _watches: Watches
@@ -236,9 +246,10 @@ class Watches:
     without gaps.
 
     @ivar told_events: the number of changes delivered, to all watches together.
-    @ivar ended_slow: the number of watches ended because they fell behind a compaction.
-    @ivar is_in_outage: whether this member has known no leader for too long (see
-        `ticked`).
+    @ivar ended_slow: the number of watches ended because revisions that they had not
+        received yet were compacted.
+    @ivar is_in_outage: whether this member has known no leader for so long that the
+        cluster counts as unavailable (see `ticked`).
     """
 
     store: Store
@@ -384,7 +395,10 @@ class Watches:
             self._fall_behind()
 
     def _fall_behind(self) -> None:
-        """Switch all live watches to reading from history, starting in a later turn."""
+        """
+        Make all watches that were receiving changes as they are applied read them from
+        the store's history instead, starting in a later reactor turn.
+        """
         for watch in list(self._live.watches):
             self._remove(watch)
             watch.position = max(watch.position, self._delivered_revision)
@@ -406,8 +420,9 @@ class Watches:
         self, index: WatchIndex, revision: int, events: Sequence[Event], turn: Turn
     ) -> bool:
         """
-        Deliver the changes of one revision to the watches in `index`, as far as the
-        limits of `turn` allow.
+        Deliver the changes of one revision to the watches in `index`, until `turn`, the
+        count of what was delivered in this iteration of the event loop, reaches its
+        limits.
 
         @return: whether every watch that selects one of the changes has got them.
         """
@@ -447,11 +462,11 @@ class Watches:
 
     def ticked(self, has_leader: bool, patience: float) -> None:
         """
-        Send the progress notifications that are due, and in an outage end the watches
-        that have asked for that.
+        Send the progress notifications that are due.  If this member has had no leader
+        for too long, end the watches that asked to be ended in that case, so that their
+        clients can move to another member.
 
-        @param patience: the seconds without a leader after which this member is in an
-            outage.
+        @param patience: the seconds without a leader that count as too long.
         """
         self.applied()  # a snapshot may have brought some
         now = self.clock.seconds()
@@ -478,7 +493,10 @@ class Watches:
             watch.listener.progress(self._delivered_revision)
 
     def stop(self) -> None:
-        """Cancel the scheduled reading of history for the watches that are behind."""
+        """
+        Cancel the scheduled reading of past changes for the watches that have not
+        reached the current revision yet.
+        """
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -490,7 +508,11 @@ class Watches:
             self._call = self.clock.callLater(0, self._read_slice)
 
     def _read_slice(self) -> None:
-        """Read a slice of history for the watches that are behind."""
+        """
+        Read the next few past changes from the store's history, and deliver them to the
+        watches that have not reached the current revision yet.  If any of those remain,
+        continue in a later reactor turn.
+        """
         self._call = None
         self.applied()  # a snapshot may have brought changes not yet delivered
         if not self._reading.watches:
@@ -521,8 +543,9 @@ class Watches:
 
     def _abandon_pass(self) -> None:
         """
-        Stop the current pass through history, because a compaction has overtaken it.
-        The next pass ends the watches that needed the compacted revisions.
+        Stop the scan of the store's history that the watches that are catching up
+        share, because the revisions that it would read next were compacted.  The next
+        scan begins by ending the watches that needed those revisions.
         """
         for watch in list(self._reading.watches):
             self._reading.remove(watch)
@@ -535,8 +558,9 @@ class Watches:
 
     def _deliver_history(self) -> int:
         """
-        Deliver one slice of history to the watches that are catching up, and return the
-        revision up to which the history was read.
+        Deliver up to about `SLICE_EVENTS` past changes from the store's history to the
+        watches that are catching up, and return the revision up to which the history
+        was read.
         """
         turn = Turn()
         count = 0

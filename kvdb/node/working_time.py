@@ -28,31 +28,37 @@ from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
 CLOCK_SECONDS: Final = 2.0
-"""The longest time between two entries that the leader commits while there are leases.
-At most this much of the beginning of an outage counts against a lease."""
+"""While leases exist, the leader commits an entry at least once in this many seconds,
+to show that the cluster is available.  So when it becomes unavailable, leases age by at
+most this much before their clock stops."""
 
 LEAST_STEP_SECONDS: Final = 0.1
-"""The time by which leases age between two applied entries even if an outage lay
-between them, so that leases end however often the leader changes."""
+"""The seconds by which leases age between two applied entries even if the cluster was
+unavailable in between, which normally stops their clock.  This ensures that leases
+expire however often the leader changes."""
 
 LONG_OUTAGE_SECONDS: Final = 3.0
-"""The length of an outage after which leases are extended so that their clients can
-reconnect.  An ordinary election is shorter.  Clients get at least this long, however
-short their TTL is."""
+"""If the cluster cannot commit for at least this many seconds, which is longer than an
+ordinary election, leases are extended afterwards so that their clients can reconnect.
+Clients get at least this long to reconnect, however short their TTL is."""
 
 START_OUTAGE_SECONDS: Final = 30.0
-"""The length assumed for an outage that ended with this member's start, and that the
-member therefore could not measure.  It determines how far leases are extended."""
+"""How many seconds the cluster is assumed to have been unavailable if it had no leader
+when this member started, since the member could not measure that time.  It determines
+how far leases are extended so that their clients can reconnect."""
 
 MAX_OUTAGES: Final = 16
-"""The most long outages that a member remembers for extending leases."""
+"""The most periods of unavailability that a member remembers in order to extend leases
+while their clients reconnect."""
 
 
 class Outage(NamedTuple):
     """
-    A period without commits that was long enough for leases to be extended.
+    A period in which the cluster could not commit, and that was so long that leases are
+    extended afterwards to let their clients reconnect.
 
-    @ivar ended: the working time at which the outage ended.
+    @ivar ended: when the outage ended, in working time, a clock that stands still
+        during outages.
     @ivar seconds: the length of the outage in real time.
     """
 
@@ -63,9 +69,11 @@ class Outage(NamedTuple):
 @define(slots=True, eq=False)
 class RealTime:
     """
-    The clock for leases in a database without replication, which has no outages.
+    The clock by which leases age in a database without replication: it simply follows
+    real time.  The subclass `WorkingTime` stands still while a cluster cannot commit.
 
-    @ivar interruptions: the number of outages so far, however short.
+    @ivar interruptions: how often the clock has stood still, however briefly; always 0
+        in this class.
     """
 
     clock: IReactorTime
@@ -73,25 +81,31 @@ class RealTime:
 
     def seconds(self) -> float:
         """
-        The current working time, by which leases age.  The part since the last applied
-        entry is provisional, and is taken back if it turns out to be an outage.
+        The current time on the clock by which leases age.  In a cluster, the time since
+        the last applied entry is provisional: it is taken back if it turns out that the
+        cluster could not commit meanwhile.
         """
         return self.clock.seconds()
 
     def proven(self) -> float:
-        """The working time up to which the cluster is known to have worked."""
+        """
+        The time, on the clock by which leases age, up to which the cluster is known to
+        have been able to commit, and so to renew leases.
+        """
         return self.clock.seconds()
 
     def reconnect_until(self, ttl: float) -> float | None:
         """
-        The working time until which the client of a lease with this TTL may still be
-        reconnecting after an outage; None if there was no long outage.
+        The time, on the clock by which leases age, until which the client of a lease
+        with this TTL may still be reconnecting after the cluster was unavailable.  None
+        if it has not been unavailable for long.
         """
         return None
 
     def progressed(self, *, was_expected: bool) -> None:
         """
-        Record that entries were applied, which proves that the cluster works.
+        Record that entries were applied, which proves that the cluster can commit, so
+        that clients can renew their leases.
 
         @param was_expected: whether there were leases since the previous entry.
             Without leases the leader commits nothing by itself, so a long wait was no
@@ -121,8 +135,9 @@ class WorkingTime(RealTime):
     @property
     def _longest_wait(self) -> float:
         """
-        The gap between two applied entries, in seconds, beyond which the gap counts as
-        an outage.
+        The gap between two applied entries, in seconds, beyond which the cluster is
+        taken to have been unavailable, so that most of the gap does not count towards
+        the age of leases.
         """
         return CLOCK_SECONDS + self.election_timeout
 
@@ -153,7 +168,11 @@ class WorkingTime(RealTime):
         return max(ends, default=None)
 
     def ticked(self, *, is_leading: bool, hears_leader: bool) -> None:
-        """Record whether this member leads, or has just heard from the leader."""
+        """
+        Record whether this member is the leader or has just heard from the leader.  If
+        neither is true, the cluster may be unavailable, and this time will not count
+        towards the age of leases.
+        """
         now = self.clock.seconds()
         if self._was_paused(now) or not (is_leading or hears_leader):
             self._is_interrupted = True
@@ -163,7 +182,10 @@ class WorkingTime(RealTime):
         self._ticked_at = now
 
     def _was_paused(self, now: float) -> bool:
-        """Whether this process has not run for so long that ticks were missed."""
+        """
+        Whether this process seems to have been suspended: its timer has not fired for
+        more than an election timeout.
+        """
         return now - self._ticked_at > self.election_timeout
 
     def progressed(self, *, was_expected: bool) -> None:

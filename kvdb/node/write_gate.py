@@ -31,22 +31,24 @@ from kvdb.store.transaction import Transaction
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 SLOW_BYTES_PER_SECOND: Final = 32 << 20
-"""The rate to which proposals are limited when the storage engine's backlog reaches
-`SLOW_BACKLOG`.  The rate falls to 0 as the backlog approaches `FULL_BACKLOG`."""
+"""The rate to which proposals are limited once the storage engine's backlog of data to
+write to disk reaches the threshold `SLOW_BACKLOG`.  The rate falls to 0 as the backlog
+approaches its maximum, `FULL_BACKLOG`."""
 
 
 @define(slots=True, eq=False)
 class WriteGate:
     """
     Refuses writes while disks are full, and limits their rate while the storage engine
-    is behind.
+    is behind with writing data to disk.
 
     @ivar full_voters: returns the other voters whose disks are full, if no majority can
         commit without them.
-    @ivar others_full: a sentence that names the `full_voters` of the last tick, or
-        empty.
+    @ivar others_full: an error message that names those voters, updated at each tick of
+        the timer; empty if there are none.
     @ivar allowance: the bytes that may be proposed until the next tick.  The last
-        proposals may exceed it, which later ticks make up for.
+        proposals may exceed it, and the excess is deducted from the following
+        allowances.
     @ivar is_stalled: whether the storage engine accepts no writes.
     @ivar stalled_seconds: how long the engine has accepted no writes, or one flush has
         kept the log at its size limit.
@@ -67,7 +69,8 @@ class WriteGate:
     def check(self, command: Command) -> None:
         """
         Check whether `command` may be proposed although a disk is full.  Commands that
-        add no data may, as long as the reserve lasts.
+        add no data, such as deletions, are allowed as long as the free space still
+        suffices to flush the store.
 
         @raise NoSpace: there is too little free space for the command.
         """
@@ -100,8 +103,9 @@ class WriteGate:
 
     def ticked(self, seconds: float) -> None:
         """
-        Update the state of the other members' disks, and set the bytes that may be
-        proposed until the next tick.
+        Check whether full disks on other members prevent commits, and set how many
+        bytes may be proposed until the next tick of the timer, depending on how far the
+        storage engine is behind with writing to disk.
 
         @param seconds: the length of a tick.
         """
