@@ -68,7 +68,7 @@ $(ALL): pyproject.toml | $(BIN)/python
 	@$(COMPILE)
 	@touch $(RUNS) $(TESTS) $@
 
-env: $(RUNS)
+env: $(RUNS)  ## Install kvdb in .venv/, without starting anything.
 
 run: $(RUNS)  ## Start the three nodes of the Procfile and wait until they are ready.
 	@$(BIN)/python scripts/cluster.py start
