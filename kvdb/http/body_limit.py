@@ -16,7 +16,8 @@ class BodyLimit:
     The maximum length of one kind of request body, and the wording of its error.
 
     @ivar what: what the error calls the body, such as "the value".
-    @ivar hint: names the option that changes the limit; empty if none does.
+    @ivar hint: a sentence for the error that names the server option which changes the
+        limit; empty if no option does.
     """
 
     max_bytes: int

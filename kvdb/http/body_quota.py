@@ -20,23 +20,29 @@ from typing import Final, Protocol
 from attrs import define, field
 
 MAX_BODIES_BYTES: Final = 32 << 20
-"""Bytes of memory that all long request bodies share, from admission to response."""
+"""Bytes of memory that all long request bodies on a member share.  A body counts with
+its full length from before it is read until its response is sent."""
 
 SHORT_BODY_BYTES: Final = 64 << 10
-"""The longest request body that is read without admission to the body quota."""
+"""The longest request body that is read at once.  A longer one must first get its share
+of the memory that a member allows for request bodies (`BodyQuota`)."""
 
 
 class BodySender(Protocol):
     """A connection or stream on which a request's body arrives."""
 
     def admitted(self) -> None:
-        """Resume reading: the quota now has memory for the body that was waiting."""
+        """
+        Resume reading the request's body, which had to wait until other requests'
+        bodies freed enough memory.
+        """
 
 
 @define(slots=True, eq=False)
 class BodyQuota:
     """
-    Bounds the memory of long request bodies, by making their senders wait in order.
+    Bounds the total memory of long request bodies.  A body is admitted (allowed to be
+    read) once it fits; until then its sender waits, in order of arrival.
 
     @ivar held_bytes: the total length of all admitted bodies.
     """
@@ -47,14 +53,15 @@ class BodyQuota:
 
     @property
     def is_full(self) -> bool:
-        """Whether a body waits to be admitted."""
+        """Whether any request body is waiting for other bodies to free memory."""
         return bool(self._waiting)
 
     def admit(self, sender: BodySender, length: int) -> bool:
         """
-        Admit a body of `length` bytes, now or later.
+        Reserve memory for a request body of `length` bytes, so that it may be read.  If
+        the body does not fit, or others are waiting, queue it.
 
-        @return: whether it is admitted now; if not, `BodySender.admitted` is called
+        @return: whether the memory is reserved now; if not, `sender.admitted` is called
             when it is.
         """
         if self._waiting or not self._fits(length):
@@ -66,7 +73,10 @@ class BodyQuota:
         return True
 
     def release(self, sender: BodySender) -> None:
-        """Free the memory of `sender`'s body, and admit waiting bodies that now fit."""
+        """
+        Free the memory reserved for `sender`'s request body, and let waiting bodies
+        that now fit be read.
+        """
         self._waiting.pop(sender, None)
         self.held_bytes -= self._held.pop(sender, 0)
         while self._waiting:

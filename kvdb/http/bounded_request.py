@@ -29,10 +29,10 @@ WITH_BODY: Final = frozenset({b"PUT", b"POST"})
 """HTTP methods whose bodies are kept.  Bodies of other methods are discarded."""
 
 DRAIN_BYTES: Final = 64 << 20
-"""Bytes of an oversized body that are read and discarded before the error is sent,
-because many clients read only after they have sent everything.  Beyond this amount the
-error is sent at once and the connection is closed; what still arrives is discarded for
-`LINGER_SECONDS`."""
+"""Bytes of an oversized request body that are read and discarded before the error is
+sent, because many clients read only after they have sent everything.  Beyond this
+amount the error is sent at once and the connection is closed; what still arrives is
+discarded for `LINGER_SECONDS`."""
 
 _TRAILER: Final = Problem(
     400,
@@ -57,8 +57,8 @@ _NO_BODY_MEMORY: Final = Problem(
 
 class BoundedRequest(server.Request):
     """
-    A request whose body takes no more memory than its limit, and none if the method
-    takes no body.
+    A twisted.web request that keeps its body in memory only up to the length allowed
+    for its URL, and not at all if the HTTP method takes no body.
 
     All servers share this class.  A subclass for each server would leak memory: the
     component registry keeps every class that it has looked up, with all that the class
@@ -105,7 +105,8 @@ class BoundedRequest(server.Request):
 
     def getRequestHostname(self) -> bytes:
         """
-        Return a fixed name: Klein requires a host, and the client's may be invalid.
+        Return a fixed host name.  Klein, the routing library, requires one, and the
+        client's Host header may be invalid.
         """
         return b"kvdb"
 
@@ -135,7 +136,10 @@ class BoundedRequest(server.Request):
 
     @property
     def claims_too_much(self) -> bool:
-        """Whether the announced body is too long to be read to its end."""
+        """
+        Whether the request's Content-Length exceeds `DRAIN_BYTES`, the most that the
+        server reads and discards before it sends an error.
+        """
         return self._content_length is not None and self._content_length > DRAIN_BYTES
 
     @property
@@ -145,7 +149,10 @@ class BoundedRequest(server.Request):
 
     @property
     def ignores_body(self) -> bool:
-        """Whether the handler has started early and does not wait for the body."""
+        """
+        Whether the request's handler has started before the whole body arrived, and is
+        not waiting to read that body.
+        """
         return self.is_early and self._body is None
 
     def begin_early(self) -> None:
@@ -155,7 +162,11 @@ class BoundedRequest(server.Request):
         super().requestReceived(channel._command, channel._path, channel._version)
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        """Handle the now complete request, or pass its body to the waiting handler."""
+        """
+        Handle the request, which has now arrived completely.  If its handler was
+        started before the body arrived, pass the body (or an error) to that handler
+        instead.
+        """
         self._is_complete = True
         if not self._early:
             super().requestReceived(command, path, version)
@@ -168,7 +179,10 @@ class BoundedRequest(server.Request):
             body.callback(self.content.getvalue())
 
     def read_body(self) -> Deferred[bytes]:
-        """Fire with the complete body, after sending `100 Continue` if expected."""
+        """
+        Return a Deferred that fires with the request's complete body.  If the client
+        waits for `100 Continue`, send that first.
+        """
         if not self.is_early:
             return succeed(self.content.getvalue())
         self._body = Deferred()
@@ -199,7 +213,10 @@ class BoundedRequest(server.Request):
         return self._body_limit.exceeded(self.received, self._is_complete)
 
     def drop_body(self) -> None:
-        """Discard the body as it arrives, and then respond with 503."""
+        """
+        Discard the request's body as it arrives, and then respond with 503, because the
+        member has no memory for the body.
+        """
         self._is_body_dropped = True
         self.longest_held = 0
         self.content = io.BytesIO()

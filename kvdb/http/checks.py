@@ -59,18 +59,20 @@ _MODIFIERS: Final[Mapping[str, tuple[int, str, str]]] = {
     ),
     IDEMPOTENCY_KEY: (400, _UNSUPPORTED_HERE, ""),
 }
-"""Headers that change what a request does or what its body means.  Each maps to the
-status, detail and hint of the error at an address that does not support the header."""
+"""Request headers that change what a request does or what its body means.  Each maps to
+the HTTP status, the message and the advice of the error that is returned if the
+requested endpoint does not support the header."""
 
 _BODY_HEADERS: Final = frozenset({"content-encoding", "content-range", "trailer"})
 
 
 def check_modifiers(request: ApiRequest, heeded: Collection[str]) -> None:
     """
-    Refuse a request with a header that would change its meaning but is not supported at
-    its address.  Ignoring such a header could write what the client did not mean.
+    Refuse a request with a header that would change its meaning, such as If-Match or
+    Content-Range, if the requested endpoint does not support that header.  Ignoring the
+    header could write what the client did not mean.
 
-    @param heeded: the names of such headers that the address supports.
+    @param heeded: the names of the meaning-changing headers that the endpoint supports.
     """
     names = _MODIFIERS.keys() - heeded
     if request.method in READS:
@@ -131,7 +133,10 @@ def check_query(args: Mapping[bytes, Sequence[bytes]], known: Collection[str]) -
 
 
 def entity_tags(value: str, header: str) -> list[str]:
-    """Parse the entity tags in `value`, and return them without their quotes."""
+    """
+    Parse the comma-separated entity tags (ETags) in a header's `value`, and return them
+    without their quotes.  `header` names the header in the error for an invalid tag.
+    """
     tags = []
     for item in value.split(","):
         match = _ETAG.fullmatch(item)

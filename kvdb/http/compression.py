@@ -26,7 +26,8 @@ MIN_BYTES: Final = 2048
 """The shortest response body that is compressed; shorter ones fit into two packets."""
 
 SLICE_BYTES: Final = 64 << 10
-"""Bytes compressed between two checks of the turn's time: about half a millisecond."""
+"""Bytes of a response that are compressed in one step, in about half a millisecond.
+Between steps, compression pauses if the reactor should first run other work."""
 
 MAX_CONCURRENT_COMPRESSIONS: Final = 16
 """How many responses are compressed at the same time; each takes 256 KiB for zlib."""
@@ -53,7 +54,7 @@ def accepts_gzip(accept_encoding: str) -> bool:
 @define(slots=True, eq=False)
 class Compression:
     """
-    Compresses responses with gzip, in slices so that the reactor is not blocked.
+    Compresses responses with gzip, in small steps so that the reactor is not blocked.
 
     @ivar running: how many responses are being compressed.
     """
@@ -62,7 +63,11 @@ class Compression:
     running: int = 0
 
     def pays_for(self, response: object, accept_encoding: str) -> bool:
-        """Whether `response` is long, the client accepts gzip, and a slot is free."""
+        """
+        Whether to compress `response`: its body is long enough, the client accepts
+        gzip, and fewer than `MAX_CONCURRENT_COMPRESSIONS` responses are being
+        compressed.
+        """
         return (
             isinstance(response, Response)
             and len(response.body) >= MIN_BYTES

@@ -85,23 +85,25 @@ MAX_PIPELINED_BYTES: Final = 1 << 16
 socket.  One read of the socket may exceed the limit."""
 
 TURN_BYTES: Final = 2 << 20
-"""Bytes of responses that one connection gets in one turn of the reactor before it must
-wait for a later turn.  The last response may exceed the limit."""
+"""Bytes of responses that one connection may send in one iteration of the reactor's
+event loop.  Its further requests wait for a later iteration, so that other connections
+are served too.  The last response may exceed the limit."""
 
 Counted = tuple[str, str, int]
 """The labels under which metrics count a request: route, method and status."""
 
 PlainRequest = tuple[bool, bytes, bool, int, int, int]
-"""A GET or PUT that the fast path has recognized: `(is_write, path, allows_stale,
-body_start, body_end, rules_id)`.  The body's offsets refer to the received data, and
-`rules_id` identifies the access rules that allowed the request.  For speed this is a
-bare tuple: creating a named tuple would add a call to every request."""
+"""A simple GET or PUT of a key that is served without twisted.web: `(is_write, path,
+allows_stale, body_start, body_end, rules_id)`.  The body's offsets refer to the
+received data, and `rules_id` identifies the version of the access rules that allowed
+the request.  For speed this is a bare tuple: creating a named tuple would add a call to
+every request."""
 
 
 class FastPath(Protocol):
     """
-    Handles plain requests (simple GETs and PUTs of a key) without creating a request
-    object, which saves CPU time.
+    Handles simple GETs and PUTs of a key ("plain requests") directly from their bytes.
+    It bypasses twisted.web and its request objects, which saves CPU time.
 
     @ivar latency: the time from arrival to response, for a sample of the requests.
     """
@@ -110,15 +112,20 @@ class FastPath(Protocol):
 
     def counts(self) -> Counter[Counted]:
         """
-        Return how many requests the fast path served, by route, method and status.
+        Return how many simple GETs and PUTs were served without twisted.web, by route,
+        method and status.
         """
 
     def match(self, data: bytes) -> PlainRequest | None:
-        """Return the plain request at the start of `data`, or None if there is none."""
+        """
+        Return the simple GET or PUT of a key at the start of `data`, or None if the
+        request there must be left to twisted.web.
+        """
 
     def start(self, request: PlainRequest, data: bytes, client: HTTPConnection) -> None:
         """
-        Begin a write, or the read barrier of a linearizable read.
+        Submit a PUT to the database, or, for a linearizable GET, begin to wait until
+        this member has applied all writes committed so far (Raft's ReadIndex).
 
         `client.callback` is called, perhaps immediately, with the outcome of the write,
         or with None for a read.  If the request's latency is sampled, `client.begun` is
@@ -135,19 +142,27 @@ class FastPath(Protocol):
         """Return the encoded response to a read or write that failed with `error`."""
 
     def send(self, transport: Any, response: bytes) -> None:
-        """Write a response now, or at the end of the batch of outcomes in progress."""
+        """
+        Write an encoded response to `transport`.  While the member is completing
+        several requests in a row, postpone the write until the last of them is
+        complete.
+        """
 
     def observe(self, begun: float) -> None:
         """Record the latency of a request that began at `begun`."""
 
 
 class HTTP2(Protocol):
-    """The server for HTTP/2 connections (`kvdb.http2.server`), as `Site` uses it."""
+    """
+    The server for HTTP/2 connections (`kvdb.http2.server`), as seen by the HTTP/1.1
+    server (`Site`), which accepts all connections and hands over those that use HTTP/2.
+    """
 
     def accept(self) -> Any:
         """
-        Return the protocol object for a new HTTP/2 connection.  The object has the
-        attributes and methods of `HTTPConnection` that `Site` uses.
+        Return the Twisted protocol object for a new HTTP/2 connection.  It has the same
+        attributes and methods as `HTTPConnection` for enforcing time limits and
+        closing.
         """
 
     def check(self) -> None:
@@ -158,7 +173,10 @@ class HTTP2(Protocol):
 
 
 class ConnectionSite(Protocol):
-    """The parts of `kvdb.http.site.Site` that an `HTTPConnection` uses."""
+    """
+    The parts of the HTTP server (`kvdb.http.site.Site`) that each HTTP/1.1 connection
+    uses: the sharing of time and memory between connections, and the switch to HTTP/2.
+    """
 
     turns: Turns
     intake: BodyQuota
@@ -175,11 +193,13 @@ class ConnectionSite(Protocol):
 
 class State(enum.Enum):
     """
-    What an HTTP/1.1 connection is doing with its current request.
+    What an HTTP/1.1 connection is doing with its current request.  A "plain" request is
+    a simple GET or PUT of a key, which is served without twisted.web.
 
     @ivar READING: the connection waits for a request, or for the rest of a plain one.
     @ivar ASKED: a plain request is in flight in the database.
-    @ivar DUE: a plain read is ready, and waits for a later turn of the reactor.
+    @ivar DUE: a plain GET could be served, but waits for a later iteration of the
+        reactor's event loop because the current one has used up its time.
     @ivar DELEGATED: twisted.web is receiving a request.
     @ivar HANDLING: twisted.web has a complete request, and has not responded yet.
     @ivar CLOSING: the connection is closing, and discards what it receives.
@@ -206,14 +226,17 @@ _TAKES_MORE: Final = (READING, DELEGATED, HANDLING)
 class HTTPConnection(http.HTTPChannel):
     """
     One client's HTTP/1.1 connection.  It serves one request at a time: simple GETs and
-    PUTs of a key through the fast path, and all others through twisted.web.
+    PUTs of a key through the fast path, which bypasses twisted.web to save CPU time,
+    and all others through twisted.web.
 
-    @ivar fast_path: None if the fast path is disabled, or the connection is spare.
-    @ivar refuses: on a spare connection (one beyond `--max-connections`), returns
-        whether a request's target is refused; otherwise None.
+    @ivar fast_path: None if the fast path is disabled, or the connection was accepted
+        beyond `--max-connections`.
+    @ivar refuses: on a connection beyond `--max-connections`, returns whether a request
+        for a given URL is refused; otherwise None.
     @ivar held_bytes: length of the received data that was not processed yet.
-    @ivar begun: when the last plain request began, if its latency is measured; else 0.
-    @ivar waiting: whether reading is paused until the body quota admits a body.
+    @ivar begun: when the last request of the fast path began, if its latency is
+        measured; else 0.
+    @ivar waiting: whether reading is paused until there is memory for a request's body.
     """
 
     MAX_LENGTH = MAX_REQUEST_LINE_BYTES
@@ -261,7 +284,12 @@ class HTTPConnection(http.HTTPChannel):
 
     @property
     def arriving(self) -> bool:
-        """Whether a part of a request has arrived, and the rest is awaited."""
+        """
+        Whether a part of a request has arrived, and the server is waiting for the
+        client to send the rest.  False if the rest is a body that the handler ignores,
+        or if the server itself is postponing the request, because of unread responses
+        or to serve others first.
+        """
         if self.state is READING:
             return bool(self._held) and not (
                 self._is_transport_full or self._waits_for_turn
@@ -281,8 +309,8 @@ class HTTPConnection(http.HTTPChannel):
     def seconds_in_activity(self, now: float) -> float:
         """
         Return for how many seconds the connection has been in its current activity:
-        being idle, receiving or handling one request, waiting for a body to be
-        admitted, or closing.
+        being idle, receiving or handling one request, waiting for memory for a
+        request's body, or closing.
 
         The time counts from the first periodic call that saw the activity, so that
         requests need not read the clock.
@@ -335,7 +363,11 @@ class HTTPConnection(http.HTTPChannel):
         self._regulate_reading()
 
     def _regulate_reading(self) -> None:
-        """Pause reading while too much is buffered or a body waits; else resume it."""
+        """
+        Pause reading the socket while too many pipelined requests are buffered, or a
+        request's body waits for memory.  Otherwise resume reading, unless the
+        transport's send buffer is full.
+        """
         if self.state is CLOSING:
             return
         # The rest of an admitted body must be read, or the request would never end.
@@ -364,7 +396,10 @@ class HTTPConnection(http.HTTPChannel):
         self._is_taking_held = False
 
     def _process(self, data: bytes) -> None:
-        """Pass the request at the start of `data` to the fast path or twisted.web."""
+        """
+        Start serving the request at the start of `data`: directly if it is a simple GET
+        or PUT of a key, and otherwise through twisted.web.
+        """
         fast_path = self.fast_path
         plain = None if fast_path is None else fast_path.match(data)
         if plain is None:
@@ -392,7 +427,10 @@ class HTTPConnection(http.HTTPChannel):
     # Turns.
 
     def _wait_for_turn(self) -> None:
-        """Postpone this connection's next request to a later turn of the reactor."""
+        """
+        Postpone this connection's next request to a later iteration of the reactor's
+        event loop, so that other connections are served first.
+        """
         if not self._waits_for_turn and self.state is not CLOSING:
             self._waits_for_turn = True
             self.site.turns.wait(self)
@@ -411,7 +449,8 @@ class HTTPConnection(http.HTTPChannel):
 
     def _admit(self, length: int) -> None:
         """
-        Ask the body quota to admit `length` bytes, and pause reading if it cannot.
+        Reserve memory for a long request body of `length` bytes.  If other requests'
+        bodies hold too much, pause reading the socket until the memory is granted.
         """
         if length > SHORT_BODY_BYTES:
             # Short bodies skip the quota: they are no longer than one read of the
@@ -449,7 +488,10 @@ class HTTPConnection(http.HTTPChannel):
             self.transport.resumeProducing()
 
     def _release(self) -> None:
-        """Return the memory of the current request's body to the body quota."""
+        """
+        Give up the memory reserved for the current request's body, so that other
+        requests can use it.
+        """
         self._uses_body_quota = self.waiting = False
         self.site.intake.release(self)
 
@@ -471,7 +513,10 @@ class HTTPConnection(http.HTTPChannel):
             self._respond(self.fast_path.failed(error, is_write))
 
     def _read(self) -> None:
-        """Respond to the current plain read, in a later turn if this turn is over."""
+        """
+        Respond to the current simple GET of a key.  If this iteration of the reactor's
+        event loop has used up its time, respond in a later one.
+        """
         turns = self.site.turns
         if turns.measured and turns.is_over():
             # One read barrier can release many reads of long values.  Serving them all
@@ -516,7 +561,11 @@ class HTTPConnection(http.HTTPChannel):
     # Responses of twisted.web.
 
     def _delegate(self, data: bytes) -> None:
-        """Pass the connection to twisted.web until it has responded."""
+        """
+        Let twisted.web parse and serve the request at the start of `data`.  If `data`
+        begins a TLS handshake or an HTTP/2 connection instead, refuse it or switch to
+        HTTP/2.
+        """
         if data.startswith(_TLS_RECORD):
             # Log the cause, which the client's own TLS error does not explain.
             self.site.speaks_tls(self.transport.getPeer())
@@ -611,7 +660,9 @@ class HTTPConnection(http.HTTPChannel):
 
     def allContentReceived(self) -> None:
         """
-        Let twisted.web handle a complete request, and charge the time to this turn.
+        Let twisted.web handle a request that has arrived completely.  The time this
+        takes counts against the connection's share of the current event loop iteration;
+        beyond that share, its next request waits for a later iteration.
         """
         if not self.requests:
             return  # the request got its response before its body ended
@@ -629,7 +680,10 @@ class HTTPConnection(http.HTTPChannel):
             self._wait_for_turn()
 
     def requestDone(self, request: Any) -> None:
-        """Take the connection back from twisted.web, which has finished a response."""
+        """
+        Prepare for the connection's next request, now that twisted.web has finished the
+        response to `request`.  Pipelined requests that are already buffered come next.
+        """
         self._has_unread_input = request.is_early
         if self._uses_body_quota:
             self._release()
@@ -708,9 +762,9 @@ class HTTPConnection(http.HTTPChannel):
         """
         Close the connection if it was idle for the whole timeout.
 
-        For speed, plain requests do not reset Twisted's timer, so the timer is
-        restarted here if the connection is busy or has served one since the last
-        timeout.
+        For speed, the simple GETs and PUTs that bypass twisted.web do not reset
+        Twisted's timer.  So the timer is restarted here if the connection is busy, or
+        has served such a request since the timer last fired.
         """
         busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
         if busy or self._plain_count != self._plain_count_at_timeout:

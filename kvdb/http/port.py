@@ -18,15 +18,19 @@ BACKLOG: Final = 1024
 QUIET_SECONDS: Final = 30
 PROBE_SECONDS: Final = 15
 DEAD_SECONDS: Final = 120
-"""TCP keep-alive closes a connection whose client has acknowledged nothing for this
-long.  Probes begin after `QUIET_SECONDS` of silence, and repeat every `PROBE_SECONDS`.
-With data in flight, the kernel's `tcp_retries2` applies instead; see tcp(7).
-`TCP_USER_TIMEOUT` would shorten that wait, but it also closes the connection of a live
-client whose receive window stays zero, such as a paused process with a watch."""
+"""Seconds after which TCP keep-alive closes a connection whose client has acknowledged
+nothing.  Probes begin after `QUIET_SECONDS` of silence, and repeat every
+`PROBE_SECONDS`.  With data in flight, the kernel's `tcp_retries2` applies instead; see
+tcp(7).  `TCP_USER_TIMEOUT` would shorten that wait, but it also closes the connection
+of a live client whose receive window stays zero, such as a paused process with a
+watch."""
 
 
 class ImmediateWriteServer(tcp.Server):
-    """An accepted TCP connection that sends at once, not in the reactor's next turn."""
+    """
+    An accepted TCP connection that writes to its socket at once, whereas Twisted would
+    buffer the data until the next iteration of its event loop.
+    """
 
     def write(self, data: bytes) -> None:
         if rest := send_now(self, data):
@@ -45,7 +49,10 @@ class ImmediateWriteServer(tcp.Server):
 
 
 class ImmediateWritePort(tcp.Port):
-    """A listening TCP port whose connections send at once and use TCP keep-alive."""
+    """
+    A listening TCP port whose connections use TCP keep-alive, and write to their
+    sockets at once instead of in the next iteration of the reactor's event loop.
+    """
 
     transport = ImmediateWriteServer
 

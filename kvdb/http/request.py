@@ -24,8 +24,8 @@ class ApiRequest:
         calling `read`, which makes a client that waits for `100 Continue` send the
         body.
     @ivar address: the client's IP address.
-    @ivar require: raises a `Problem` if the client lacks a permission.  Handlers call
-        it for permissions that depend on the body or on the store.
+    @ivar require: raises an HTTP error (`Problem`) if the client lacks a permission.
+        Handlers call it for permissions that depend on the body or on the store.
     @ivar principal: the client's user and permissions when the request was accepted.
     @ivar principal_now: returns the client's user and permissions under the current
         access rules; see `Guard.known`.

@@ -20,8 +20,9 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 
 MAX_RESERVED_BYTES: Final = 32 << 20
-"""Bytes that long HTTP/2 responses may reserve, on all connections together.  This is
-half of `kvdb.http.unsent.MAX_UNSENT_BYTES`, which events of watches also use."""
+"""Bytes of memory that long HTTP/2 responses may reserve, on all connections together;
+further ones wait.  This is half of the limit on all unsent data
+(`kvdb.http.unsent.MAX_UNSENT_BYTES`), which leaves the rest for events of watches."""
 
 
 @define(slots=True, eq=False)
@@ -40,8 +41,9 @@ class Reservation:
 @define(slots=True, eq=False)
 class ResponseRoom:
     """
-    Bounds the memory of one server's long HTTP/2 responses, by making them wait for a
-    reservation.  The limits on open streams bound how many can wait.
+    Bounds the memory of one server's long HTTP/2 responses: each must reserve its
+    length before it is written, and waits while too much is reserved.  The limits on
+    open streams bound how many responses can wait.
     """
 
     reserved_bytes: int = 0
@@ -49,14 +51,21 @@ class ResponseRoom:
     _waiting: dict[Hashable, dict[Reservation, None]] = field(factory=dict)
 
     def reserve(self, connection: Hashable, length: int) -> Reservation:
-        """Request `length` bytes for a response; they may be granted immediately."""
+        """
+        Request `length` bytes of memory for a response on `connection`.  The returned
+        reservation's `granted` fires, perhaps at once, when the response may be
+        written.
+        """
         reservation = Reservation(connection, length)
         self._waiting.setdefault(connection, {})[reservation] = None
         self._grant(connection)
         return reservation
 
     def release(self, reservation: Reservation) -> None:
-        """Free a granted reservation, or withdraw one that is still waiting."""
+        """
+        Free the memory reserved for a response, or withdraw the request for it if it
+        was not granted yet.  Waiting responses of the same connection may then proceed.
+        """
         connection = reservation.connection
         granted = self._granted.get(connection, set())
         if reservation in granted:

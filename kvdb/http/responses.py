@@ -39,8 +39,9 @@ NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
 _NAMES: Final = {b"etag": b"ETag"}
 
 VARY: Final = b"Accept-Encoding, Origin"
-"""The value of `Vary` in every response that depends on a request header.  There is
-only one value, so that compression and CORS cannot overwrite each other's."""
+"""The value of the `Vary` header in every response that depends on a request header.
+It always names both headers, so that the code for compression and the code for CORS
+cannot overwrite each other's value."""
 
 log = Logger(namespace="kvdb.rest")
 
@@ -62,7 +63,8 @@ class Response:
     """
     A response with a complete body.
 
-    @ivar headers: without Content-Length, which is computed from `body`.
+    @ivar headers: the HTTP headers except Content-Length, which is computed from
+        `body`.
     """
 
     status: int
@@ -88,9 +90,11 @@ def json_response(
 
 class Problem(Exception):
     """
-    An exception that becomes an HTTP error response, with what is wrong and a hint.
+    An exception that becomes an HTTP error response (RFC 9457), whose JSON body says
+    what is wrong and may have a `hint` on what the client can do about it.
 
-    @ivar limit: the limit that the request has hit, if that is why it failed.
+    @ivar limit: the server limit, such as the maximum size of a value, that the request
+        has exceeded, if that is why it failed.
     """
 
     def __init__(
@@ -167,7 +171,10 @@ def drop_tracebacks(failure: Failure) -> None:
 
 
 def response_to(failure: Failure, limit_hits: LimitHits) -> Response:
-    """Return the response to a failed request, and count the limit it hit, if any."""
+    """
+    Return the HTTP error response for a request that ended with `failure`.  If it
+    failed by exceeding one of the server's limits, count that in `limit_hits`.
+    """
     error = failure.value
     if isinstance(error, Problem | DatabaseError):
         drop_tracebacks(failure)
@@ -198,13 +205,19 @@ def encode_response(response: Response, date: bytes) -> bytes:
 
 
 def plain_response(made: Response) -> bytes:
-    """Encode a response with `Connection: close`, for use without a request object."""
+    """
+    Encode a response as HTTP/1.1 bytes with `Connection: close`, to be written directly
+    to a connection for which no twisted.web request object can respond.
+    """
     headers = {**made.headers, b"connection": b"close"}
     return encode_response(evolve(made, headers=headers), b"")
 
 
 def send(request: Request, made: Response) -> bytes:
-    """Write the head of a response; return its body, which Klein writes."""
+    """
+    Set the status and headers of the response `made` on `request`.  Return the
+    response's body, which the caller or Klein (the routing library) writes.
+    """
     request.setResponseCode(made.status, REASONS.get(made.status))
     for name, value in made.headers.items():
         request.setHeader(name, value)

@@ -65,11 +65,13 @@ ARRIVE_BYTES: Final = 16 << 10
 """Bytes of a request's body that earn the client one more second to send the rest."""
 
 SCARCE_SECONDS: Final = 5.0
-"""How long a request may take to arrive while other bodies wait for memory.  Each
-`SCARCE_BYTES` received of its body add one second."""
+"""How long an HTTP/1.1 request may take to arrive while other requests are waiting for
+memory for their bodies.  Each `SCARCE_BYTES` received of its body add one second."""
 
 SCARCE_BYTES: Final = 128 << 10
-"""Bytes of a body that earn one more second while other bodies wait for memory."""
+"""Bytes of a request's body that earn the client one more second to send the rest,
+under the stricter time limit that applies while other requests wait for memory for
+their bodies."""
 
 ROOM_SECONDS: Final = 10.0
 """How long a request's body may wait for memory (`kvdb.http.body_quota`) before the
@@ -87,11 +89,13 @@ CROWDED: Final = 0.9
 early, beginning with those that have been idle for longest."""
 
 CROWDED_SECONDS: Final = 5.0
-"""How long a connection must be idle before a crowded server may close it."""
+"""How long a connection must be idle before the server may close it early because the
+number of connections nears `--max-connections`."""
 
 SPARE_CONNECTIONS: Final = 128
-"""Connections accepted beyond `--max-connections`, for probes and operators only.  When
-one more arrives, the oldest is aborted, preferably one that is not being served."""
+"""Connections accepted beyond `--max-connections`.  They serve only health checks and
+operators' requests, such as for status or membership.  When one more arrives, the
+oldest of them is aborted, preferably one that is not being served."""
 
 FINISH_SECONDS: Final = 2.0
 """How long requests may take to finish when the server stops."""
@@ -126,21 +130,25 @@ class Site(server.Site):
     There is no access log, because one would cost a quarter of the throughput.
 
     @ivar open: all open connections.
-    @ivar counts: the number of requests that twisted.web has responded to.
+    @ivar counts: the number of requests that twisted.web has responded to, by route,
+        method and status.  Simple GETs and PUTs that bypass twisted.web are counted by
+        `fast_path` instead.
     @ivar intake: the memory quota for the bodies of requests.
     @ivar unsent: the memory quota for responses that clients have not read yet.
-    @ivar unsent_streams: the quota for responses that wait for a full HTTP/2 stream.
-        It is separate from `unsent`, so that exceeding it ends a stream and not a whole
-        connection.
+    @ivar unsent_streams: the memory quota for responses that wait because their HTTP/2
+        stream or its connection already holds too much unsent data.  It is separate
+        from `unsent`, so that exceeding it ends a stream and not a whole connection.
     @ivar http2: serves connections that begin with the preface of HTTP/2; None if they
         are refused like other invalid requests.
     @ivar calls: the statistics of gRPC calls; None if gRPC is not served.
-    @ivar is_urgent: returns whether a request's target is served even on a spare
-        connection, which is one beyond `--max-connections`.
-    @ivar limit_hits: counts the limits that this member's clients hit.
+    @ivar is_urgent: returns whether a request for a given URL is served even on a
+        connection that was accepted beyond `--max-connections`.
+    @ivar limit_hits: counts how often clients exceed each of the server's limits.
     @param label_of: maps a request's target to its route label in metrics.
-    @param streams: labels of routes whose durations are not measured.
-    @param make_http2: is given this site, and returns its `http2`.
+    @param streams: the route labels of streaming responses, such as watches, whose
+        durations are not measured.
+    @param make_http2: is given this object, and returns the server for its HTTP/2
+        connections.
     """
 
     noisy = False
@@ -183,7 +191,11 @@ class Site(server.Site):
         self.http2 = None if make_http2 is None else make_http2(self)
 
     def refuses(self, target: bytes) -> bool:
-        """Whether a connection beyond `--max-connections` must refuse `target`."""
+        """
+        Whether a connection beyond `--max-connections` must refuse a request for the
+        URL `target`.  Such a connection serves only health checks and operators'
+        requests.
+        """
         return not self.is_urgent(target)
 
     def _abort(self, channel: Any, limit: Limit) -> None:
@@ -199,7 +211,11 @@ class Site(server.Site):
         )
 
     def buildProtocol(self, addr: Any) -> Any:
-        """Create and register a connection; beyond the limit, it is a spare one."""
+        """
+        Create and register the protocol object for a new connection.  A connection
+        beyond `--max-connections` is accepted, but serves only health checks and
+        operators' requests.
+        """
         if self._next_sweep is None:
             self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         channel: Any = super().buildProtocol(addr)
@@ -250,7 +266,8 @@ class Site(server.Site):
 
     def _sweep(self) -> None:
         """
-        Enforce the time limits on all connections, and close idle ones if crowded.
+        Enforce the time limits on all connections, and close idle ones if their number
+        nears `--max-connections`.  This runs every `SWEEP_SECONDS`.
         """
         self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         if self.http2 is not None:
@@ -321,7 +338,10 @@ class Site(server.Site):
         yield from (self.counts + plain).items()
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Yield each route's histogram of request durations, and the fast path's."""
+        """
+        Yield each route's label with its histogram of request durations.  Simple GETs
+        and PUTs of a key that bypass twisted.web have a separate histogram.
+        """
         yield from self._durations.items()
         if self._fast_path is not None:
             yield "key, plain", self._fast_path.latency

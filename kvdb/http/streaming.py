@@ -37,7 +37,10 @@ class Source(Protocol):
         """Continue writing the body, because the client has caught up."""
 
     def stop(self) -> None:
-        """Release resources: the body has ended or the client is gone.  Called once."""
+        """
+        Release the producer's resources, because the response's body has ended or the
+        client is gone.  This is called once.
+        """
 
 
 @frozen(slots=True)
@@ -45,7 +48,8 @@ class StreamingResponse:
     """
     A response whose body is written in pieces.
 
-    @ivar begin: starts the body; called once with the sink, and may write immediately.
+    @ivar begin: starts producing the body.  It is called once with the `Sink` to which
+        the body is written, may write immediately, and returns the body's producer.
     @ivar drop: called instead of `begin` if no body is sent: for a HEAD request, or
         because access was revoked in the meantime.
     """
@@ -60,8 +64,8 @@ class StreamingResponse:
 @define(slots=True, eq=False)
 class Sink:
     """
-    Writes the body of one streaming response, and pauses the body's `Source` while the
-    client reads too slowly.
+    Writes the body of one streaming response, and pauses the body's producer (a
+    `Source`) while the client reads too slowly.
 
     @ivar done: fires when the body was written; cancelled if the client disconnects.
     """

@@ -23,8 +23,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 TURN_SECONDS: Final = 0.001
-"""How long one turn of the reactor may serve waiting connections.  It is short because
-a write needs about five turns of the leader, and is delayed in each."""
+"""How long one iteration ("turn") of the reactor's event loop may spend on postponed
+work of connections.  It is short because a write needs about five iterations on the
+leader, and is delayed in each."""
 
 
 T = TypeVar("T")
@@ -34,11 +35,15 @@ Steps: TypeAlias = Generator[Any, Any, T]
 
 
 class Waiting(Protocol):
-    """A connection or other work that waits for a later turn of the reactor."""
+    """
+    A connection or other work that was postponed to a later iteration of the reactor's
+    event loop, because the current iteration had used up its time.
+    """
 
     def next_turn(self) -> None:
         """
-        Continue the postponed work, because a turn of the reactor has time for it.
+        Continue the postponed work, because an iteration of the reactor's event loop
+        now has time for it.
         """
 
 
@@ -53,7 +58,8 @@ class _Turn:
 @define(slots=True, eq=False)
 class Turns:
     """
-    Shares the reactor's time: work that finds the current turn used up waits here, and
+    Shares the reactor's time fairly.  Each iteration ("turn") of its event loop has a
+    budget of `TURN_SECONDS`.  Work that finds the budget used up waits here, and
     continues in order in later turns.
 
     @ivar measured: whether the current turn is being timed.  For speed, timing begins
@@ -68,8 +74,8 @@ class Turns:
 
     def is_over(self) -> bool:
         """
-        Whether the reactor's turn has used up its time.  The first call in a turn
-        starts the measurement.
+        Whether the current iteration of the reactor's event loop has used up its time
+        budget, `TURN_SECONDS`.  The time counts from the first call in that iteration.
         """
         if self._next_turn_call is None:
             self._start_measuring()
@@ -81,13 +87,19 @@ class Turns:
         self.measured = True
 
     def wait(self, connection: Waiting) -> None:
-        """Call `connection.next_turn` in a later turn of the reactor."""
+        """
+        Queue `connection`, so that its `next_turn` method is called in a later
+        iteration of the reactor's event loop.
+        """
         self._waiting[connection] = None
         if self._next_turn_call is None:
             self._start_measuring()
 
     def turn(self) -> Deferred[None]:
-        """Fire as soon as a turn of the reactor has time left, perhaps immediately."""
+        """
+        Return a Deferred that fires as soon as an iteration of the reactor's event loop
+        has some of its time budget left, which may be immediately.
+        """
         if not self.is_over():
             return succeed(None)
         turn = _Turn(Deferred(lambda _: self.forget(turn)))
@@ -95,7 +107,10 @@ class Turns:
         return turn.done
 
     def forget(self, connection: Waiting) -> None:
-        """Remove `connection` from the queue of work that waits for a turn."""
+        """
+        Remove `connection` from the queue of work that was postponed to a later
+        iteration of the reactor's event loop.
+        """
         self._waiting.pop(connection, None)
         if not self._waiting and self._next_turn_call is not None:
             self._next_turn_call.cancel()
@@ -103,7 +118,10 @@ class Turns:
             self.measured = False
 
     def _serve_waiting(self) -> None:
-        """Let waiting work continue, in order, until the new turn is used up."""
+        """
+        Let postponed work continue, in order, until this iteration of the reactor's
+        event loop has used up its time budget.
+        """
         self._next_turn_call = None
         self.measured = False
         for connection in list(self._waiting):

@@ -40,10 +40,11 @@ class FullConnection(Protocol):
 @define(slots=True, eq=False)
 class UnsentQuota:
     """
-    Bounds the memory of responses that slow clients have not read, by aborting the
-    connections that have been full for longest.
+    Bounds the memory of responses that slow clients have not read.  A connection counts
+    while its transport's send buffer is over its limit.  When the total exceeds
+    `MAX_UNSENT_BYTES`, the connections that have counted for longest are aborted.
 
-    @ivar held_bytes: unsent bytes of all full connections.
+    @ivar held_bytes: the unsent bytes of all connections that count.
     @param warn: called before a connection is aborted.
     """
 
@@ -52,7 +53,11 @@ class UnsentQuota:
     _held: dict[FullConnection, int] = field(factory=dict)
 
     def hold(self, connection: FullConnection, length: int) -> None:
-        """Count `length` more unsent bytes; over the quota, abort other connections."""
+        """
+        Count `length` more unsent bytes for `connection`.  While the total of all
+        connections exceeds `MAX_UNSENT_BYTES`, abort the other connection that has been
+        backed up for longest.
+        """
         self._held[connection] = self._held.get(connection, 0) + length
         self.held_bytes += length
         while self.held_bytes > MAX_UNSENT_BYTES and len(self._held) > 1:
@@ -66,5 +71,8 @@ class UnsentQuota:
         self.hold(connection, length - self._held.get(connection, 0))
 
     def release(self, connection: FullConnection) -> None:
-        """Stop counting `connection`, which has sent all its data or was lost."""
+        """
+        Stop counting the unsent bytes of `connection`, which has sent all its data or
+        was lost.
+        """
         self.held_bytes -= self._held.pop(connection, 0)

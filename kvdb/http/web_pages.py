@@ -41,7 +41,8 @@ EXPOSED: Final = (
     b"Allow, ETag, Retry-After, X-Kvdb-Cluster-Id, X-Kvdb-Leader, X-Kvdb-Lease,"
     b" X-Kvdb-Revision"
 )
-"""The headers of responses that pages of allowed origins can read."""
+"""The response headers that a browser lets web pages of allowed origins read; the value
+of CORS's `Access-Control-Expose-Headers`."""
 
 _WRITE_METHODS: Final = frozenset({b"PUT", b"POST", b"DELETE", b"PATCH"})
 _HOST_AND_PORT: Final = re.compile(
@@ -152,7 +153,10 @@ class Origins:
     names: Collection[str] = ()
 
     def check(self, request: ApiRequest) -> None:
-        """Raise a 403 `Problem` for a write from a page whose origin is not allowed."""
+        """
+        Refuse a write request with 403 if a browser sent it for a web page whose origin
+        is neither this server nor allowed by `--allowed-origins`.
+        """
         origin = request.header("origin")
         if origin is None or request.method not in _WRITE_METHODS:
             return
@@ -196,7 +200,8 @@ class Origins:
         which a browser asks whether it may send a request.  There are none if the
         origin is not allowed.
 
-        @param methods: the methods that the address supports, separated by commas.
+        @param methods: the HTTP methods that the requested URL supports, separated by
+            commas.
         """
         allowed = request.header("origin") in self.names or ANY in self.names
         if not allowed or request.header("access-control-request-method") is None:

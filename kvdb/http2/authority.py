@@ -41,10 +41,11 @@ _HYPHEN: Final = b"\x01-"
 @define(slots=True, eq=False)
 class AuthorityMender:
     """
-    Rewrites the input of one HTTP/2 connection, replacing an invalid `:authority`
-    header with a hyphen so that the engine accepts the requests.
+    Rewrites the input of one HTTP/2 connection, replacing the invalid `:authority`
+    header that some gRPC clients send with a hyphen, so that libnghttp2 accepts their
+    requests.
 
-    @param is_valid: returns whether the engine accepts an HPACK-encoded authority.
+    @param is_valid: returns whether libnghttp2 accepts an HPACK-encoded authority.
     @ivar is_needed: whether the first request had an invalid authority; None until that
         request.  Once it is false, `mend` must not be called again.
     """
@@ -56,8 +57,9 @@ class AuthorityMender:
 
     def mend(self, data: bytes) -> bytes:
         """
-        Return the client's next bytes with any literal `:authority` replaced.  An
-        incomplete HEADERS frame is held back until the next call.
+        Return the next bytes from an HTTP/2 client, with a hyphen in place of each
+        `:authority` value that is spelled out (not an HPACK index).  An incomplete
+        HEADERS frame is held back until the next call.
         """
         data = self._held + data
         parts: list[bytes] = []

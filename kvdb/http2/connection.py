@@ -55,47 +55,54 @@ from kvdb.http2.stream import (
 from kvdb.telemetry.limits import Limit
 
 INPUT_PIECE_BYTES: Final = 8 << 10
-"""Bytes of a connection's input that are processed between checks of the turn's
-time."""
+"""Bytes of an HTTP/2 connection's input that are processed in one step.  Between steps,
+the rest is postponed if the reactor should first run other work."""
 
 WRITE_BYTES: Final = 64 << 10
 """The most bytes that an HTTP/2 connection passes to its transport in one write."""
 
 MAX_HTTP2_UNSENT_BYTES: Final = 32 << 20
-"""Bytes of unsent responses above which an HTTP/2 connection is aborted.  Handlers
-normally stop writing much earlier, at `CONNECTION_FULL_BYTES`."""
+"""Bytes of unsent responses above which an HTTP/2 connection is aborted.  The handlers
+of its requests normally stop writing much earlier, at `CONNECTION_FULL_BYTES`."""
 
 MAX_SERVED_STREAMS: Final = 24_000
-"""Open streams of a connection; further ones are refused.  Some clients open a stream
-for each watch, so this is more than the number of watches that a member accepts."""
+"""The most open streams on one HTTP/2 connection; further ones are refused.  Some
+clients open a stream for each watch, so this is more than the number of watches that a
+member accepts."""
 
 MAX_COUNTED_STREAMS: Final = 48_000
-"""Open streams of all connections together; further ones are refused.  Each takes about
-2 KiB, besides what its handler holds."""
+"""The most open streams on all HTTP/2 connections together; further ones are refused.
+Each takes about 2 KiB, besides what the handler of its request holds."""
 
 UNCOUNTED_STREAMS: Final = 64
-"""Streams of a connection that do not count against `MAX_COUNTED_STREAMS`, so that a
-few clients cannot lock out the others."""
+"""How many streams each HTTP/2 connection may open regardless of the limit for all
+connections (`MAX_COUNTED_STREAMS`), so that a few clients cannot lock out the
+others."""
 
 MAX_CHECKED: Final = 32
-"""The most streams that one pass examines for a response that was sent completely while
-the client is still sending its request."""
+"""The most HTTP/2 streams that are examined at a time among those whose response ended
+while the client was still sending its request.  Each is reset once its response has
+been sent completely."""
 
 SHORT_BYTES: Final = STREAM_WINDOW
-"""The longest message that a client may send without admission to the body quota."""
+"""The longest gRPC message or request body that an HTTP/2 client may send at once.  A
+longer one must first get its share of the memory that a member allows for request
+bodies."""
 
 REQUEST_SECONDS: Final = 60.0
-"""How long a stream may stay open with an unfinished request, no message arriving and
-no response begun, before it is reset."""
+"""How long an HTTP/2 stream may stay open before it is reset, if the client has not
+ended its request, is not in the middle of sending a gRPC message or a body, and no
+response has begun."""
 
 ARRIVE_SECONDS: Final = 20.0
-"""How long a message may take to arrive on a stream.  Each `ARRIVE_BYTES` received add
-one second."""
+"""How long a gRPC message or a request's body may take to arrive on an HTTP/2 stream
+before the stream is reset.  Each `ARRIVE_BYTES` received add one second."""
 
 ARRIVE_BYTES: Final = 16 << 10
 
 ROOM_SECONDS: Final = 10.0
-"""How long a long message may wait for memory before its stream is reset."""
+"""How long a long gRPC message or request body may wait for other requests to free
+memory before its HTTP/2 stream is reset."""
 
 UNREAD_SECONDS: Final = 60.0
 """How long an HTTP/2 client may leave output unread, or its flow-control windows
@@ -122,8 +129,9 @@ _UNAVAILABLE: Final[Headers] = [
     (b"content-type", b"application/problem+json"),
     (b"retry-after", b"5"),
 ]
-"""The headers that refuse a request other than gRPC when too many streams are open.
-Such a client would take gRPC's status 200 for a success."""
+"""The headers (status 503) that refuse an HTTP/2 request other than a gRPC call when
+too many streams are open.  A gRPC refusal has the HTTP status 200, which other clients
+would take for a success."""
 
 _UNAVAILABLE_BODY: Final = (
     b'{"type": "about:blank", "title": "Service Unavailable", "status": 503,'
@@ -153,8 +161,9 @@ class ServedStream:
     One request and its response on an HTTP/2 connection, with the accounting of their
     memory and time.  It implements `kvdb.http2.stream.Stream`.
 
-    @ivar is_plain: whether data can go directly to the handler, because the stream is
-        not paused and expects no more of a message.
+    @ivar is_plain: whether received data can go directly to the request's handler,
+        because the stream is not paused and no partly received message is being
+        tracked.
     @ivar has_response: whether the response has begun.
     @ivar is_counted: whether the stream counts against `MAX_COUNTED_STREAMS`.
     """
@@ -291,7 +300,8 @@ class ServedStream:
 
     def count(self, change: int) -> None:
         """
-        Add `change` to the request bytes that this stream is charged for buffering.
+        Add `change` to the bytes of request data that this stream buffers, which count
+        against a memory limit for all HTTP/2 connections.
         """
         self._held_bytes += change
         self._connection.server.hold(self._connection, change)
@@ -299,7 +309,10 @@ class ServedStream:
     # The request.
 
     def receive(self, data: bytes) -> None:
-        """Buffer data for a paused stream, or count it and pass it to the handler."""
+        """
+        Take the next part of the request's body.  Buffer it if the stream is paused;
+        otherwise update the memory accounting and pass it to the request's handler.
+        """
         if self._paused:
             if self._held is None:
                 self._held = []
@@ -318,7 +331,8 @@ class ServedStream:
 
     def half_close(self) -> None:
         """
-        Notify the handler that the request has ended; if paused, do so on resuming.
+        Notify the request's handler that the client has sent the whole request.  If the
+        stream is paused, do so when it resumes.
         """
         if self._paused:
             self._half_close_pending = True
@@ -370,14 +384,20 @@ class ServedStream:
         self._regulate()
 
     def admitted(self) -> None:
-        """Let the client send the long message that the body quota has now admitted."""
+        """
+        Reopen the stream's flow-control window, because the long message that the
+        client is sending has now been granted memory.
+        """
         self._waits, self._admitted = False, True
         self.count_message(-self._message_bytes)
         self._since = self._connection.server.now
         self._regulate()
 
     def count_message(self, change: int) -> None:
-        """Add `change` to the bytes that are charged for the arriving message."""
+        """
+        Add `change` to the bytes that the partly received request message counts
+        against the memory limit for all HTTP/2 connections.
+        """
         self._message_bytes += change
         self.count(change)
 
@@ -396,7 +416,10 @@ class ServedStream:
             self._connection.written(0)
 
     def check(self, now: float) -> None:
-        """Reset the stream if its request takes too long."""
+        """
+        Reset the stream if its request takes too long to arrive, or has waited too long
+        for memory.
+        """
         seconds = now - self._since
         if seconds < ROOM_SECONDS or self._paused or self._half_closed:
             return
@@ -418,13 +441,15 @@ class ServedStream:
 class HTTP2Connection(Protocol):
     """
     One client's HTTP/2 connection.  It moves bytes between the transport and the
-    `Engine`, and gives each request a `ServedStream` with a handler.
+    protocol state machine (`Engine`), and gives each request a `ServedStream` with a
+    handler.
 
     @ivar streams: the streams that are being served, by their number.
-    @ivar full_streams: the streams whose handlers wait for a call of `writable`.
+    @ivar full_streams: the streams whose handlers have stopped writing because too much
+        is unsent, and wait to be told to continue.
     @ivar ended_early: the numbers of streams whose response ended before their request.
         Each is reset once its response is sent.
-    @ivar unsent: bytes of response bodies that the engine holds.
+    @ivar unsent: bytes of response bodies that are queued in the state machine.
     @ivar held_bytes: bytes of request data that the connection's streams buffer.
     @ivar closing: whether the connection is closing, and ignores what it receives.
     @ivar is_cut: whether the connection was aborted, and will be lost soon.
@@ -497,7 +522,11 @@ class HTTP2Connection(Protocol):
         self._flush()
 
     def _process_input(self) -> None:
-        """Feed buffered input to the engine, until the reactor's turn is used up."""
+        """
+        Feed buffered input to the HTTP/2 state machine piece by piece.  Postpone the
+        rest if this iteration of the reactor's event loop has used up its time, or the
+        transport's send buffer is full.
+        """
         data, start = self._unprocessed, 0
         while start < len(data) and not (self._queued or self._full or self.closing):
             self.engine.receive(data[start : start + INPUT_PIECE_BYTES])
@@ -510,7 +539,8 @@ class HTTP2Connection(Protocol):
 
     def _regulate(self) -> None:
         """
-        Pause reading while the transport is full or input is left; else resume it.
+        Pause reading the socket while the transport's send buffer is full or received
+        data is still unprocessed; otherwise resume reading.
         """
         stop = self._full or bool(self._unprocessed)
         if stop == self._is_reading_paused or self.closing:
@@ -522,7 +552,10 @@ class HTTP2Connection(Protocol):
             self.transport.resumeProducing()
 
     def next_turn(self) -> None:
-        """Continue the input and output that were postponed to this reactor turn."""
+        """
+        Continue the input and output that were postponed because an earlier iteration
+        of the reactor's event loop had used up its time.
+        """
         self._queued = False
         self._dirty = True
         self._process_input()
@@ -546,7 +579,10 @@ class HTTP2Connection(Protocol):
         stream.headers = ()
 
     def _admit(self, stream: ServedStream) -> bool:
-        """Count a new stream, or refuse it if there are too many."""
+        """
+        Count a new stream against the limits on open streams, and return true.  If a
+        limit is reached, respond with an error instead, and return false.
+        """
         if len(self.streams) > MAX_SERVED_STREAMS:
             reason = b"a connection can have at most %d open calls" % MAX_SERVED_STREAMS
         elif self.server.counted_streams >= MAX_COUNTED_STREAMS:
@@ -599,7 +635,8 @@ class HTTP2Connection(Protocol):
 
     def written(self, length: int) -> None:
         """
-        Schedule a flush for new output, which has `length` bytes of response body.
+        Note that a stream has queued output, including `length` bytes of response body,
+        and schedule writing it to the transport.
         """
         self.unsent += length
         if not self._dirty:
@@ -607,7 +644,10 @@ class HTTP2Connection(Protocol):
             self.server.flush_later(self)
 
     def flush(self) -> None:
-        """Write the engine's pending output to the transport, if there may be any."""
+        """
+        Write the connection's queued HTTP/2 frames to the transport, if there may be
+        any.
+        """
         if self._dirty:
             self._flush()
 
@@ -639,7 +679,8 @@ class HTTP2Connection(Protocol):
 
     def _delay_ping_reply(self, data: bytes) -> bytes:
         """
-        Return the bytes to write now, given the engine's last output `data`.
+        Return the bytes to write now, given `data`, the last of the connection's
+        pending HTTP/2 frames.
 
         A lone reply to a PING is held back and appended to the next output.  That saves
         a write, and Go's gRPC clients send no further PING in the meantime.
@@ -655,7 +696,10 @@ class HTTP2Connection(Protocol):
         return data
 
     def acknowledge(self) -> None:
-        """Send the reply to a PING that has waited in vain for other output to join."""
+        """
+        Send the reply to a client's PING.  The reply was delayed so that it could share
+        a write with other output, but none came in time.
+        """
         if self._full:  # the output so far may end in the middle of a frame
             self.server.acknowledge_later(self)
         elif self._acknowledgement and not self.closing:
@@ -700,7 +744,9 @@ class HTTP2Connection(Protocol):
 
     def _wake_handlers(self) -> None:
         """
-        Notify the handlers of streams that are no longer full, until the turn ends.
+        Tell handlers that stopped writing because their stream had too much unsent data
+        to continue, if enough has been sent.  The remaining handlers are postponed once
+        this iteration of the reactor's event loop has used up its time.
         """
         for stream in list(self.full_streams):
             if self.unsent > CONNECTION_FULL_BYTES or self.closing:
@@ -743,7 +789,8 @@ class HTTP2Connection(Protocol):
 
     def go_away(self) -> None:
         """
-        Send GOAWAY so that no new requests come, and ask open-ended streams to end.
+        Send GOAWAY so that the client sends no new requests, and ask the handlers of
+        open-ended streams, such as watches, to end them.
         """
         if not self.closing:
             self.engine.goaway()

@@ -110,8 +110,8 @@ class Listener(Protocol):
 
     def data(self, number: int, data: bytes, is_last: bool) -> None:
         """
-        Handle a nonempty part of a request's body.  If `is_last` is true, `half_closed`
-        is called next.
+        Handle a nonempty part of the request's body on stream `number`.  If `is_last`
+        is true, the request ends with this part, and `half_closed` is called next.
         """
 
     def trailers(self, number: int) -> None:
@@ -134,7 +134,8 @@ class Engine:
     The server's side of the HTTP/2 protocol for one connection, without I/O.
 
     @ivar is_closed: whether the caller must close the connection.
-    @ivar is_flooded: whether it must because the client exceeded a limit on frames.
+    @ivar is_flooded: whether the connection must be closed because the client exceeded
+        a limit on the number or rate of frames.
     """
 
     _listener: Listener
@@ -157,7 +158,10 @@ class Engine:
         self._connection.set_local_window_size(CONNECTION_WINDOW)
 
     def receive(self, data: bytes) -> None:
-        """Process bytes from the client, beginning with the preface."""
+        """
+        Process the next bytes from the client, and report the resulting events to the
+        listener.  The first bytes must be HTTP/2's connection preface.
+        """
         if self.is_closed:
             return
         if self._mender.is_needed is not False:
@@ -198,7 +202,10 @@ class Engine:
                 self.is_closed = True
 
     def to_send(self, most: int) -> bytes:
-        """Return up to `most` bytes to send; fewer mean that no more is ready now."""
+        """
+        Return up to `most` bytes of HTTP/2 frames to write to the client.  A shorter
+        result means that no more is ready now.
+        """
         try:
             data = self._connection.data_to_send(most)
         except NGH2Error:
@@ -222,7 +229,10 @@ class Engine:
             pass  # closed
 
     def send(self, number: int, data: bytes) -> None:
-        """Send a part of the response's body, as the client's windows allow."""
+        """
+        Queue a part of the response's body on stream `number`.  It is sent as the
+        client's flow-control windows allow.
+        """
         try:
             self._connection.send_data(number, data)
         except NGH2Error:
@@ -258,7 +268,10 @@ class Engine:
             pass  # closed
 
     def window(self, number: int, size: int) -> None:
-        """Let the client send `size` bytes ahead on a stream; 0 holds it back."""
+        """
+        Set the flow-control window of stream `number`, so that the client may send
+        `size` bytes ahead; 0 stops it from sending more.
+        """
         try:
             self._connection.set_local_window_size(size, stream_id=number)
         except NGH2Error:
@@ -270,7 +283,8 @@ class Engine:
 
     def is_sent(self, number: int) -> bool:
         """
-        Whether a response that was ended has left the engine completely.
+        Whether `to_send` has returned all frames of the response on stream `number`,
+        which the caller has ended.
 
         Call this only after `to_send` has returned all that it can.  The result may
         stay false for too long if the client's window is used up exactly.

@@ -27,15 +27,20 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 log = Logger(namespace="kvdb.http2")
 
 MAX_HELD_REQUEST_BYTES: Final = 64 << 20
-"""Bytes of request data that all HTTP/2 connections together may buffer: incomplete
-short messages, and data for paused streams.  Long messages have their own quota."""
+"""Bytes of request data that all HTTP/2 connections together may buffer: short gRPC
+messages or bodies that have partly arrived, and data for paused streams.  Long messages
+count against a separate limit (`kvdb.http.body_quota`)."""
 
 ACKNOWLEDGE_SECONDS: Final = 0.005
-"""How long the acknowledgement of a PING may wait for other output."""
+"""How long the reply to an HTTP/2 PING may be delayed, so that it can share one write
+with other output of its connection."""
 
 
 class Connection(Protocol):
-    """What `HTTP2Server` uses of a `kvdb.http2.connection.HTTP2Connection`."""
+    """
+    The parts of one HTTP/2 connection (`kvdb.http2.connection.HTTP2Connection`) that
+    `HTTP2Server` uses to write its output, enforce limits on it, and close it.
+    """
 
     address: str
     held_bytes: int
@@ -55,34 +60,59 @@ C = TypeVar("C", bound=Connection)
 
 class Turns(Protocol):
     """
-    Shares the reactor's time between connections; `kvdb.http.turns` implements it.
+    Shares the reactor's time between connections, by giving each iteration ("turn") of
+    its event loop a time budget; `kvdb.http.turns` implements it.
     """
 
     def is_over(self) -> bool:
-        """Whether the current turn of the reactor has used up its time."""
+        """
+        Whether the current iteration of the reactor's event loop has used up its time
+        budget, so that further work should be postponed.
+        """
 
     def wait(self, connection: Connection) -> None:
-        """Call `connection.next_turn` in a later turn of the reactor."""
+        """
+        Queue `connection`, so that its `next_turn` method is called in a later
+        iteration of the reactor's event loop.
+        """
 
     def forget(self, connection: Connection) -> None:
-        """Remove a lost connection from the queue of those that wait for a turn."""
+        """
+        Remove a lost connection from the queue of those whose work was postponed to a
+        later iteration of the reactor's event loop.
+        """
 
 
 class Sender(Protocol):
-    """A stream on which a long message arrives, once the memory quota admits it."""
+    """
+    An HTTP/2 stream whose client may send a long gRPC message or request body only once
+    memory has been reserved for it.
+    """
 
     def admitted(self) -> None:
-        """Let the client send: the quota now has memory for the waiting message."""
+        """
+        Let the client send its long message, which had to wait until other requests
+        freed enough memory.
+        """
 
 
 class Intake(Protocol):
-    """The memory quota for long incoming messages (`kvdb.http.body_quota`)."""
+    """
+    The limit on the total memory of long incoming gRPC messages and request bodies
+    (`kvdb.http.body_quota`).  Each must reserve its length before it is received.
+    """
 
     def admit(self, sender: Sender, length: int) -> bool:
-        """Whether a message is admitted now; else `Sender.admitted` is called later."""
+        """
+        Reserve memory for an incoming message of `length` bytes.  Return whether it is
+        reserved now; if not, `sender.admitted` is called when it is.
+        """
 
     def release(self, sender: Sender) -> None:
-        """Return the memory of `sender`'s message to the quota."""
+        """
+        Free the memory reserved for `sender`'s incoming message, so that other requests
+        can use it.
+        """
 
 
 class Unsent(Protocol):
@@ -94,7 +124,10 @@ class Unsent(Protocol):
         """Set the count of unsent bytes of `connection` to `length`."""
 
     def release(self, connection: Connection) -> None:
-        """Stop counting `connection`, which has sent its data or was lost."""
+        """
+        Stop counting the unsent bytes of `connection`, which has sent its data or was
+        lost.
+        """
 
 
 @define(slots=True, eq=False)
@@ -104,9 +137,10 @@ class HTTP2Server(Generic[C]):
     and bounds the memory that their clients take up.
 
     @ivar protocol: creates a connection.
-    @ivar service: serves all streams.
+    @ivar service: returns the handler for each new stream.
     @ivar idle_seconds: how long a connection may be idle before it is closed.
-    @ivar now: the time of the last check, so that streams need not read the clock.
+    @ivar now: the time of the last periodic check of time limits, so that streams need
+        not read the clock.
     @ivar held_bytes: the request data that all connections buffer.
     @ivar counted_streams: the open streams that count against `MAX_COUNTED_STREAMS`.
     """
@@ -149,7 +183,10 @@ class HTTP2Server(Generic[C]):
         return connection
 
     def forget(self, connection: Connection) -> None:
-        """Remove a lost connection from this server, its queue and its quota."""
+        """
+        Remove a lost connection from the open connections, from the queue of postponed
+        work, and from the count of unsent bytes.
+        """
         self._open.pop(connection, None)
         self.turns.forget(connection)
         self.unsent.release(connection)
@@ -164,7 +201,12 @@ class HTTP2Server(Generic[C]):
         self._flush()
 
     def flush_later(self, connection: Connection) -> None:
-        """Write a connection's output when the batch of outcomes or the turn ends."""
+        """
+        Schedule writing a connection's output, so that several responses share one
+        write.  If the member is completing several requests in a row, the write follows
+        the last of them; otherwise it follows the current iteration of the reactor's
+        event loop.
+        """
         self._dirty.append(connection)
         if not self._in_batch and self._end_of_turn is None:
             self._end_of_turn = self.clock.callLater(0, self._turn_ends)

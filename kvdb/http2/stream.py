@@ -33,10 +33,12 @@ Headers = Sequence[tuple[bytes, bytes]]
 """HTTP/2 header fields as (name, value) tuples, with the names in lower case."""
 
 FULL_BYTES: Final = 64 << 10
-"""Unsent bytes of one response above which its stream is full and its handler waits."""
+"""Unsent bytes of one HTTP/2 response above which its stream counts as full, so that
+the request's handler stops writing until the client has read more."""
 
 CONNECTION_FULL_BYTES: Final = 8 << 20
-"""Unsent bytes of a connection above which all of its streams count as full."""
+"""Unsent bytes of an HTTP/2 connection above which the handlers of all its streams stop
+writing until the client has read more."""
 
 NO_ERROR: Final = 0x0
 INTERNAL_ERROR: Final = 0x2
@@ -67,11 +69,15 @@ class StreamHandler(Protocol):
 
     def gone(self) -> None:
         """
-        Clean up, once: the client has reset the stream, or the connection is lost.
+        Release the request's resources, because the client has reset the stream or the
+        connection is lost.  This is called at most once.
         """
 
     def writable(self) -> None:
-        """Continue the response: the stream was full, and now accepts data again."""
+        """
+        Continue writing the response.  The stream had too much unsent data, and now
+        accepts more.
+        """
 
     def stopping(self) -> None:
         """End an open-ended stream, such as a watch, because the server is stopping."""
@@ -82,7 +88,8 @@ class Stream(Protocol):
     One HTTP/2 request and its response, as a handler sees them.
 
     @ivar headers: the request's headers, with pseudo-headers such as `:path`.  They are
-        cleared once the service has returned the handler, which keeps what it needs.
+        cleared once the stream's handler has been created, so the handler must keep
+        what it needs.
     @ivar address: the client's IP address.
     @ivar certificate_name: the common name in the client's certificate, if one was
         required and verified; else None.
@@ -119,8 +126,9 @@ class Stream(Protocol):
     @property
     def is_congested(self) -> bool:
         """
-        Whether the connection's transport is full, so that no stream can send now.  If
-        so, `StreamHandler.writable` is called later.
+        Whether the send buffer of the connection's transport is full, so that no stream
+        can send now.  If so, `StreamHandler.writable` is called when writing can
+        continue.
         """
 
     def inform(self, headers: Headers) -> None:
@@ -146,7 +154,10 @@ class Stream(Protocol):
         """Abort the stream with an error code of HTTP/2."""
 
     def pause(self) -> None:
-        """Stop delivering the request's body, and close the client's window for it."""
+        """
+        Stop delivering the request's body to the handler, and close the stream's
+        flow-control window so that the client stops sending.
+        """
 
     def resume(self) -> None:
         """
@@ -156,13 +167,14 @@ class Stream(Protocol):
 
     def count(self, change: int) -> None:
         """
-        Charge `change` bytes to the limit on request memory until the stream ends.
+        Add `change` to the bytes of request data that this stream holds.  They count
+        against the memory limit for all HTTP/2 connections until the stream ends.
         """
 
     def expect(self, length: int, arrived: int = 0) -> None:
         """
-        Announce that a message of `length` bytes is arriving, of which the handler
-        already holds `arrived`.
+        Announce that a gRPC message or a request's body of `length` bytes is arriving,
+        of which the handler already holds `arrived` bytes.
 
         Call this once for each message that does not arrive as a whole.  The message
         counts against the memory limits until the next call, which may be `expect(0)`,

@@ -27,10 +27,11 @@ def check_access(
     guard: Guard, request: ApiRequest, endpoint: Endpoint | None, health: Health
 ) -> Steps[Principal]:
     """
-    Authenticate a request, check its permission, and fire with its principal.
+    Authenticate a request and check its permission.  Return a Deferred that fires with
+    the client's user and permissions (a `Principal`).
 
-    @param endpoint: the request's row in the table of endpoints.  A request without a
-        row requires `admin`.
+    @param endpoint: the API endpoint that the request addresses.  None if there is no
+        such endpoint; the request then requires the `admin` permission.
     @raise Problem: authentication failed, or the permission is missing.
     @raise DatabaseError: the access rules cannot be confirmed, because there is no
         leader or this member is replaying its log.
@@ -67,7 +68,10 @@ def check_access(
 
 
 def check_right(principal: Principal, need: Need) -> None:
-    """Raise a 401 or 403 `Problem` if `principal` lacks the permission `need`."""
+    """
+    Raise an HTTP error, 401 or 403, if the client `principal` lacks the permission
+    `need`.
+    """
     if not need.is_met_by(principal):
         raise denied(principal, str(need))
 

@@ -58,7 +58,10 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
 
 @define(slots=True, eq=False)
 class Sending:
-    """Writes one backup to a streaming response, one piece per turn of the reactor."""
+    """
+    Writes one backup to a streaming response.  It writes one piece per iteration of the
+    reactor's event loop, so that other requests are served in between.
+    """
 
     _clock: IReactorTime
     _backup: Backup
@@ -69,7 +72,10 @@ class Sending:
     _paused: bool = False
 
     def begin(self, sink: Sink) -> Source:
-        """Start writing the backup to `sink` in the next turn of the reactor."""
+        """
+        Start writing the backup to `sink`, the response's body, in the next iteration
+        of the reactor's event loop.
+        """
         self._sink = sink
         self._call = self._clock.callLater(0, self._send)
         return self

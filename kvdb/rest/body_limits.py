@@ -14,11 +14,13 @@ from kvdb.rest.parsing import target_path
 from kvdb.telemetry.limits import Limit
 
 MIN_TRANSACTION_BODY_BYTES: Final = 2 << 20
-"""The lowest limit for the body of a transaction, so that a small `--max-value-bytes`
-does not refuse a transaction with many short values."""
+"""The floor of the limit on a transaction's request body.  That limit is otherwise
+twice `--max-value-bytes`, which if small would refuse a transaction with many short
+values."""
 
 MAX_OTHER_BODY_BYTES: Final = 1 << 20
-"""The longest body that is not a value, a transaction or a call of etcd's API."""
+"""The longest request body that is not a key's value, a transaction or a call of etcd's
+API; each of those has its own limit."""
 
 _OTHER: Final = BodyLimit(MAX_OTHER_BODY_BYTES, "the body", Limit.BODY_SIZE)
 

@@ -27,8 +27,9 @@ Exposition = Callable[[str], tuple[bytes, str]]
 their content type."""
 
 Rates = Callable[[], Mapping[str, Sequence[float | None]]]
-"""A function that returns the last hour's rates and latencies as series, by name.  The
-series `age` has the times of the samples."""
+"""A function that returns a member's rates and latencies of the last hour, as a mapping
+from each series' name to its samples.  The series `age` says how many seconds ago each
+sample was taken."""
 
 DEFAULT_MAX_VALUE_BYTES: Final = 1 << 20
 
@@ -39,14 +40,15 @@ class RestSettings:
     The limits and options of a member's server for clients.
 
     @ivar max_request_bytes: the limit on keys and values in one request to etcd's API.
-    @ivar has_fast_path: whether to use the fast path, which changes no response.
-    @ivar max_connections: beyond this number, connections serve only probes and
-        operators.
+    @ivar has_fast_path: whether simple GETs and PUTs of a key bypass twisted.web, which
+        saves CPU time and changes no response.
+    @ivar max_connections: beyond this number, connections serve only health checks and
+        operators' requests.
     @ivar hosts: the host names that requests may use; None for all.
-    @ivar origins: other origins whose pages may use the API.
+    @ivar origins: the foreign origins whose web pages may use the API (CORS).
     @ivar strict_version: whether `/version` has only the fields of etcd.
-    @ivar etcd_version: the release of etcd that is reported.
-    @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
+    @ivar etcd_version: the version of etcd that the server reports to clients.
+    @ivar has_probes: whether `/livez` and `/readyz` are health checks, and not keys.
     @ivar restricts_hosts: returns whether `hosts` applies to connections that were
         accepted at a given local address.
     """
@@ -70,9 +72,11 @@ class Context:
     """
     Everything that an HTTP handler needs besides its request.
 
-    @ivar exposition, rates: None if the member has no metrics.
-    @ivar last_events: a cache of the changes last encoded for watches, and their
-        encoding, for each choice of which values the events include.
+    @ivar exposition, rates: functions that return the member's Prometheus metrics, and
+        its rates and latencies of the last hour; None if the member has no metrics.
+    @ivar last_events: caches the changes that were last sent to a watch, with their
+        encoding, so that other watches can reuse it.  There is one entry for each
+        choice of values in events: none, the new one, or both old and new.
     """
 
     database: Database

@@ -63,15 +63,20 @@ Handled = (
 Handler = Callable[[Context, ApiRequest], Handled]
 
 KEY: Final = "/KEY"
-"""The pattern in the table of endpoints for any path that kvdb does not reserve."""
+"""The placeholder that stands, in the list of the API's endpoints, for every URL path
+that names a key, which is any path that kvdb does not reserve for its own use."""
 
 _NO_LIMIT: Final = 1 << 30
-"""A key length that is never reached.  The check of permissions uses it, and leaves it
-to the handlers to refuse keys that are too long."""
+"""A maximum key length that is never reached.  It is used when a key is parsed only to
+check permissions, because refusing keys that are too long is left to the request's
+handler."""
 
 
 def _in_turn(handle: Callable[[Context, ApiRequest], Response]) -> Handler:
-    """Wrap an expensive handler so that it runs once a reactor turn has time left."""
+    """
+    Wrap an expensive request handler so that it is postponed while the current
+    iteration of the reactor's event loop has used up its time budget.
+    """
     return lambda c, request: c.turns.turn().addCallback(lambda _: handle(c, request))
 
 
@@ -90,8 +95,9 @@ def key_in_path(request: ApiRequest) -> KeyRange:
 
 def keys_in_query(request: ApiRequest) -> KeyRange:
     """
-    Return the keys that the query's `key` or `prefix` selects, for the check of
-    permissions.  If the query has several, the range covers all of them.
+    Return the range of keys that the query parameter `key` or `prefix` selects, for the
+    check of permissions.  If the query has several of these parameters, the range
+    covers all of them.
     """
     args = request.args
     prefixes, keys = args.get(b"prefix", ()), args.get(b"key", ())
@@ -110,11 +116,12 @@ def keys_in_query(request: ApiRequest) -> KeyRange:
 @frozen(slots=True)
 class Endpoint:
     """
-    One method at one address of the HTTP API, with its permission and its handler.
+    One HTTP method at one URL path of the API, with the permission that it requires and
+    its handler.
 
     @ivar method: the HTTP method; GET includes HEAD.
-    @ivar path: an address or a pattern, see `address_of`.
-    @ivar label: the route in metrics.
+    @ivar path: a URL path, or a pattern with a placeholder such as `/_/kv/KEY`.
+    @ivar label: the name under which metrics count the endpoint's requests.
     @ivar scope: returns the keys for which the request needs READ or WRITE permission;
         by default, all keys.
     @ivar heeds: the supported headers among those that change a request's meaning, such
@@ -131,7 +138,9 @@ class Endpoint:
 
 
 _ONE_KEY: Final = key_in_path, (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY)
-"""The `scope` and `heeds` arguments of an `Endpoint` that addresses a single key."""
+"""The last two arguments of an `Endpoint` for a single key: the function that finds the
+key whose permission is checked, and the supported headers for conditions and
+retries."""
 
 _NOTHING, _ROLE, _ADMIN = Right.NOTHING, Right.ANY_ROLE, Right.ADMIN
 _READ, _WRITE = Right.READ, Right.WRITE
@@ -188,17 +197,20 @@ _ETCD_PROBE: Final = Endpoint("GET", "/PROBE", _NOTHING, "health", probes.run_ch
 keys unless the server runs with `--etcd-probes`."""
 
 STREAMS: Final = frozenset({"watch", "snapshot", "etcd"})
-"""The route labels of endpoints whose responses may last as long as the client
-reads."""
+"""The names, as in the metrics' route label, of the endpoints whose responses may last
+as long as the client reads."""
 
 PROBES: Final = frozenset({"health", "live", "ready"})
-"""The route labels of health checks, which load balancers may send with any Host."""
+"""The names, as in the metrics' route label, of the health check endpoints.  Their Host
+header is not restricted, because load balancers may send any."""
 
 LOCAL: Final = frozenset({"members", "metrics", "rates", "status", "whoami"})
-"""The route labels of reads that describe this member, and so need no leader."""
+"""The names, as in the metrics' route label, of the endpoints whose GETs describe this
+member, and so need no leader."""
 
 URGENT: Final = PROBES | LOCAL | {"leader", "snapshot", "version"}
-"""The route labels of requests that are served even beyond `--max-connections`."""
+"""The names, as in the metrics' route label, of the endpoints that are served even on
+connections beyond `--max-connections`."""
 URGENT_CALLS: Final = (
     b"/grpc.health.v1.Health/Check",
     b"/etcdserverpb.Auth/Authenticate",
@@ -222,8 +234,9 @@ _PATHS: Final = _by_path()
 
 def address_of(path: bytes) -> str:
     """
-    Return the pattern, such as `/_/kv/KEY`, under which the table of endpoints lists
-    `path`.  A reserved path may yield a pattern that is not in the table.
+    Return the pattern, such as `/_/kv/KEY`, under which `ENDPOINTS` lists the URL path
+    `path`.  For a path that kvdb reserves for its own use but does not serve, the
+    result is not in `ENDPOINTS`.
     """
     if path.startswith(KV_PREFIX):
         return "/_/kv/KEY"
@@ -244,7 +257,11 @@ def address_of(path: bytes) -> str:
 
 
 def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
-    """Return the endpoints at `path`, by HTTP method; empty for an unknown address."""
+    """
+    Return the API's endpoints at the URL path `path`, by HTTP method; empty for an
+    unknown path.  `has_probes` says whether `/livez` and `/readyz` are health checks,
+    and not keys.
+    """
     if has_probes and probes.is_etcd_probe(path):
         return {"GET": _ETCD_PROBE, "HEAD": _ETCD_PROBE}
     return _PATHS.get(address_of(path), {})

@@ -57,11 +57,14 @@ from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import LimitHits
 
 MAX_HEAD_BYTES: Final = 2048
-"""The longest header section that the fast path accepts, in bytes."""
+"""The longest header section, in bytes, of a GET or PUT that is served by the fast
+path, the shortcut that bypasses twisted.web.  Requests with more go through
+twisted.web."""
 
 MAX_CACHED_HEADS: Final = 512
-"""The most parsed header sections that the fast path caches.  The cache saves parsing,
-because clients send the same headers again and again."""
+"""The most parsed header sections that are cached for the simple GETs and PUTs that
+bypass twisted.web.  The cache saves parsing, because clients send the same headers
+again and again."""
 
 _RESERVED: Final = b"|".join(
     [re.escape(prefix) for prefix in (*RESERVED_PREFIXES, *ETCD_PREFIXES)]
@@ -82,14 +85,17 @@ _AUTHORIZATION: Final = re.compile(
 _HARMLESS: Final = frozenset(
     {b"accept", b"accept-encoding", b"accept-language", b"content-type", b"user-agent"}
 )
-"""Request headers that the fast path may ignore, as they do not affect the response."""
+"""Request headers that do not affect the response to a GET or PUT of a key, so that a
+request with them can still be served without twisted.web."""
 
 MAX_BATCH_BYTES: Final = 1 << 20
-"""Bytes of responses that the fast path collects in a batch before it sends them
-early."""
+"""The most bytes of responses to simple GETs and PUTs that are collected to be sent
+together while the member completes several requests in a row.  Beyond this amount they
+are sent at once."""
 
 SAMPLE_EVERY: Final = 64
-"""The fast path measures the latency of one request in this many, to save CPU time."""
+"""Of the simple GETs and PUTs that bypass twisted.web, one in this many has its latency
+measured.  Measuring all would cost too much CPU time."""
 
 KEY_ROUTE: Final = "key"
 """The route label in metrics for requests that read or write a single key."""
@@ -98,15 +104,17 @@ _FOUND: Final[Counted] = (KEY_ROUTE, "GET", 200)
 _WRITTEN: Final[Counted] = (KEY_ROUTE, "PUT", 204)
 
 NOT_PLAIN: Final = -1
-"""The result of `body_length` for headers that the fast path cannot handle."""
+"""What `body_length` returns instead of a length if a request's headers are not simple
+enough to be served without twisted.web."""
 
 _MAX_LENGTH_DIGITS: Final = 9
 
 
 def body_length(section: bytes, hosts: Hosts | None = None) -> int:
     """
-    Return the length of the body that follows a header section, or `NOT_PLAIN` if the
-    section has anything that the fast path does not know.
+    Return the length of the body that follows a request's header section.  Return
+    `NOT_PLAIN` if the section has anything unusual, such as an unknown or repeated
+    header, so that twisted.web must serve the request.
 
     @param hosts: the allowed values of the Host header; None for all.
     """
@@ -146,8 +154,9 @@ def _fail(failure: Failure, client: HTTPConnection) -> None:
 
 def split_authorization(section: bytes) -> tuple[bytes, bytes | None]:
     """
-    Split a header section into the rest and the value of `Authorization`.  Without
-    exactly one such header, the section is returned unchanged, with None.
+    Return a request's header section without its `Authorization` header, and that
+    header's value.  Unless there is exactly one such header, return the section
+    unchanged, with None.
     """
     found = _AUTHORIZATION.findall(section)
     if len(found) != 1 or len(section) > MAX_HEAD_BYTES:
@@ -162,15 +171,16 @@ class KeyFastPath:
     Serves plain requests (simple GETs and PUTs of a key) directly from their bytes,
     without twisted.web.  All connections of a server share one instance.
 
-    @ivar max_key_bytes, max_value_bytes: longer keys and values take the slow path,
-        which refuses them.
+    @ivar max_key_bytes, max_value_bytes: requests with longer keys or values are left
+        to the handlers behind twisted.web, which refuse them.
     @ivar found, done: the number of reads with status 200, and of writes with 204.
         Nearly all requests are among these, and integers are cheaper than a `Counter`.
     @ivar latency: the latency of one plain request in every `SAMPLE_EVERY`.
     @param guard: checks access; None without access control.
     @ivar hosts: the allowed values of the Host header; None for all.
-    @ivar varies: whether responses need `Vary`, because other origins are allowed.
-    @ivar has_probes: whether `/livez` and `/readyz` are probes, and not keys.
+    @ivar varies: whether responses need a `Vary` header, because web pages of other
+        origins are allowed (CORS).
+    @ivar has_probes: whether `/livez` and `/readyz` are health checks, and not keys.
     """
 
     database: Database
@@ -205,8 +215,9 @@ class KeyFastPath:
 
     def begin_batch(self) -> None:
         """
-        Begin a batch: its responses are collected and then sent together, so that a
-        client with many of them wakes up once, not for each.
+        Start collecting responses, because the member is about to complete several
+        requests in a row.  `end_batch` sends the responses together, so that a client
+        with many of them wakes up once, not for each.
         """
         self._responses = []
 
@@ -221,7 +232,11 @@ class KeyFastPath:
             transport.write(response)
 
     def send(self, transport: Any, response: bytes) -> None:
-        """Write a response now, or at the end of the batch of outcomes in progress."""
+        """
+        Write an encoded response to `transport`.  While the member is completing
+        several requests in a row, postpone the write until the last of them is
+        complete.
+        """
         if self._responses is None:
             transport.write(response)
         else:
@@ -232,19 +247,23 @@ class KeyFastPath:
 
     def counts(self) -> Counter[Counted]:
         """
-        Return how many requests the fast path served, by route, method and status.
+        Return how many simple GETs and PUTs were served without twisted.web, by route,
+        method and status.
         """
         return self._other_counts + Counter({_FOUND: self.found, _WRITTEN: self.done})
 
     @property
     def cached(self) -> int:
-        """The number of parsed header sections in the fast path's cache."""
+        """
+        The number of requests' header sections that are cached, so that identical ones
+        need not be parsed again.
+        """
         return len(self._body_lengths)
 
     def match(self, data: bytes) -> PlainRequest | None:
         """
-        Return the simple GET or PUT at the start of `data`, or None if the request must
-        take the slow path.
+        Return the simple GET or PUT of a key at the start of `data`, or None if the
+        request there must be left to twisted.web.
         """
         line_end = data.find(b"\r\n")
         head_end = data.find(b"\r\n\r\n", line_end)
@@ -279,7 +298,10 @@ class KeyFastPath:
         return False, key, stale is not None, begin, begin, self._revocations
 
     def _follow_rules(self) -> None:
-        """Adopt the guard's current access rules, and drop the cached principals."""
+        """
+        Adopt the current users, roles and permissions, and drop the cached headers and
+        users, which were checked against the earlier ones.
+        """
         guard = self._guard
         assert guard is not None, "rules without a guard"
         self._enforced = None if guard.is_open else guard
@@ -354,7 +376,10 @@ class KeyFastPath:
         self.database.write_for(put, client)
 
     def _check_rules(self, revocations: int) -> None:
-        """Raise `Unavailable` if permissions were revoked since they were checked."""
+        """
+        Raise `Unavailable` if any permission was revoked since a request was
+        authorized.  `revocations` is the count of revocations at that time.
+        """
         if revocations != self._revocations:
             raise Unavailable("users or roles have just changed", "Retry.")
 

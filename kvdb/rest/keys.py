@@ -90,7 +90,8 @@ def written(outcome: Outcome) -> Response:
 
 def _changed(revision: int) -> Problem:
     """
-    Return the 412 error for a failed condition on a key last changed at `revision`.
+    Return the 412 error for a request whose If-Match or If-None-Match condition failed,
+    on a key that was last changed at `revision`.
     """
     return Problem(
         412,
@@ -126,7 +127,10 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def put(context: Context, request: ApiRequest) -> Steps[Response]:
-    """Serve `PUT` of a key; `ttl` attaches a new lease, and `lease` an existing one."""
+    """
+    Serve `PUT` of a key.  The query parameter `ttl` attaches the key to a new lease,
+    and `lease` attaches it to an existing one.
+    """
     check_query(request.args, ("lease", "ttl"))
     lease, ttl = _lease_in(request.args), number_of(request.args, "ttl", 1, MAX_TTL)
     if lease and ttl:
@@ -151,7 +155,10 @@ def put(context: Context, request: ApiRequest) -> Steps[Response]:
 def _put_with_lease(
     context: Context, request: ApiRequest, command: Put, ttl: int
 ) -> Steps[Response]:
-    """Grant a lease, write the key with it, and return its id in `X-Kvdb-Lease`."""
+    """
+    Grant a lease of `ttl` seconds, and write the key attached to it.  The response has
+    the lease's id in the header `X-Kvdb-Lease`.
+    """
     token = command.idempotency_key
     lease_id, is_new = yield grant(context, ttl, token)
     if not is_new:

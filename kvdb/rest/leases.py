@@ -64,8 +64,8 @@ def grant(
 
     @param token: the request's idempotency key; may be empty.
     @param lease_id: the id that the client chose; None for a new id.
-    @return: the id, and whether the lease is new.  If not, an earlier attempt of the
-        same request has created it.
+    @return: the id, and whether the lease is new.  It is not new if an earlier attempt
+        with the same idempotency key has created it.
     @raise Problem: a lease with that id exists, or there are too many leases.
     """
     granted_id = lease_id or _id_for(context, token)
@@ -187,7 +187,10 @@ def end(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[None]:
-    """Fail with a `Problem` unless the client may write all keys of these leases."""
+    """
+    Fail with an HTTP error, 401 or 403, unless the client may write all keys that are
+    attached to the leases with the ids `leases`.
+    """
     principal = request.principal_now() or request.principal
     if leases and not may_use_all(principal):
         yield context.database.read_barrier()

@@ -49,11 +49,13 @@ MAX_PAGE_BYTES: Final = 1 << 20
 the limit is returned alone."""
 
 MAX_READ_BYTES: Final = 4 << 20
-"""The most bytes that are read from the store for one page with `keys_only` or a
-delimiter.  Such a page omits values, but the store still reads them."""
+"""The most bytes that are read from the store for one page of a list of keys with the
+query parameter `keys_only` or `delimiter`.  Such a page omits values, but the store
+still reads them."""
 
 _PAGE_PARAMETERS: Final = ("start", "limit", "keys_only", "reverse", "delimiter")
-"""The query parameters of a list that cannot be combined with `count_only`."""
+"""The query parameters of `GET /_/kv` that shape a page of keys, and so cannot be
+combined with `count_only`, which returns only the number of keys."""
 
 
 @frozen(slots=True)
@@ -62,7 +64,8 @@ class _Page:
     One page of a list of keys, before it is encoded as JSON.
 
     @ivar next: the first key of the next page; None if this is the last page.
-    @ivar prefixes: the prefixes into which keys were folded; None without a delimiter.
+    @ivar prefixes: if the request has a delimiter, the common prefixes that stand for
+        the keys which contain it, as directories stand for their files; otherwise None.
     """
 
     entries: Sequence[tuple[bytes, Record]] = field(repr=False)
@@ -129,7 +132,8 @@ def _open(context: Context, revision: int | None) -> RangeView:
 
 def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -> _Page:
     """
-    Read a page of the current records in `wanted`, within one turn of the reactor.
+    Read a page of the keys in the range `wanted` with their current values, in one go
+    without yielding to the reactor.
     """
     most = MAX_READ_BYTES if keys_only else MAX_PAGE_BYTES
     page: list[tuple[bytes, Record]] = []
@@ -146,7 +150,10 @@ def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -
 def _read_first(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
-    """Read a page of the first records in `wanted`, over several turns if necessary."""
+    """
+    Read a page of the first keys in the range `wanted` from `view`, the store as of one
+    revision.  A long read pauses so that the reactor can run other work.
+    """
     page: list[tuple[bytes, Record]] = []
     size = 0
     for key, raw in view.scan(wanted):
@@ -165,8 +172,9 @@ def _read_last(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
     """
-    Read a page of the last records in `wanted`, in descending order.  The whole range
-    is read, over several turns if necessary, because a view only scans forwards.
+    Read a page of the last keys in the range `wanted`, in descending order, from
+    `view`, the store as of one revision.  The whole range is read, because `view` only
+    scans forwards.  A long read pauses so that the reactor can run other work.
     """
     page: deque[tuple[bytes, bytes]] = deque()
     size = 0
@@ -194,10 +202,12 @@ def _read_folded(
     keys_only: bool,
 ) -> Steps[_Page]:
     """
-    Read a page in which keys that contain the delimiter are folded into prefixes, like
-    files into directories.  The work may take several turns of the reactor.
+    Read a page in which keys that contain a delimiter are grouped by their prefix up to
+    that delimiter, like files into directories.  `view` is the store as of one
+    revision.  A long read pauses so that the reactor can run other work.
 
-    @param folding: the length of the common prefix, and the delimiter.
+    @param folding: the length of the requested prefix, after which the delimiter is
+        searched, and the delimiter.
     """
     page: list[tuple[bytes, Record]] = []
     prefixes: list[bytes] = []
@@ -246,7 +256,8 @@ def delete(context: Context, request: ApiRequest) -> Steps[Response]:
 
 def _range_of(prefix: bytes, start: bytes | None, reverse: bool) -> KeyRange:
     """
-    Return the range of keys with `prefix` from `start` on, or up to it if reversed.
+    Return the range of keys that have `prefix` and are at or after `start`, or at or
+    before `start` if `reverse` is true.
     """
     whole = with_prefix(prefix)
     if start is None:

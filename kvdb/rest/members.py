@@ -49,7 +49,10 @@ def post_root(context: Context, request: ApiRequest) -> Steps[Response]:
 
 @inlineCallbacks
 def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
-    """Serve `DELETE /ID`: remove that member, unless a key has the same name."""
+    """
+    Serve `DELETE /ID`: remove the member with that id from the cluster.  If a key named
+    `/ID` exists, the request is ambiguous and is refused with 409.
+    """
     check_query(request.args, ())
     name = request.path.decode()
     member_id_of(request.path[1:])

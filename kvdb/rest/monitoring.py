@@ -31,8 +31,8 @@ from kvdb.rest.routes import RawPathResource, api_request
 from kvdb.telemetry.limits import Limit, LimitHits
 
 MAX_MONITORING_CONNECTIONS: Final = 128
-"""Connections to the metrics listeners that may stay open between requests.  Further
-connections are served too, but closed after one response."""
+"""How many connections to the ports of `--listen-metrics-urls` may stay open between
+requests.  Further connections are served too, but closed after one response."""
 
 MONITORING_IDLE_SECONDS: Final = 120
 """How long a connection to a metrics listener may be idle before it is closed."""
@@ -45,7 +45,8 @@ _NO_BODY: Final = BodyLimit(
 @frozen
 class Monitoring:
     """
-    Serves probes and `/metrics` on the listeners of `--listen-metrics-urls`.
+    Serves health checks ("probes") and `/metrics` on the ports of
+    `--listen-metrics-urls`.
 
     @ivar check_host: is given the local address and the Host of a request for metrics,
         and raises a `Problem` to refuse it.  Probes may have any Host.

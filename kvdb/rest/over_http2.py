@@ -51,21 +51,26 @@ from kvdb.telemetry.limits import Limit
 log = Logger(namespace="kvdb.rest")
 
 _BACKLOG_BYTES: Final = 8 << 20
-"""Bytes of unsent responses on all streams, above which a congested connection starts
-no further requests.  Otherwise a client that asks for many long values at once would
-exhaust the quota."""
+"""Bytes of responses waiting on all HTTP/2 streams, above which a connection whose send
+buffer is full starts no further requests.  Otherwise a client that asks for many long
+values at once would exhaust the memory allowed for unsent responses."""
 
 _SHORT_HEAD_BYTES: Final = 2 << 10
-"""The longest request head that is not charged to the limit on request memory.  The
-limits on open streams bound the memory of such heads."""
+"""The most bytes of headers that an HTTP/2 request may have without counting against
+the memory limit for buffered request data.  The limits on open streams bound the total
+memory of such short headers."""
 
 _SHORT_RESPONSE_BYTES: Final = 1 << 10
-"""The longest response that needs no memory reservation even if its stream is full."""
+"""The longest HTTP/2 response that is written without first reserving memory for it,
+even if its stream or connection already has too much unsent data."""
 
 
 @frozen(slots=True)
 class BothAPIs:
-    """Dispatches HTTP/2 streams: gRPC calls to `calls`, and the HTTP API to `site`."""
+    """
+    Dispatches each new HTTP/2 stream: a gRPC call goes to `calls`, which serves etcd's
+    API, and any other request to `site`, the twisted.web server of the HTTP API.
+    """
 
     _calls: StreamService
     _site: Site
@@ -81,7 +86,10 @@ class BothAPIs:
 
 @frozen(slots=True)
 class _Address:
-    """A client's address, with the only attribute that requests read: the host."""
+    """
+    A client's network address, with the only attribute that the HTTP API reads: the
+    host.
+    """
 
     host: str
 
@@ -104,13 +112,17 @@ def _resets_on_error(method: Callable[..., None]) -> Callable[..., None]:
 
 class StreamChannel:
     """
-    Adapts one HTTP/2 stream to twisted.web.  It is the stream's `StreamHandler`, and
-    both the channel and the transport of the stream's `BoundedRequest`.
+    Adapts one HTTP/2 stream to twisted.web, so that the handlers written for HTTP/1.1
+    serve it.  It receives the stream's events, and acts as both the channel and the
+    transport of the twisted.web request.
 
-    @ivar factory: the site; twisted.web uses this name to log a finished request.
+    @ivar factory: the HTTP server (`Site`); twisted.web uses this name to log a
+        finished request.
     @ivar transport: the channel itself, until the stream has ended.
-    @ivar persistent: set by requests, and meaningless for a stream.
-    @ivar refuses: always None, as a spare connection refuses streams by itself.
+    @ivar persistent: HTTP/1.1's keep-alive flag, which requests set; it has no effect
+        on a stream.
+    @ivar refuses: always None.  Requests consult it on connections beyond
+        `--max-connections`, but an HTTP/2 connection refuses such streams by itself.
     """
 
     persistent = True
@@ -199,14 +211,18 @@ class StreamChannel:
 
     @_resets_on_error
     def next_turn(self) -> None:
-        """Handle the complete request, unless its stream cannot take a response yet."""
+        """
+        Start handling the request if it has arrived completely, unless too much output
+        is unsent for its stream to take a response yet.
+        """
         if self._is_due and self._request is not None and self._can_respond():
             self._is_due = False
             self._request.requestReceived(self._command, self._path, self._version)
 
     def _can_respond(self) -> bool:
         """
-        Whether the stream can take a response; if not, `writable` is called later.
+        Whether little enough output is unsent for the HTTP/2 stream to take a response.
+        If not, `writable` is called once the client has read more.
         """
         is_scarce = self.site.unsent_streams.held_bytes > _BACKLOG_BYTES
         return not (self._stream.is_full or (is_scarce and self._stream.is_congested))
@@ -215,12 +231,16 @@ class StreamChannel:
         return _Address(self._stream.address)
 
     def getHost(self) -> Any:
-        """The listener's address, which decides whether the Host is checked."""
+        """
+        Return the server's address to which the client connected.  Whether the Host
+        header is checked against the allowed names depends on that address.
+        """
         return self._stream.local_address
 
     def isSecure(self) -> bool:
         """
-        Return false even with TLS: only Klein asks, and routing ignores the result.
+        Return false even with TLS.  Only Klein, the routing library, calls this method,
+        and routing does not depend on the result.
         """
         return False
 
@@ -263,7 +283,8 @@ class StreamChannel:
 
     def requestDone(self, request: Any) -> None:
         """
-        End the stream once the response, which is now complete, has been passed on.
+        Note that twisted.web has written the whole response.  The HTTP/2 stream is
+        ended once all buffered output has been passed to it.
         """
         self._request = None
         self._send()
@@ -276,7 +297,9 @@ class StreamChannel:
 
     def _send(self) -> None:
         """
-        Pass buffered output to the stream until it is full; then pause the producer.
+        Pass buffered output to the HTTP/2 stream until the stream has too much unsent
+        data; then pause the producer of the response's body.  End the stream once the
+        whole response has been passed on.
         """
         if self._has_ended:
             return
@@ -326,7 +349,8 @@ class StreamChannel:
 
     def abortConnection(self) -> None:
         """
-        Reset the stream.  As with a socket, the request is notified in a later turn.
+        Reset the HTTP/2 stream, but not its connection.  As with an aborted socket, the
+        request learns of the loss in a later iteration of the reactor's event loop.
         """
         if not self._has_ended:
             self._release()
@@ -344,7 +368,8 @@ class StreamChannel:
 
     def stopping(self) -> None:
         """
-        Do nothing when the server stops: `Site.finish` gives requests time to end.
+        Ignore the notice that the server is stopping.  The server gives requests in
+        flight some time to end, and then closes their connections (`Site.finish`).
         """
 
     def _release(self) -> None:

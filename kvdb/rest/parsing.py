@@ -24,8 +24,8 @@ from kvdb.store.commands import (
 from kvdb.telemetry.limits import Limit
 
 KV_PREFIX: Final = b"/_/kv/"
-"""The URL prefix for keys that begin with a slash.  Its last slash is part of the
-key."""
+"""The URL prefix for keys that begin with a slash.  The prefix's last slash is part of
+the key, so `/_/kv/a` names the key `/a`."""
 
 KEY_PREFIX: Final = b"/_/key/"
 """The URL prefix for arbitrary keys.  Everything after it is the key."""
@@ -38,9 +38,10 @@ _ETCD_CALLS: Final = frozenset(
     for prefix in ETCD_PREFIXES
     for call in PATHS.keys() - {"maintenance/hashkv"}
 )
-"""The paths of etcd's JSON calls that are reserved, and so cannot be keys.  The set
-must not grow, because other paths below etcd's older prefixes may be existing keys.
-Calls that were added later are recognized by their method, POST."""
+"""The URL paths of etcd's JSON API that kvdb reserves, so that they do not name keys.
+The set must not grow, because users may already have keys at other paths below etcd's
+older prefixes, such as `/v3beta/`.  Calls that were added later are recognized by their
+method, POST."""
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEASE_ID = re.compile(rb"[0-9A-Fa-f]{1,16}")
@@ -55,10 +56,10 @@ def target_path(uri: bytes) -> bytes:
     """
     The path of a request's target, without the query.
 
-    It is returned as it was sent, except that reserved addresses and those of members
-    are decoded: HTTP libraries and proxies may decode or encode characters on the way
-    (RFC 3986, section 6.2.2), so all spellings of a path must mean the same.  Files of
-    the dashboard have only one spelling.
+    It is returned as it was sent, except that the paths of kvdb's own endpoints and of
+    members' ids (such as `/3`) are percent-decoded: HTTP libraries and proxies may
+    decode or encode characters on the way (RFC 3986, section 6.2.2), so all spellings
+    of a path must mean the same.  The paths of the dashboard's files are not decoded.
 
     A target in absolute form means its path (RFC 9112, section 3.2.2).
     """
@@ -72,7 +73,10 @@ def target_path(uri: bytes) -> bytes:
 
 
 def _canonical_path(path: bytes) -> bytes:
-    """Percent-decode a reserved path or a member's path; return others unchanged."""
+    """
+    Percent-decode a URL path if it is one of kvdb's own endpoints or a member's id,
+    such as `/3`.  Return other paths, which name keys or dashboard files, unchanged.
+    """
     if b"%" not in path or path.startswith(UI_PREFIX) or _BAD_PERCENT.search(path):
         return path
     decoded = unquote_to_bytes(path)
@@ -82,7 +86,10 @@ def _canonical_path(path: bytes) -> bytes:
 
 
 def is_reserved(path: bytes) -> bool:
-    """Whether `path` is an address reserved by kvdb, not a key."""
+    """
+    Whether kvdb reserves the URL path `path` for its own endpoints, such as `/health`
+    or anything below `/_/`.  Any other path names a key.
+    """
     return (
         path in RESERVED_NAMES
         or path.startswith(RESERVED_PREFIXES)
@@ -92,8 +99,9 @@ def is_reserved(path: bytes) -> bool:
 
 def key_of(path: bytes, max_bytes: int) -> bytes:
     """
-    The key in `path`, percent-decoded: what follows `KEY_PREFIX`, or otherwise the path
-    with its leading slash.
+    Return the key that the URL path `path` names, percent-decoded: `/a` and `/_/kv/a`
+    name the key `/a`, and `/_/key/a` names the key `a`.  Refuse a key longer than
+    `max_bytes`.
     """
     if path.startswith(KV_PREFIX):
         path = path[len(KV_PREFIX) - 1 :]
@@ -216,7 +224,10 @@ def condition_of(if_match: str | None, if_none_match: str | None) -> Condition:
 
 
 def not_modified(if_none_match: str | None, revision: int) -> bool:
-    """Whether If-None-Match shows that the client has the value of `revision`."""
+    """
+    Whether the If-None-Match header shows that the client already has the value that
+    was written at `revision`, so that 304 is the response.
+    """
     if if_none_match is None:
         return False
     if if_none_match.strip() == "*":
@@ -225,7 +236,10 @@ def not_modified(if_none_match: str | None, revision: int) -> bool:
 
 
 def is_expected(if_match: str | None, revision: int) -> bool:
-    """Whether the If-Match header is absent, or matches a value of `revision`."""
+    """
+    Whether a read's If-Match header is absent, is `*`, or names `revision`, the
+    revision at which the key was last changed.
+    """
     if if_match is None or if_match.strip() == "*":
         return True
     return str(revision) in entity_tags(if_match, "If-Match")

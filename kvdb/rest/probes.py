@@ -31,7 +31,7 @@ from kvdb.http.responses import JSON_TYPE, Response, json_response
 from kvdb.http.turns import Steps
 
 HEALTH_SECONDS: Final = 2.0
-"""How long a probe waits for a linearizable read."""
+"""How long a health check waits for a linearizable read before it reports failure."""
 
 
 class Probed(Protocol):
@@ -86,7 +86,11 @@ def _non_learner(member: Probed) -> str:
 
 
 def _conditions_against(database: Database, ability: Ability) -> str:
-    """The names of the member's conditions if it lacks `ability`; otherwise empty."""
+    """
+    Return an empty string if the member is healthy enough for `ability`, such as
+    serving stale reads.  Otherwise return the names of its health problems, such as
+    `disk-full`.
+    """
     return "" if database.health.allows(ability) else ", ".join(database.health.names())
 
 
@@ -120,12 +124,16 @@ CHECKS_BY_PATH: Final[Mapping[bytes, Mapping[str, Check]]] = {
     for probe, checks in _CHECKS.items()
     for name, check in checks.items()
 }
-"""The checks that each path of etcd's probes runs, by name.  `/livez` and `/readyz` run
-all of their checks, and a subpath runs one."""
+"""Maps each URL path of etcd's health endpoints to the checks that it runs, by name.
+`/livez` and `/readyz` run all of their checks, and a subpath such as
+`/readyz/non_learner` runs one."""
 
 
 def is_etcd_probe(path: bytes) -> bool:
-    """Whether `path`, once decoded, is `/livez`, `/readyz` or one of their checks."""
+    """
+    Whether the URL path `path`, once percent-decoded, is `/livez`, `/readyz`, or the
+    subpath for one of their checks, such as `/readyz/non_learner`.
+    """
     return unquote_to_bytes(path) in CHECKS_BY_PATH
 
 
@@ -178,7 +186,8 @@ def live(member: Probed, request: ApiRequest) -> Response:
 
 def ready(member: Probed, request: ApiRequest) -> Response:
     """
-    Serve `GET /_/ready`: 200 if the member is ready, else 503 with its conditions.
+    Serve `GET /_/ready`: 200 if the member is ready for clients' requests, else 503
+    with the names of its health problems, such as `disk-full`.
     """
     if member.database.is_ready():
         return json_response(200, {"ready": True})
@@ -188,8 +197,8 @@ def ready(member: Probed, request: ApiRequest) -> Response:
 
 def compact_json(status: int, value: Mapping[str, str]) -> Response:
     """
-    Return a JSON response without spaces, like etcd's, because some probes search the
-    body for `"health":"true"`.
+    Return a JSON response without spaces, like etcd's, because some health checkers
+    search the body for `"health":"true"`.
     """
     body = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
     return Response(status, body + b"\n", {b"content-type": JSON_TYPE})

@@ -40,7 +40,8 @@ _RESPONSES: Final[Mapping[Reason, tuple[int, str, str]]] = {
     Reason.FUTURE_REVISION: (400, "the revision is in the future", ""),
     Reason.COMPACTED_REVISION: (410, "the revision has been compacted", ""),
 }
-"""The HTTP status, detail and hint for each reason why the store refuses a command."""
+"""The HTTP status, the error message and the advice to the client for each reason why
+the store refuses to apply a command."""
 
 
 def refused(outcome: Outcome) -> Problem:

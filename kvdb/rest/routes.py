@@ -58,7 +58,11 @@ from kvdb.telemetry.limits import LimitHits
 
 
 class RawPathResource(KleinResource):
-    """Hides the request's path from Klein, which would decode it and merge slashes."""
+    """
+    A web resource that sends every request to the one route `/` of Klein, the routing
+    library.  Klein never sees the real path, which it would alter by decoding it and
+    merging slashes.
+    """
 
     def render(self, request: Any) -> Any:
         request.prepath, request.postpath = [], [b""]
@@ -200,7 +204,10 @@ class API:
         return endpoint.handler(self.context, request)
 
     def _options(self, request: ApiRequest) -> Response:
-        """Respond to `OPTIONS` with the address's methods and any CORS headers."""
+        """
+        Respond to `OPTIONS` with the HTTP methods that the requested path supports, and
+        any CORS headers.
+        """
         methods = allow(request.path, self.has_probes).encode()
         if not methods:
             raise Problem(404, "address not found")
@@ -217,7 +224,10 @@ def _is_repeatable(request: Request) -> bool:
 
 
 def _refuse(has_probes: bool, request: ApiRequest) -> Handled:
-    """Raise 404, 405 or 409 for a request that is not in the table of endpoints."""
+    """
+    Raise the error for a request that matches no endpoint: 409 for a write to a path
+    that kvdb reserves, 404 for an unknown path, or 405 for an unsupported method.
+    """
     path, method = request.path, request.method.decode("latin-1")
     allowed = allow(path, has_probes)
     is_write = method in ("PUT", "DELETE")
@@ -282,7 +292,10 @@ _SINGLE_HEADERS: Final = frozenset(
 
 
 def api_request(request: Any) -> ApiRequest:
-    """Convert a twisted.web request to an `ApiRequest`; refuse ambiguous ones."""
+    """
+    Convert a twisted.web request to an `ApiRequest`.  Refuse an ambiguous request, such
+    as one with two `Authorization` headers.
+    """
     headers = {}
     for raw, values in request.requestHeaders.getAllRawHeaders():
         name = raw.decode("latin-1").lower()
@@ -330,7 +343,10 @@ def _deliver(
 
 
 def label_of(uri: bytes, has_probes: bool = False) -> str:
-    """Return the route label in metrics for a request's target, from a bounded set."""
+    """
+    Return the name under which metrics count a request for `uri`, such as `key` or
+    `watch`.  The names are a fixed set, with `none` for an unknown path.
+    """
     try:
         rows = methods_of(target_path(uri), has_probes)
     except Problem:

@@ -44,10 +44,11 @@ def make_site(
     Create the server through which clients reach one member, by HTTP/1.1 and HTTP/2.
 
     @param exposition: returns the member's metrics; None if it has none.
-    @param guard: checks access, by its own rules or those in the database; None for no
-        access control.
+    @param guard: checks access, by the users and roles of an access file or by those in
+        the database; None for no access control.
     @param streams: serves HTTP/2 streams; None for the default, gRPC and the HTTP API.
-    @param rates: returns the member's rates of the last hour; None if it has none.
+    @param rates: returns the member's rates and latencies of the last hour; None if it
+        records none.
     """
     if guard is not None:
         EnforcedAccounts(database, guard).start()

@@ -43,8 +43,8 @@ from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 ADDRESS: Final = b"/_/txn"
 
 MAX_READ_BYTES: Final = 4 << 20
-"""Bytes of values in a transaction's response, after which further gets are marked as
-omitted."""
+"""Bytes of values in a transaction's response, after which its further `get` operations
+return `"omitted": true` instead of a value."""
 
 
 @inlineCallbacks

@@ -55,7 +55,10 @@ def encode_event(name: str, revision: int | None, data: dict[str, Any]) -> bytes
 
 
 class Values(enum.Enum):
-    """Which values the events of a watch have."""
+    """
+    Which values of a changed key the events of a watch include: none, the new value, or
+    both the old and the new.
+    """
 
     NONE = enum.auto()
     NEW = enum.auto()
@@ -163,7 +166,8 @@ class Reader:
 
     def begin(self, sink: Sink) -> Source:
         """
-        Start the stream with a `ready` event, which has the watch's start revision.
+        Start the response with a `ready` event, which tells the client the revision
+        after which the watch reports changes.
         """
         self._sink = sink
         revision = self.watch.position
