@@ -50,7 +50,7 @@ The longest key, and the longest bound of a key range in a role.  `--max-key-byt
 cannot exceed this limit.
 
 The limit is this low because one record holds a role's key ranges (up to 1000),
-and because a percent-encoded key has to go into an HTTP request line of 16 KiB.
+and because two percent-encoded keys must fit into an HTTP request line.
 """
 
 MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
