@@ -92,6 +92,9 @@ def main(words: list[str]) -> int:
     program = program and os.path.abspath(program)
     print(f"on {program or 'kvdb'}; logs are in {kept / 'runs'}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends what was started
+    # A shell's background job ignores SIGINT.  Members would inherit that, and one of
+    # etcd's tests stops its member with SIGINT.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     rows = [run(judge, program or kvdb_program(kept), kept) for judge in chosen]
     print(f"\n{'judge':<14}{'passed':>8}{'required':>10}{'on etcd':>9}{'seconds':>9}")
     for row in rows:
