@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -18,9 +17,8 @@ from kvdb.api_limits import MAX_TTL
 from kvdb.cli.console import FAILED
 from kvdb.cli.options import Command, Count, key_argument
 from kvdb.cli.session import Job, Session
-from kvdb.client import lazy_model as model
 from kvdb.client.arguments import LOCK_SECONDS
-from kvdb.client.errors import ClientError, LeaseLost, NotFound
+from kvdb.client.errors import LeaseLost
 
 if TYPE_CHECKING:
     from kvdb.cli.processes import Process
@@ -112,17 +110,7 @@ async def _supervise(session: Session, held: Lock, process: Process) -> int:
         await lease.when_lost()
         stop(TAKEN_SECONDS)
 
-    async def at_deletion() -> None:
-        with suppress(ClientError):  # renewals still detect a lost lease
-            async with session.client.watch(key=held.key, keys_only=True) as events:
-                with suppress(NotFound):
-                    await session.client.get(held.key)
-                    async for event in events:
-                        if isinstance(event, model.Delete):
-                            break
-            stop(TAKEN_SECONDS)
-
-    checks = [Deferred.fromCoroutine(at()) for at in (at_expiry, at_loss, at_deletion)]
+    checks = [Deferred.fromCoroutine(at()) for at in (at_expiry, at_loss)]
     try:
         status = await process.ended
     finally:
@@ -140,7 +128,8 @@ def elect(name: str, value: str, ttl: int) -> Job:
     Lead the election NAME until interrupted.
 
     It waits until no earlier candidate is left, and prints a line once it leads.  VALUE
-    is what others read of the leader, for example its address.
+    is what others read of the leader, for example its address.  If the leadership is
+    lost, for example because its key is deleted, the exit status is 1.
     """
     raw = key_argument(name)
     data = os.fsencode(value)

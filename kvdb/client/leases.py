@@ -6,11 +6,14 @@ Rules:
 * A lease counts as lost when it was not renewed in time by this client's clock, counted
   from before the last successful renewal was sent.  The cluster counts from when it
   applies the renewal: so the client knows of the loss before the keys are deleted.
+* Whether a lease is lost is read from the clock, because a blocked event loop delays
+  timers.  A lease that has once counted as lost stays lost.
 * A lease is renewed three times per time to live, so it outlasts a failed member.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -18,6 +21,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from kvdb.client.errors import ClientError, LeaseLost, NotFound
+from kvdb.client.logs import logger
 
 RENEWALS: Final = 3
 """How many times a kept lease is renewed within one time to live."""
@@ -52,7 +56,6 @@ class KeptLease:
     @ivar id: sixteen hexadecimal digits; empty before the block if the lease is new.
     @ivar ttl: seconds that the lease lasts after each renewal; 0 before the block if
         the lease already existed.
-    @ivar is_lost: whether the lease has ended, or could not be renewed in time.
     """
 
     def __init__(
@@ -66,7 +69,10 @@ class KeptLease:
         """
         self.id = lease
         self.ttl = ttl
-        self.is_lost = False
+        self._is_lost = False
+        self._is_reported = False  # whether the loss was logged and announced
+        self._reason = ""  # given to `mark_lost`
+        self._expiry = math.inf  # finite only while the lease is being renewed
         self._client = client
         self._reactor = reactor
         self._is_own = not lease
@@ -78,7 +84,8 @@ class KeptLease:
         sent = self._reactor.seconds()
         if self._is_own:
             self.id = await self._client.create_lease(self.ttl)
-            self.is_lost = False  # that was the lease of an earlier block
+            # Forget the loss of an earlier block's lease.
+            self._is_lost, self._is_reported, self._reason = False, False, ""
         else:
             self.ttl = await self._client.renew_lease(self.id)
         self._extend(sent)
@@ -87,15 +94,51 @@ class KeptLease:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._renewing is not None:
-            self._renewing.cancel()
-        if self._over is not None and self._over.active():
-            self._over.cancel()
-        if self._is_own and not self.is_lost:
+        self.stop_renewing()
+        if self._is_own and self.may_exist:
             try:
                 await self._client.end_lease(self.id)
             except ClientError:
                 pass  # the lease expires by itself
+
+    def stop_renewing(self) -> None:
+        """Stop the renewals.  From now on, passing time does not change `is_lost`."""
+        if self._renewing is not None:
+            self._renewing.cancel()
+        if self._over is not None and self._over.active():
+            self._over.cancel()
+        if self.is_lost:
+            self._lose()  # the timer may not have had its turn yet
+        self._expiry = math.inf
+
+    @property
+    def is_lost(self) -> bool:
+        """
+        Whether the lease has ended, or could not be renewed in time.  The lease of a
+        lock is also lost when the lock's key is deleted or replaced.
+        """
+        # The blocking client reads this from other threads, so no callback runs here.
+        if self._reactor.seconds() >= self._expiry:
+            self._is_lost = True
+        return self._is_lost
+
+    @property
+    def may_exist(self) -> bool:
+        """
+        Whether the cluster probably still has the lease: it is not lost, or was only
+        given up with `mark_lost`.
+        """
+        return not self.is_lost or bool(self._reason)
+
+    def mark_lost(self, reason: str) -> None:
+        """
+        Count the lease as lost although it may be alive, and renew it no more.
+
+        @param reason: a clause such as "its key was deleted", for errors and the log.
+        """
+        if not self.is_lost:
+            self._reason = reason
+        self._lose()
 
     def when_lost(self) -> Deferred[None]:
         """
@@ -110,9 +153,9 @@ class KeptLease:
     @property
     def seconds_left(self) -> float:
         """The seconds until the lease counts as lost, unless it is renewed first."""
-        if self._over is None or not self._over.active():
+        if self.is_lost or self._expiry == math.inf:
             return 0.0
-        return max(0.0, float(self._over.getTime() - self._reactor.seconds()))
+        return max(0.0, float(self._expiry - self._reactor.seconds()))
 
     def check(self) -> None:
         """
@@ -120,6 +163,8 @@ class KeptLease:
 
         @raise LeaseLost: the lease is lost.
         """
+        if self._reason:
+            raise LeaseLost(f"lease {self.id} is lost: {self._reason}")
         if self.is_lost:
             raise LeaseLost(
                 f"lease {self.id} has ended, or could not be renewed in time",
@@ -132,13 +177,18 @@ class KeptLease:
         """
         if self._over is not None and self._over.active():
             self._over.cancel()
-        left = max(0.0, sent + self.ttl - self._reactor.seconds())
+        self._expiry = sent + self.ttl
+        left = max(0.0, self._expiry - self._reactor.seconds())
         self._over = self._reactor.callLater(left, self._lose)
 
     def _lose(self) -> None:
         if self._over is not None and self._over.active():
             self._over.cancel()
-        self.is_lost = True
+        self._is_lost = True
+        if not self._is_reported:
+            self._is_reported = True
+            reason = self._reason or "it has ended, or could not be renewed in time"
+            logger.warning("lease %s is lost: %s", self.id, reason)
         waiting, self._waiting = self._waiting, {}
         for one in waiting:
             one.callback(None)
@@ -159,6 +209,6 @@ class KeptLease:
                 pause = self.ttl / RETRIES
                 continue
             if self.is_lost:
-                return  # the lease's users have been notified
+                return  # too late: the lease's users may have seen the loss
             pause = regular
             self._extend(sent)

@@ -6,46 +6,57 @@ key's owner has the lock; the others wait until the next older key is deleted.  
 are those of etcd's client libraries and of `etcdctl lock` and `elect`, so all of them
 exclude each other.
 
-Rules: a client that loses its lease loses the lock; the revisions of successive owners
-increase, so a resource that remembers the highest one can refuse earlier owners.
+Rules:
+
+* a client loses the lock when it loses its lease, and when its key is deleted or
+  replaced (`kvdb.client.key_guard`).  Either way, the lease counts as lost;
+* the revisions of successive owners increase, so a resource that remembers the highest
+  one can refuse earlier owners;
+* only the keys directly below a lock's name are contenders, so the locks `/users` and
+  `/users/7` are independent.  In etcd's libraries, `/users` waits for `/users/7`.
 """
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import AsyncIterator
 from typing import Any, Final, Literal, Protocol
 
 from twisted.internet.defer import Deferred
 
-from kvdb.client import arguments
+from kvdb.client import arguments, txn
 from kvdb.client.arguments import LOCK_SECONDS as LOCK_SECONDS  # noqa: PLC0414
 from kvdb.client.arguments import Bytes
-from kvdb.client.errors import Compacted, LeaseLost
+from kvdb.client.errors import (
+    ClientError,
+    Compacted,
+    LeaseLost,
+    OutcomeUnknown,
+    Unavailable,
+)
+from kvdb.client.key_guard import DELETED, GuardClient, KeyGuard
 from kvdb.client.leases import KeptLease
-from kvdb.client.model import Delete, KeyValue, Page, TxnResult
+from kvdb.client.model import Delete, KeyValue
 from kvdb.client.txn import Compare, Put
-from kvdb.client.watch import Watch
 
 CONTENDERS_IN_PAGE: Final = 1000
 
 _State = Literal["never acquired", "waiting", "held", "releasing", "released"]
 
 
-class LockClient(Protocol):
+class LockClient(GuardClient, Protocol):
     """The methods of `Client` that a `Lock` calls."""
 
     async def put(
         self, key: bytes, value: bytes, *, if_revision: int, lease: str
     ) -> int: ...
 
-    async def txn(self, compares: list[Compare], then: list[Put], /) -> TxnResult: ...
 
-    def pages(
-        self, prefix: bytes, *, keys_only: bool, page_keys: int
-    ) -> AsyncIterator[Page]: ...
-
-    def watch(self, *, key: bytes, since: int, keys_only: bool) -> Watch: ...
+def is_contender(key: bytes, prefix: bytes) -> bool:
+    """
+    Whether `key`, which begins with a lock's `prefix` (its name and a slash), contends
+    for that lock.  A key with a further slash belongs to a lock with a longer name.
+    """
+    return b"/" not in key[len(prefix) :]
 
 
 class Lock:
@@ -54,7 +65,8 @@ class Lock:
     from `acquire` to `release`.  It is for one holder at a time, and not reentrant.
 
     Entering the block waits for the lock.  Leaving the block raises `LeaseLost` if the
-    lock was lost meanwhile.  Use `lease.when_lost` to be notified immediately.
+    lock was lost meanwhile, because its lease ended or its key was deleted or replaced.
+    Use `lease.when_lost` to be notified immediately.
 
     @ivar lease: the lease, which is renewed until the end of the block.
     @ivar key: this contender's key; empty before the block.
@@ -80,6 +92,7 @@ class Lock:
         self._name = name.decode(errors="backslashreplace")
         self._state: _State = "never acquired"
         self._is_used = False
+        self._guard: KeyGuard | None = None
 
     def __repr__(self) -> str:
         is_lost = self._state == "held" and self.lease.is_lost
@@ -127,6 +140,11 @@ class Lock:
             is_acquired = await self._contend(deadline)
         finally:
             self._state = "held" if is_acquired else before
+        if is_acquired:
+            self._guard = KeyGuard(
+                self._client, self._reactor, self.lease, self.key, self.revision
+            )
+            self._guard.start()
         return is_acquired
 
     async def _contend(self, deadline: float | None) -> bool:
@@ -172,11 +190,35 @@ class Lock:
             return  # released in the block
         self._state = "releasing"
         try:
-            await self.lease.__aexit__()
+            await self._give_up()
         finally:
             self._state = "released"
         if kind is None:
             self.lease.check()
+
+    async def _give_up(self) -> None:
+        """Delete the key of a lock that was acquired, and end the lock's lease."""
+        assert self._guard is not None, "the lock was acquired"
+        self._guard.stop()
+        self.lease.stop_renewing()
+        if not self.lease.may_exist:
+            return
+        # Ending the lease would delete the key too.  But it would not reveal a deletion
+        # that the guard has not seen yet, nor remove a key that was overwritten without
+        # the lease, and which would block the lock forever.
+        try:
+            done = await self._client.txn(
+                [Compare(self.key, create_revision=self.revision)],
+                [txn.Delete(self.key)],
+            )
+        except (Unavailable, OutcomeUnknown):
+            return  # do not wait for a second timeout: the lease expires by itself
+        except ClientError:
+            pass  # the transaction was refused, but ending the lease may succeed
+        else:
+            if not done.succeeded:
+                self.lease.mark_lost(DELETED)
+        await self.lease.__aexit__()
 
     async def proclaim(self, value: Bytes | str) -> None:
         """
@@ -189,14 +231,19 @@ class Lock:
         if not self.key:
             raise RuntimeError(self._not_held())
         done = await self._client.txn(
-            [Compare(self.key, create_revision=self.revision)],
+            [
+                Compare(self.key, create_revision=self.revision),
+                Compare(self.key, lease=self.lease.id),
+            ],
             [Put(self.key, value, self.lease.id)],
         )
         if not done.succeeded:
+            if self._state == "held":
+                self.lease.mark_lost("its key was deleted or replaced")
             raise self._key_lost()
 
     def _key_lost(self) -> LeaseLost:
-        return LeaseLost(f"the key of lease {self.lease.id} was deleted")
+        return LeaseLost(f"the key of lease {self.lease.id} was deleted or replaced")
 
     async def _next_older(self) -> tuple[bytes, int] | None:
         """
@@ -214,7 +261,10 @@ class Lock:
         )
         async for page in pages:
             for entry in page.entries:
-                is_there = is_there or entry.key == self.key
+                if not is_contender(entry.key, self._prefix):
+                    continue
+                if entry.key == self.key:
+                    is_there = entry.create_revision == self.revision
                 if newest < entry.create_revision < self.revision:
                     newest, key, at = entry.create_revision, entry.key, page.revision
         if not is_there:

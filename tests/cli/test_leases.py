@@ -198,6 +198,14 @@ def test_a_deleted_key_ends_the_command(shell: Shell) -> None:
     assert shell.cluster.reactor.seconds() < 2
 
 
+def test_elect_ends_when_its_key_is_deleted(shell: Shell) -> None:
+    deletion = shell.cluster.client().delete_prefix("/leader/")
+    shell.cluster.reactor.callLater(1, Deferred.fromCoroutine, deletion)
+    assert shell.run("elect", "/leader", "here")[0] == 1
+    assert "its key was deleted" in shell.error
+    assert shell.cluster.reactor.seconds() < 2
+
+
 def test_elect_leads_until_interrupted(shell: Shell) -> None:
     output, errors = io.BytesIO(), io.StringIO()
     streams = StandardStreams(io.BytesIO(), output, errors, False)

@@ -178,5 +178,122 @@ def test_an_election(cluster: FakeCluster, client: Client) -> None:
             await client.delete(elected.key)
             with pytest.raises(LeaseLost, match="was deleted"):
                 await elected.proclaim(b"nowhere")
+            assert not elected.is_held
 
-    cluster.run(work())
+    with pytest.raises(LeaseLost, match="was deleted"):
+        cluster.run(work())
+
+
+async def delete(client, lock):
+    await client.delete(lock.key)
+
+
+async def overwrite(client, lock):
+    await client.put(lock.key, b"other")
+
+
+async def recreate(client, lock):
+    await client.delete(lock.key)
+    await client.put(lock.key, b"", lease=lock.lease.id)
+
+
+async def revoke(client, lock):
+    await client.end_lease(lock.lease.id)
+
+
+@pytest.mark.parametrize("held_seconds", [0, 1])
+@pytest.mark.parametrize("take_away", [delete, overwrite, recreate, revoke])
+def test_a_holder_learns_that_its_key_is_gone(
+    cluster, client, take_away, held_seconds, caplog
+):
+    lock = client.lock("/secret", ttl=30)
+    cluster.run(lock.acquire())
+    lost = lock.lease.when_lost()
+    cluster.advance(held_seconds)
+    cluster.run(take_away(cluster.client(), lock))
+    cluster.advance(0.1)
+    assert lost.called
+    assert not lock.is_held
+    with pytest.raises(LeaseLost, match="its key was"):
+        cluster.run(lock.release())
+    assert cluster.run(client.count("/secret/")) == 0
+    assert not cluster.store.leases.by_id
+    assert caplog.text.count(f"lease {lock.lease.id} is lost") == 1
+    assert "secret" not in caplog.text
+
+    assert cluster.run(lock.acquire()), "the object can be used again"
+    cluster.advance(40)
+    assert lock.is_held
+    cluster.run(lock.release())
+
+
+def test_release_reports_a_deletion_that_just_happened(cluster, client):
+    lock = client.lock("/jobs")
+    cluster.run(lock.acquire())
+    cluster.run(client.delete(lock.key))
+    with pytest.raises(LeaseLost):
+        cluster.run(lock.release())
+
+
+def test_a_lock_survives_new_values_failovers_and_compactions(cluster, client):
+    lock = client.elect("/leader", b"a")
+    cluster.run(lock.acquire())
+    for member in cluster.members.values():
+        cluster.run(lock.proclaim(b"b"))
+        cluster.advance(1)
+        member.stop()
+        cluster.run(client.put("/other", b""))
+        cluster.compact(cluster.run(client.put("/other", b"")))
+        cluster.advance(15)
+        member.start()
+    assert lock.is_held
+    cluster.run(lock.release())
+
+
+@pytest.mark.parametrize(("fault", "seconds"), [("stop", 2), ("freeze", 15)])
+def test_a_deletion_is_noticed_although_the_watch_missed_it(
+    cluster, client, fault, seconds
+):
+    lock = client.lock("/jobs", ttl=30)
+    cluster.run(lock.acquire())
+    cluster.advance(1)
+    other = cluster.client([cluster.members[3].url])
+    cluster.members[1].freeze()
+    cluster.run(other.delete(lock.key))
+    cluster.run(other.put("/other", b""))
+    cluster.compact(cluster.run(other.put("/other", b"")))
+    getattr(cluster.members[1], fault)()
+    cluster.advance(seconds)
+    assert not lock.is_held
+    with pytest.raises(LeaseLost, match="was deleted"):
+        cluster.run(lock.release())
+
+
+def test_the_clock_decides_when_timers_are_late(cluster, client):
+    lock = client.lock("/jobs", ttl=5)
+    cluster.run(lock.acquire())
+    lost = lock.lease.when_lost()
+    cluster.reactor.rightNow += 5  # as if the event loop was blocked: no timer runs
+    assert (lock.is_held, lock.lease.is_lost) == (False, True)
+    with pytest.raises(LeaseLost):
+        cluster.run(lock.release())
+    assert lost.called
+
+
+def test_a_released_lock_leaves_nothing_running(cluster, client):
+    lock = client.lock("/jobs")
+    cluster.run(lock.acquire())
+    cluster.advance(1)
+    cluster.run(lock.release())
+    cluster.advance(120)
+    assert not lock.lease.is_lost
+    assert not any(end.connected for end in cluster.members[1]._connections)
+
+
+def test_nested_names_are_independent(cluster, client):
+    inner, outer = client.lock("/users/7"), client.lock("/users")
+    cluster.run(inner.acquire())
+    assert cluster.run(outer.acquire(timeout=0))
+    assert not cluster.run(client.lock("/users").acquire(timeout=0))
+    cluster.run(inner.release())
+    cluster.run(outer.release())

@@ -1,0 +1,139 @@
+"""
+Notices when a key that stands for ownership, such as a lock's key, is taken away.
+
+A lease can be renewed long after one of its keys was deleted, so renewals alone do not
+tell the holder of a lock that another client has acquired the lock.
+
+Rules:
+
+* the key belongs to its owner while it has its original creation revision and is
+  attached to the owner's lease.  A new value alone does not end the ownership;
+* a watch reports changes at once.  The key is also read three times per time to live,
+  because a watch on a member that hangs stays silent for longer than most leases last;
+* a failed read or watch proves nothing, and is repeated.  During an outage, the lease's
+  own timeout ends the ownership.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from kvdb.client.errors import ClientError
+from kvdb.client.leases import RENEWALS, RETRIES, KeptLease
+from kvdb.client.model import Delete, Page, TxnResult
+from kvdb.client.txn import Compare, Operation
+from kvdb.client.watch import Watch
+
+WATCH_DELAY_SECONDS: Final = 0.05
+"""
+Seconds before a guard opens its watch.  A watch needs a connection of its own, which a
+lock that is held only for a moment should not pay for.
+"""
+
+DELETED: Final = "its key was deleted"
+REPLACED: Final = "its key was replaced"
+
+
+class GuardClient(Protocol):
+    """The methods of `Client` that a `KeyGuard` calls."""
+
+    async def txn(
+        self, compares: list[Compare], then: list[Operation], /
+    ) -> TxnResult: ...
+
+    def pages(
+        self, prefix: bytes, *, keys_only: bool, page_keys: int
+    ) -> AsyncIterator[Page]: ...
+
+    def watch(self, *, key: bytes, since: int, keys_only: bool) -> Watch: ...
+
+
+class KeyGuard:
+    """Marks a lease as lost when a key attached to it is deleted or replaced."""
+
+    def __init__(
+        self,
+        client: GuardClient,
+        reactor: Any,
+        lease: KeptLease,
+        key: bytes,
+        create_revision: int,
+    ) -> None:
+        self._client = client
+        self._reactor = reactor
+        self._lease = lease
+        self._key = key
+        self._create_revision = create_revision
+        self._verified_revision = create_revision  # a change known to keep the lease
+        self._tasks: list[Deferred[Any]] = []
+
+    def start(self) -> None:
+        """Guard the key in the background, until `stop` or the loss of the lease."""
+        self._tasks = [
+            Deferred.fromCoroutine(self._follow()),
+            Deferred.fromCoroutine(self._poll()),
+            # Stopping is deferred, because one of the tasks may be reporting the loss.
+            self._lease.when_lost().addCallback(
+                lambda _: deferLater(self._reactor, 0, self.stop)
+            ),
+        ]
+        for task in self._tasks:
+            task.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def stop(self) -> None:
+        """Stop guarding the key, and close the watch."""
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+
+    async def _poll(self) -> None:
+        while not self._lease.is_lost:
+            await deferLater(self._reactor, self._lease.ttl / RENEWALS)
+            with suppress(ClientError):
+                await self._verify()
+
+    async def _follow(self) -> None:
+        await deferLater(self._reactor, WATCH_DELAY_SECONDS)
+        while not self._lease.is_lost:
+            # Each watch starts from a fresh read, so a compaction hides no deletion.
+            with suppress(ClientError):
+                await self._watch(await self._verify())
+            await deferLater(self._reactor, self._lease.ttl / RETRIES)
+
+    async def _watch(self, since: int) -> None:
+        if self._lease.is_lost:
+            return
+        watch = self._client.watch(key=self._key, since=since, keys_only=True)
+        async with watch:
+            async for event in watch:
+                if isinstance(event, Delete):
+                    self._lease.mark_lost(DELETED)
+                else:
+                    await self._verify()
+
+    async def _verify(self) -> int:
+        """
+        Read the key, and mark the lease as lost if the key is no longer its owner's.
+        Return the revision at which the key was read.
+        """
+        # A listing reports the creation revision, which `get` does not.
+        page = await anext(self._client.pages(self._key, keys_only=True, page_keys=1))
+        entry = page.entries[0] if page.entries else None
+        if entry is None or entry.key != self._key:
+            self._lease.mark_lost(DELETED)
+        elif entry.mod_revision != self._verified_revision:
+            # Only a transaction can tell which lease a key is attached to.
+            compares = [
+                Compare(self._key, create_revision=self._create_revision),
+                Compare(self._key, lease=self._lease.id),
+            ]
+            if (await self._client.txn(compares, [])).succeeded:
+                self._verified_revision = entry.mod_revision
+            else:
+                self._lease.mark_lost(REPLACED)
+        return page.revision
