@@ -1,3 +1,18 @@
 """kvdb: a key-value store replicated by Raft, on Twisted."""
 
+from typing import TYPE_CHECKING
+
 __version__ = "0.2.0"
+
+if TYPE_CHECKING:
+    from kvdb import embed as embed
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import `kvdb.embed` on first use.  The client's own wheel lacks it."""
+        if name == "embed":
+            from importlib import import_module, util
+
+            if util.find_spec("kvdb.embed") is not None:
+                return import_module("kvdb.embed")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

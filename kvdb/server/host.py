@@ -39,7 +39,7 @@ log = Logger(namespace="kvdb.server")
 class Host(Protocol):
     """
     Everything that a member's services need from the machine and the process.  It is
-    implemented by `RealHost` and by the simulator.
+    implemented by `RealHost`, by `kvdb.embed`, and by the simulator.
     """
 
     @property
@@ -87,7 +87,10 @@ class Host(Protocol):
         """Run `work` on SIGHUP, which would end the process otherwise."""
 
     def stop(self, why: str, status: int) -> None:
-        """Log `why` the member stops by itself, and exit the process with `status`."""
+        """
+        Log `why` the member stops by itself, and stop it.  If the member has the
+        process to itself, the process exits with `status`.
+        """
 
     def notify(self, state: str) -> None:
         """
@@ -105,34 +108,21 @@ def _in_own_thread(work: Callable[[], None]) -> None:
     Thread(target=work, name="discard").start()
 
 
-class RealHost:
+class Machine:
     """
-    The `Host` of a member that runs in this process, on the real machine.
+    The part of a `Host` that uses the real machine: disks, ports, threads, randomness
+    and the time of day.  It changes nothing that the rest of the process shares.
 
-    @ivar reactor: the process's reactor.
-    @param log_observer: writes the log; None if the runner's own observer does.
-    @param logs_json: whether the log, and the last message at an exit, are JSON.
-    @param namespaces: the release whose log namespaces to use; None for this release.
+    @ivar reactor: the reactor that runs the member.
     """
 
-    def __init__(
-        self,
-        reactor: Any,
-        log_observer: ILogObserver | None,
-        *,
-        logs_json: bool = False,
-        namespaces: str | None = None,
-    ) -> None:
+    def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
-        self._log_observer = log_observer
-        self._logs_json = logs_json
-        self._namespaces = namespaces
         self._sync_thread = OneThread(reactor)
         self.filesystem: FileSystem = RealFileSystem(self._sync_thread)
         self.files: Files = RealFiles()
         # A second thread, so that syncs of the log never wait for other work.
         self._worker_thread = OneThread(reactor)
-        self._previous_sighup_handler: Any = None
 
     def engines(self, directory: str) -> Engines:
         return RocksEngines(self.filesystem, directory, _in_own_thread)
@@ -155,6 +145,35 @@ class RealHost:
         found: list[Any] = []
         done: Deferred[Any] = self._worker_thread.run(lambda: found.append(work()))
         return done.addCallback(lambda _: found[0])
+
+    def close(self) -> None:
+        self._sync_thread.stop()
+        self._worker_thread.stop()
+
+
+class RealHost(Machine):
+    """
+    The `Host` of a member that has the process to itself: it handles SIGHUP, notifies
+    systemd, and ends the process when the member stops by itself.
+
+    @param log_observer: writes the log; None if the runner's own observer does.
+    @param logs_json: whether the log, and the last message at an exit, are JSON.
+    @param namespaces: the release whose log namespaces to use; None for this release.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        log_observer: ILogObserver | None,
+        *,
+        logs_json: bool = False,
+        namespaces: str | None = None,
+    ) -> None:
+        super().__init__(reactor)
+        self._log_observer = log_observer
+        self._logs_json = logs_json
+        self._namespaces = namespaces
+        self._previous_sighup_handler: Any = None
 
     def on_hangup(self, work: Callable[[], None]) -> None:
         def install() -> None:
@@ -227,8 +246,7 @@ class RealHost:
         notify(state)
 
     def close(self) -> None:
-        self._sync_thread.stop()
-        self._worker_thread.stop()
+        super().close()
         if self._previous_sighup_handler is not None:
             signal.signal(signal.SIGHUP, self._previous_sighup_handler)
             self._previous_sighup_handler = None

@@ -267,9 +267,23 @@ def set_up(
             log.queue.start()
         else:  # the tree of services starts the queue, after the fork
             atexit.register(log.queue.write_if_never_started)
-    reactor.addSystemEventTrigger("before", "startup", log.queue.stop_waiting)
-    reactor.addSystemEventTrigger("after", "shutdown", log.queue.resume_waiting)
+    _never_block(reactor, log.queue)
     return log
+
+
+def to_standard_output(level: str | None, reactor: Any, namespaces: str | None) -> Log:
+    """Start a log that writes lines of JSON to standard output, without a runner."""
+    queue = LogQueue(Stream(sys.stdout), partial(dropped_notice, json_log_observer))
+    queue.start()
+    _never_block(reactor, queue)
+    file = cast("IO[str]", queue)
+    return Log(queue, observer_to(file, JSON, level or DEFAULT_LEVEL, namespaces))
+
+
+def _never_block(reactor: Any, queue: LogQueue) -> None:
+    """Keep `queue` from waiting for its destination while `reactor` runs."""
+    reactor.addSystemEventTrigger("before", "startup", queue.stop_waiting)
+    reactor.addSystemEventTrigger("after", "shutdown", queue.resume_waiting)
 
 
 def _set_up_twist(

@@ -11,7 +11,7 @@ from __future__ import annotations
 import getopt
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import IntFlag
 from typing import Any, Final
@@ -57,10 +57,17 @@ class OptionSources:
 
     @param table: the `usage.Options` that define the options and flags.
     @param command_line: the arguments as the user typed them.
+    @param environment: the environment variables to read options from.
     @raise usage.UsageError: the configuration file is invalid or cannot be read.
     """
 
-    def __init__(self, table: Any, command_line: Sequence[str]) -> None:
+    def __init__(
+        self,
+        table: Any,
+        command_line: Sequence[str],
+        environment: Mapping[str, str] = os.environ,
+    ) -> None:
+        self._environment = environment
         self._table = table
         self._command_line = list(command_line)
         self._flags = [str(flag[0]) for flag in table.optFlags]
@@ -76,7 +83,7 @@ class OptionSources:
         """
         arguments = []
         for name, _, default, _, check in self._table.optParameters:
-            value: str | bool | None = _environment_value(name)
+            value: str | bool | None = _environment_value(self._environment, name)
             if value is None:
                 value = self._file_values.get(name, default)
             else:
@@ -84,7 +91,7 @@ class OptionSources:
             if value is not None:
                 arguments.append(f"--{name}={value}")
         for name in self._flags:
-            is_on = _environment_flag(name)
+            is_on = _environment_flag(self._environment, name)
             if self._file_values.get(name, False) if is_on is None else is_on:
                 arguments.append(f"--{name}")
         self._check_command_line()
@@ -95,7 +102,7 @@ class OptionSources:
         sources = Source(0)
         if name in self._file_values:
             sources |= Source.FILE
-        if _environment_value(name) is not None:
+        if _environment_value(self._environment, name) is not None:
             sources |= Source.ENVIRONMENT
         if f"--{name}" in dict(self._split_command_line()[0]):
             sources |= Source.COMMAND_LINE
@@ -126,7 +133,7 @@ class OptionSources:
 
     def _read_file(self) -> dict[str, str | bool]:
         """Return the options in the file that `--config` names; none without a file."""
-        path = _environment_value("config")
+        path = _environment_value(self._environment, "config")
         with suppress(getopt.error):  # `_check_command_line` reports the error
             for name, value in self._split_command_line()[0]:
                 path = value if name == "--config" else path
@@ -145,9 +152,9 @@ def variable_name(name: str) -> str:
     return "KVDB_" + name.upper().replace("-", "_")
 
 
-def _environment_value(name: str) -> str | None:
+def _environment_value(environment: Mapping[str, str], name: str) -> str | None:
     """Return the value of an option's environment variable; None if it is not set."""
-    value = os.environ.get(variable_name(name))
+    value = environment.get(variable_name(name))
     return None if _is_platform_value(name, value) else value
 
 
@@ -159,10 +166,10 @@ def _is_platform_value(name: str, value: str | None) -> bool:
     )
 
 
-def ignored_variables() -> list[str]:
+def ignored_variables(environment: Mapping[str, str] = os.environ) -> list[str]:
     """Return a warning if `KVDB_PORT` is ignored because Kubernetes has set it."""
     variable = variable_name(_PLATFORM_OPTION)
-    value = os.environ.get(variable)
+    value = environment.get(variable)
     if not _is_platform_value(_PLATFORM_OPTION, value):
         return []
     return [
@@ -172,9 +179,9 @@ def ignored_variables() -> list[str]:
     ]
 
 
-def _environment_flag(name: str) -> bool | None:
+def _environment_flag(environment: Mapping[str, str], name: str) -> bool | None:
     """Whether a flag's environment variable turns the flag on; None if it is unset."""
-    value = _environment_value(name)
+    value = _environment_value(environment, name)
     if value is None:
         return None
     value = unquoted(value)

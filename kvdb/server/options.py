@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -96,7 +96,11 @@ def _option(
 
 
 class Options(usage.Options):
-    """The options of `twistd kvdb`."""
+    """
+    The options of `twistd kvdb`.
+
+    @param environment: the environment variables to read options from.
+    """
 
     synopsis = "--id ID --cluster URL[,URL...] --port PORT [--join]"
     longdesc = (
@@ -319,6 +323,10 @@ class Options(usage.Options):
         ],
     ]
 
+    def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
+        super().__init__()
+        self._environment = environment
+
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
         Parse the options of the command line, the environment and the configuration
@@ -350,7 +358,7 @@ class Options(usage.Options):
             print(f"kvdb: {removed}", file=sys.stderr)  # noqa: T201
 
     def _parse(self, options: Sequence[str] | None) -> None:
-        sources = OptionSources(self, options or [])
+        sources = OptionSources(self, options or [], self._environment)
         super().parseOptions(sources.merged_arguments())
         for old, new in FORMER_NAMES.items():
             if sources.overrides(old, new):
@@ -380,7 +388,7 @@ class Options(usage.Options):
         """
         Yield a warning for each option that probably does not do what the user meant.
         """
-        yield from ignored_variables()
+        yield from ignored_variables(self._environment)
         path = self["data-dir"]
         if path is not None and meant_path(path) != path:
             yield (

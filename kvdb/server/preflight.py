@@ -67,10 +67,15 @@ def allow_open_files() -> int:
 
     @return: how many client connections the limit allows.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        soft = hard
+    return connection_capacity()
+
+
+def connection_capacity() -> int:
+    """Return how many client connections this process's limit of open files allows."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return MAX_CONNECTIONS_LIMIT
     return max(FEWEST_CONNECTIONS, soft - RESERVED_FILES)
@@ -286,6 +291,15 @@ def _check_lock(directory: Path) -> None:
     lock = directory / "lock"
     if lock.exists():
         hold_lock(str(lock)).release()
+
+
+def can_listen(host: str, port: int) -> bool:
+    """Whether this process could listen at `port` of `host` now."""
+    try:
+        _check_port(host, port, "")
+    except StartupError:
+        return False
+    return True
 
 
 def _check_port(host: str, port: int, what: str) -> str:

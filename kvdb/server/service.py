@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
@@ -49,12 +49,18 @@ from kvdb.rest.server import make_site
 from kvdb.server import logs
 from kvdb.server.cluster_option import cluster_warnings
 from kvdb.server.host import Host, RealHost
-from kvdb.server.listen_urls import advertised_url
+from kvdb.server.listen_urls import Listener, advertised_url
 from kvdb.server.listeners import Listeners
 from kvdb.server.log_queue import LogQueue
 from kvdb.server.metrics import Metrics
 from kvdb.server.options import Options
-from kvdb.server.preflight import StartupError, allow_open_files, cannot_listen, check
+from kvdb.server.preflight import (
+    StartupError,
+    allow_open_files,
+    can_listen,
+    cannot_listen,
+    check,
+)
 from kvdb.server.process import COLLECT_AFTER, SWITCH_SECONDS, set_up_process
 from kvdb.server.recent_rates import RecentRates
 from kvdb.server.security import Security
@@ -73,7 +79,7 @@ from kvdb.tls.reload import InvalidFile
 from kvdb.wal.filesystem import DirectoryInUse, DiskFull, SyncFailed
 from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WalFormatError
-from kvdb.wal.moves import FORMER_URLS, InvalidMoves, MovesFile, moved_url
+from kvdb.wal.moves import FORMER_URLS, InvalidMoves, Move, MovesFile, moved_url
 from kvdb.wal.segment import CorruptLog
 from kvdb.wal.unsynced import PowerWasLost
 
@@ -119,6 +125,7 @@ class NodeService(Service):
 
     node: Node | None = None
     peers: Peers | None = None
+    peer_url: str | None = None
 
     def __init__(
         self,
@@ -140,14 +147,19 @@ class NodeService(Service):
         own = replica.log.identity
         assert own is not None, "the log has an identity"
         file = MovesFile(self._host.filesystem, replica.log.directory)
+        is_automatic = self._settings.has_automatic_peer_port
+        if is_automatic and set(replica.store.members) == {own.node_id}:
+            self._leave_taken_port(file, replica.store.members[own.node_id].url)
         moves = file.read()
         urls = {
             one.id: moved_url(moves, one.id, one.url)
             for one in replica.store.members.values()
         }
         url = urls.get(own.node_id, self._settings.peer_url)
-        for warning in cluster_warnings(self._settings.cluster, urls):
-            log.warn("WARNING: {warning}", warning=warning)
+        self.peer_url = url
+        if not is_automatic:
+            for warning in cluster_warnings(self._settings.cluster, urls):
+                log.warn("WARNING: {warning}", warning=warning)
         identity = MemberIdentity(
             own.node_id, own.instance_id, own.cluster_id, url, own.starts
         )
@@ -210,6 +222,23 @@ class NodeService(Service):
         self.peers.startService()
         node.start()
 
+    def _leave_taken_port(self, file: MovesFile, stored_url: str) -> None:
+        """
+        If the peer port of a cluster's only member is taken, move the member to the
+        port that the system chose for this start, as `kvdbctl readdress` would.
+        """
+        node_id, new_url = self._settings.node_id, self._settings.peer_url
+        moves = file.read()
+        url = moved_url(moves, node_id, stored_url)
+        host, port = parse_peer_url(url)
+        if can_listen(self._settings.listen_peer_host or host, port):
+            return
+        # The log may hold earlier moves that the store has not applied yet.
+        earlier = moves[node_id].old if node_id in moves else ()
+        old = tuple(sorted({*earlier, stored_url, url} - {new_url}))
+        file.write({**moves, node_id: Move(old, new_url)})
+        log.info("{old} is taken: the peer URL is now {new}", old=url, new=new_url)
+
     def warnings(self) -> Iterator[str]:
         """Yield the started member's warnings about its security and its settings."""
         node, replica = self.node, self._store_service.replica
@@ -240,6 +269,7 @@ class HTTPService(Service):
 
     site: Site | None = None
     port: IListeningPort | None = None  # the first one for clients
+    client_listeners: Sequence[Listener] = ()  # with the ports that they were bound to
     _rates: RecentRates | None = None
 
     def __init__(
@@ -306,6 +336,7 @@ class HTTPService(Service):
         for listener in settings.client_listeners:
             clients.open(listener, secured if listener.has_tls else self.site)
         self.port = clients.ports[0]
+        self.client_listeners = clients.bound
         security.note_client_listeners(clients.bound)
         found = advertised_url(clients.bound, clients.own_host)
         node.set_client_url(settings.advertise_client_url or found)
@@ -392,8 +423,8 @@ class Kvdb(MultiService):
 
     def startService(self) -> None:
         """
-        Start the child services in order.  An error in `FATAL` ends the process with
-        the error's message.
+        Start the child services in order.  For an error in `FATAL`, the host is asked
+        to stop the member with the error's message.
         """
         try:
             Service.startService(self)
@@ -418,6 +449,15 @@ class Kvdb(MultiService):
         assert node is not None, "the node is not started"
         return node.status()
 
+    def is_excluded(self) -> bool:
+        """
+        Whether the open log says that this member was removed or that its data has
+        diverged.  Such a member can never start on its data again.
+        """
+        opened = self._log_service.log
+        identity = None if opened is None else opened.identity
+        return identity is not None and (identity.removed or identity.diverged)
+
     def _end_refused_watches(self, why: str) -> None:
         """End the watches of clients that have lost permission to read their keys."""
         node = self.node_service.node
@@ -426,7 +466,7 @@ class Kvdb(MultiService):
 
     def _stop_if_not_a_member(self) -> bool:
         """
-        Stop the process, and return True, if the log says that this member was removed.
+        Stop the member, and return True, if the log says that this member was removed.
 
         @raise StartupError: the log says that this member's data has diverged.
         """
@@ -481,6 +521,9 @@ def _owner(options: Options) -> tuple[int, int]:
 def makeService(options: Options, reactor: Any = None) -> Kvdb:
     """
     Check the options, and create a member's tree of services for twistd or twist.
+
+    This is an entry point: the member takes over the process, and ends it after a fatal
+    error.  An application with other services uses `kvdb.embed.service` instead.
 
     @raise SystemExit: with the reason, if a check fails.
     """

@@ -41,6 +41,9 @@ class Settings:
     @ivar max_connections: the configured limit of client connections.
     @ivar room_for_connections: how many client connections the process's limit of open
         files allows; None if not determined.
+    @ivar has_automatic_peer_port: whether the system chose the peer port in `cluster`,
+        which then differs at every start.  While such a member is the only one, it
+        moves to that port if the port in its data is taken.
     """
 
     node_id: int
@@ -69,6 +72,7 @@ class Settings:
     client_urls: Sequence[Listener] = ()
     metrics_listeners: Sequence[Listener] = ()
     etcd_probes: bool = False
+    has_automatic_peer_port: bool = False
 
     @property
     def client_listeners(self) -> Sequence[Listener]:

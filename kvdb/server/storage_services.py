@@ -47,6 +47,15 @@ def cluster_id_of(cluster: dict[int, str]) -> int:
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") | 1
 
 
+def _new_cluster_id(settings: Settings) -> int:
+    """Return the id of the cluster that a member with `settings` would found."""
+    if settings.has_automatic_peer_port:
+        # A first start that was interrupted is recognized by this id, and completed.
+        # So the id must not depend on a port that differs at the next start.
+        return cluster_id_of({settings.node_id: "automatic"})
+    return cluster_id_of(dict(settings.cluster))
+
+
 class LogService(Service):
     """
     The service that opens and closes the Raft log, which also holds the member's
@@ -89,7 +98,7 @@ class LogService(Service):
             )
         if self.log.identity is None:
             self._check_no_store()
-            cluster_id = 0 if settings.join else cluster_id_of(dict(settings.cluster))
+            cluster_id = 0 if settings.join else _new_cluster_id(settings)
             # Not from the node's random source: two directories must differ even if
             # everything else is equal.
             instance_id = int.from_bytes(host.entropy(8), "big") >> 1 | 1
@@ -206,7 +215,7 @@ class StoreService(Service):
         is_empty = store.applied_index == 0 and log_.last_index() == 0
         # A joining member may know its cluster and have none of its data yet: only an
         # initial member of this very cluster bootstraps it.
-        if is_empty and identity.cluster_id == cluster_id_of(cluster):
+        if is_empty and identity.cluster_id == _new_cluster_id(self._settings):
             members = [Member(node, cluster[node]) for node in sorted(cluster)]
             store.bootstrap(identity.cluster_id, members)
         try:

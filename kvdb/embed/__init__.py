@@ -1,0 +1,53 @@
+"""
+A member that belongs to a Python application.  See docs/using/embedding.md.
+
+::
+
+    with kvdb.embed.start("data/") as member:
+        member.client().put("/greeting", "hello")
+
+Rules: importing this package imports only the standard library, so that an application
+does not pay for the server, which runs in a child process.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from kvdb.embed.member import Member, start
+from kvdb.embed.reports import Exit, StartError
+from kvdb.embed.values import Option, plain_options
+
+if TYPE_CHECKING:
+    from kvdb.embed.in_process import MemberService
+
+__all__ = ["Exit", "Member", "Option", "StartError", "service", "start"]
+
+
+def service(
+    data_dir: str | os.PathLike[str],
+    *,
+    reactor: Any = None,
+    use_environment: bool = False,
+    **options: Option,
+) -> MemberService:
+    """
+    Create a Twisted service that runs a member in the application's own reactor.
+
+    @param reactor: by default, the global reactor.
+    @param use_environment: whether `KVDB_*` environment variables set options too.
+    @param options: the member's options, as for `start`.
+    @raise StartError: an option is unknown or invalid.
+    """
+    from kvdb.embed.in_process import MemberService
+    from kvdb.embed.options import parse_options
+
+    if reactor is None:
+        from twisted.internet import reactor as global_reactor
+
+        reactor = global_reactor
+    environment = os.environ if use_environment else {}
+    return MemberService(
+        reactor, parse_options(plain_options(data_dir, options), environment)
+    )

@@ -1,0 +1,23 @@
+"""The TLS settings with which an application's client reaches its embedded member."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from kvdb.embed.reports import Listening
+
+
+def client_settings(listening: Listening, given: dict[str, Any]) -> dict[str, Any]:
+    """
+    Return the keyword arguments `given` for a client, with `tls` added if the member
+    serves HTTPS and the caller has not chosen it.
+    """
+    if given.get("tls") is not None or not listening.url.startswith("https:"):
+        return given
+    from kvdb.client import TLS
+
+    trusted = b"\n".join(Path(path).read_bytes() for path in listening.ca_files)
+    own = [Path(path).read_bytes() for path in listening.client_files]
+    cert, key = own or (None, None)
+    return {**given, "tls": TLS(cacert=trusted, cert=cert, key=key)}
