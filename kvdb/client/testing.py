@@ -24,6 +24,7 @@ for code that blocks.
 from __future__ import annotations
 
 import random
+import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
@@ -302,16 +303,18 @@ class FakeMember:
         """
         Stop the member as if it were killed: cut its connections, and refuse new ones.
         """
-        self.running = False
-        self.watches = Watches(self.cluster.store, self.cluster.reactor)
-        self._database.watches = self.watches
-        self.cut()
-        self.cluster.elect()
+        with self.cluster.lock:
+            self.running = False
+            self.watches = Watches(self.cluster.store, self.cluster.reactor)
+            self._database.watches = self.watches
+            self.cut()
+            self.cluster.elect()
 
     def start(self) -> None:
         """Start the member again after `stop`."""
-        self.running = True
-        self.cluster.elect()
+        with self.cluster.lock:
+            self.running = True
+            self.cluster.elect()
 
     def freeze(self) -> None:
         """
@@ -323,20 +326,23 @@ class FakeMember:
         """
         Let a frozen member respond again, and deliver the bytes that were held back.
         """
-        self.is_frozen = False
-        for end in list(self._connections):
-            end.thaw()
-            end.other.thaw()
+        with self.cluster.lock:
+            self.is_frozen = False
+            for end in list(self._connections):
+                end.thaw()
+                end.other.thaw()
 
     def end_watches(self) -> None:
         """End the watches that this member serves, as a clean shutdown does."""
-        self.watches.end_all(Stopping(hint="Watch another member."))
+        with self.cluster.lock:
+            self.watches.end_all(Stopping(hint="Watch another member."))
 
     def cut(self) -> None:
         """Cut all connections between this member and its clients."""
-        ends, self._connections = self._connections, []
-        for end in ends:
-            end.cut(ConnectionLost(), ConnectionLost())
+        with self.cluster.lock:
+            ends, self._connections = self._connections, []
+            for end in ends:
+                end.cut(ConnectionLost(), ConnectionLost())
 
     def ticked(self) -> None:
         """
@@ -346,12 +352,16 @@ class FakeMember:
             has_leader = self.cluster.leader is not None
             self.watches.ticked(has_leader, LEADERLESS_SECONDS)
 
-    def connect(self, factory: Any) -> Deferred[Any]:
-        """Accept a connection from a client."""
+    def connect(self, factory: Any, clock: Any = None) -> Deferred[Any]:
+        """
+        Accept a connection from a client.
+
+        @param clock: delivers the connection's bytes; by default, the cluster's clock.
+        """
         if not self.running:
             return fail(ConnectionRefusedError())
         end = connect(
-            self.cluster.reactor, self, f"member{self.id}", factory, self.site
+            clock or self.cluster.reactor, self, f"member{self.id}", factory, self.site
         )
         self._connections = [one for one in self._connections if one.connected]
         self._connections.append(end)
@@ -366,11 +376,12 @@ class _Endpoint:
     """
 
     _member: FakeMember | None
+    _clock: Any
 
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
         if self._member is None:
             return fail(ConnectionRefusedError())
-        return self._member.connect(factory)
+        return self._member.cluster.connect(self._member, factory, self._clock)
 
 
 @implementer(IAgentEndpointFactory)
@@ -379,14 +390,15 @@ class _Network:
     """The endpoint factory that maps a URL to the fake member that serves it."""
 
     _cluster: MemoryCluster
+    _clock: Any
 
     def endpointForURI(self, uri: URI) -> Any:
         address = uri.host.decode("ascii"), uri.port
         for member in self._cluster.members.values():
             parts = urlsplit(member.url)
             if (parts.hostname, parts.port) == address:
-                return _Endpoint(member)
-        return _Endpoint(None)
+                return _Endpoint(member, self._clock)
+        return _Endpoint(None, self._clock)
 
 
 class MemoryCluster:
@@ -398,15 +410,21 @@ class MemoryCluster:
     @ivar members: the `FakeMember` objects by id.
     @ivar leader: the id of the leader; None while no majority of the voters is running.
     @ivar store: the store of all members.
+    @ivar lock: held while the members are changed, because the asyncio cluster may be
+        serving requests in another thread than the test's.
     """
 
-    def __init__(self, size: int = 3, reactor: Any = None) -> None:
+    def __init__(
+        self, size: int = 3, reactor: Any = None, lock: threading.RLock | None = None
+    ) -> None:
         """
         Create an in-memory cluster.
 
         @param size: the number of members.
         @param reactor: by default, a new `Clock`.
+        @param lock: the lock that `reactor` holds while it runs a timer, if any.
         """
+        self.lock = lock or threading.RLock()
         self.reactor: Any = Clock() if reactor is None else reactor
         self.store = Store.open(MemoryEngines())
         urls = {node: f"http://member{node}.test:12379" for node in range(1, size + 1)}
@@ -441,36 +459,48 @@ class MemoryCluster:
         """
         Create a Twisted client that reaches this cluster over in-memory connections.
         """
-        pool = HTTPConnectionPool(self.reactor)
+        return self._client_on(self.reactor, endpoints, **more)
+
+    def _client_on(
+        self, clock: Any, endpoints: Sequence[str] | None, **more: Any
+    ) -> Client:
+        pool = HTTPConnectionPool(clock)
         pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
         pool.maxPersistentPerHost = IDLE_CONNECTIONS
         pool.retryAutomatically = False
         self._pools.append(pool)
-        agent = Agent.usingEndpointFactory(self.reactor, _Network(self), pool)
+        agent = Agent.usingEndpointFactory(clock, _Network(self, clock), pool)
         more.setdefault("entropy", self._source.randbytes)
         more.setdefault("spread", False)
-        return Client(self.reactor, endpoints or self.endpoints, agent=agent, **more)
+        return Client(clock, endpoints or self.endpoints, agent=agent, **more)
 
     def stop(self) -> Deferred[Any]:
         """
         Stop all timers and close all connections.  The Deferred fires when they are
         closed.
         """
-        if self._ticking.running:
-            self._ticking.stop()
-        for member in self.members.values():
-            member.watches.stop()
-            member.cut()
-        closing = [pool.closeCachedConnections() for pool in self._pools]
+        with self.lock:
+            if self._ticking.running:
+                self._ticking.stop()
+            for member in self.members.values():
+                member.watches.stop()
+                member.cut()
+            closing = [pool.closeCachedConnections() for pool in self._pools]
         return closing[-1] if closing else succeed(None)
 
     def compact(self, revision: int) -> None:
         """Discard the history before `revision`."""
-        self.apply(Compact(revision))
-        while self.store.compact_slice(1000):
-            pass
+        with self.lock:
+            self.apply(Compact(revision))
+            while self.store.compact_slice(1000):
+                pass
 
     # For the members.
+
+    def connect(self, member: FakeMember, factory: Any, clock: Any) -> Deferred[Any]:
+        """Connect a client that runs on `clock` to `member`; return its protocol."""
+        with self.lock:
+            return member.connect(factory, clock)
 
     def apply(self, command: Command) -> Outcome:
         """
@@ -478,12 +508,13 @@ class MemoryCluster:
 
         @raise TooLong: the command exceeds the size limit.
         """
-        time_ms = time_ms_of(self.reactor.seconds())
-        outcome = apply_now(self.store, command, self.term, time_ms)
-        for member in self.members.values():
-            if member.running:
-                member.watches.applied()
-        self.lease_expiry.applied()
+        with self.lock:
+            time_ms = time_ms_of(self.reactor.seconds())
+            outcome = apply_now(self.store, command, self.term, time_ms)
+            for member in self.members.values():
+                if member.running:
+                    member.watches.applied()
+            self.lease_expiry.applied()
         return outcome
 
     def elect(self) -> None:

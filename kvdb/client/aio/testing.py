@@ -1,65 +1,112 @@
 """
 A cluster in memory, for tests of asyncio applications; see `kvdb.client.testing`.
 
-It runs on the event loop of the test, in real time, which can be advanced::
+It runs in real time, which can be advanced::
 
     async with FakeCluster() as cluster:
         client = cluster.client()
         await client.put("/session", b"", ttl=30)
         await cluster.advance(40)
         assert await client.count("/session") == 0
+
+It can be created outside an event loop, and used from several loops and threads, as
+FastAPI's `TestClient` does.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Self
+
+from attrs import frozen
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from kvdb.client import client as twisted
 from kvdb.client.aio.client import Client
-from kvdb.client.loop_reactor import LoopReactor
-from kvdb.client.testing import MemoryCluster
+from kvdb.client.aio.shared_time import LoopTimers, SharedTime
+from kvdb.client.testing import FakeMember, MemoryCluster
 
 
-class _Time(LoopReactor):
+@frozen(slots=True)
+class _LoopProtocol:
     """
-    The clock of an asyncio event loop, which a test can move forward.
-
-    @ivar ahead: the seconds by which this clock is ahead of the loop's own.
+    Passes a connection's events to a client's protocol in the thread of its event loop.
+    Data arrives in that thread anyway, but any thread can cut a connection.
     """
 
-    ahead = 0.0
+    protocol: Any
+    _timers: LoopTimers
 
-    def seconds(self) -> float:
-        return super().seconds() + self.ahead
+    def makeConnection(self, transport: Any) -> None:
+        self.protocol.makeConnection(transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        self.protocol.dataReceived(data)
+
+    def connectionLost(self, reason: Failure) -> None:
+        if _running_loop() is self._timers.loop:
+            self.protocol.connectionLost(reason)
+        else:
+            self._timers.callLater(0, self.protocol.connectionLost, reason)
+
+
+@frozen(slots=True)
+class _LoopFactory:
+    """Wraps each protocol of a client's factory in a `_LoopProtocol`."""
+
+    _factory: Any
+    _timers: LoopTimers
+
+    def buildProtocol(self, address: Any) -> _LoopProtocol:
+        return _LoopProtocol(self._factory.buildProtocol(address), self._timers)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 class _Client(Client):
     """An asyncio client that reaches a fake cluster over in-memory connections."""
 
-    def __init__(self, client: twisted.Client) -> None:
-        self._idle = client
+    def __init__(self, make: Callable[[Any], twisted.Client], time: SharedTime) -> None:
+        self._idle = make(time.members)  # validates the arguments now
+        self._make = make
+        self._time = time
+        self._clients: dict[LoopTimers, twisted.Client] = {}
 
     def _client(self) -> twisted.Client:
-        return self._idle
+        # Unlike a real client, this one serves several event loops at a time, so that a
+        # test can share it with the application.
+        timers = self._time.here()
+        with self._time.lock:
+            if timers not in self._clients:
+                self._clients[timers] = self._make(timers)
+            return self._clients[timers]
 
 
 class FakeCluster(MemoryCluster):
     """
-    An in-memory cluster for tests of asyncio programs.  Create the cluster in the event
-    loop that uses it.
+    An in-memory cluster for tests of asyncio programs.  Any event loop and thread can
+    use the cluster and its clients.  A `with` or `async with` block stops it on exit.
     """
 
     def __init__(self, size: int = 3) -> None:
         """
-        Create an in-memory cluster on the running event loop.
+        Create an in-memory cluster.
 
         @param size: the number of members.
         """
-        self._loop = asyncio.get_running_loop()
-        self._time = _Time(self._loop)
-        super().__init__(size, self._time)
+        self._time = SharedTime()
+        super().__init__(size, self._time.members, self._time.lock)
+        with suppress(RuntimeError):  # no event loop is running yet
+            self._time.here()
 
     def client(self, endpoints: Sequence[str] | None = None, **more: Any) -> Client:
         """
@@ -68,20 +115,28 @@ class FakeCluster(MemoryCluster):
         @param endpoints: URLs of members; by default, those of all members.
         @param more: further arguments of `Client`.
         """
-        return _Client(self.twisted_client(endpoints, **more))
+        make = partial(self._client_on, endpoints=endpoints or self.endpoints, **more)
+        return _Client(make, self._time)
+
+    def connect(self, member: FakeMember, factory: Any, clock: Any) -> Deferred[Any]:
+        if not isinstance(clock, LoopTimers):  # a client from `twisted_client`
+            return super().connect(member, factory, clock)
+        connecting = super().connect(member, _LoopFactory(factory, clock), clock)
+        return connecting.addCallback(lambda wrapper: wrapper.protocol)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     async def __aenter__(self) -> Self:
+        self._time.here()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.stop().asFuture(self._loop)
+        self.stop()
 
     async def advance(self, seconds: float) -> None:
         """Advance the time of the cluster and its clients, and run all that is due."""
-        end = self._time.seconds() + seconds
-        due = 0.0
-        while min(due, self._time.seconds()) < end:
-            due = min(call.getTime() for call in self._time.getDelayedCalls())
-            self._time.ahead += max(min(due, end) - self._time.seconds(), 0)
-            self._time.callLater(0, lambda: None)  # the reactor looks at the time again
-            await asyncio.sleep(0)
+        await self._time.advance(seconds)
