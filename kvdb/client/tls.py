@@ -4,16 +4,20 @@ TLS to the members: trusted CAs, and the client certificate.
 Rules: a member's certificate is always verified, including its host name, and there is
 no option to turn this off.  For a self-signed certificate or a private CA, pass that
 certificate as `cacert`.
+
+Settings that came from files are read again for each new connection, so that a CA or a
+certificate can be replaced while the client runs.
 """
 
 from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import field, frozen
+from attrs import define, evolve, field, frozen
 from OpenSSL import SSL, crypto
 from twisted.internet.error import VerifyError
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
@@ -31,6 +35,7 @@ from zope.interface import implementer
 from kvdb.certificates import MAX_SHOWN_BYTES as MAX_SHOWN_BYTES  # noqa: PLC0414
 from kvdb.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC0414
 from kvdb.certificates import connection_to, shown_names, valid_for
+from kvdb.client.logs import logger
 from kvdb.saved_text import pem_hint, plain_pem, typed_path
 
 MAX_PEM_BYTES: Final = 1 << 20
@@ -59,16 +64,18 @@ class TLS:
     cacert: bytes | None = field(default=None, converter=_pem)
     cert: bytes | None = field(default=None, converter=_pem)
     key: bytes | None = field(default=None, converter=_pem, repr=False)
+    _files: Mapping[str, Path] = field(factory=dict, init=False, repr=False, eq=False)
 
     @classmethod
     def from_files(
         cls,
-        cacert: str | None = None,
-        cert: str | None = None,
-        key: str | None = None,
+        cacert: str | os.PathLike[str] | None = None,
+        cert: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
     ) -> TLS:
         """
-        Read the settings from PEM files.
+        Read the settings from PEM files.  A client reads the files again whenever it
+        opens a connection, and keeps the last valid settings while they are invalid.
 
         @param key: the file of the private key; by default, `cert`.
         @raise ValueError: a file cannot be read, is too long, or is invalid.
@@ -78,8 +85,10 @@ class TLS:
         try:
             made.policy()
         except ValueError as error:
-            files = ", ".join(name for name in (cacert, cert, key) if name)
+            files = ", ".join(str(name) for name in (cacert, cert, key) if name)
             raise ValueError(f"{error} ({files})") from None
+        paths = {"cacert": cacert, "cert": cert, "key": key or cert}
+        object.__setattr__(made, "_files", _rereadable(paths))
         return made
 
     def policy(self) -> Policy:
@@ -88,12 +97,57 @@ class TLS:
 
         @raise ValueError: a certificate or the key is invalid.
         """
+        return Policy(self._context(), _Reloader(self, self._files))
+
+    def _context(self) -> SSL.Context:
         own: dict[str, Any] = {}
         if (mine := _own(self.cert, self.key)) is not None:
             own["certificate"] = mine.original
             own["privateKey"] = mine.privateKey.original
         options = CertificateOptions(trustRoot=_trust(self.cacert), **own)
-        return Policy(options.getContext())
+        return options.getContext()
+
+
+def _rereadable(paths: Mapping[str, str | os.PathLike[str] | None]) -> dict[str, Path]:
+    """
+    Return those of `paths` that name regular files, since a pipe can be read only once.
+
+    The results are absolute, because the program may change its directory.  Symbolic
+    links are not resolved, because Kubernetes replaces a secret by changing a link.
+    """
+    named = {
+        name: Path(typed_path(os.fspath(path))).absolute()
+        for name, path in paths.items()
+        if path is not None
+    }
+    return {name: path for name, path in named.items() if path.is_file()}
+
+
+class _Reloader:
+    """Follows the files from which a client's TLS settings were read."""
+
+    def __init__(self, settings: TLS, files: Mapping[str, Path]) -> None:
+        self._seen = settings
+        self._files = files
+        self._problem = ""  # logged once, not for every connection
+
+    def changed_context(self) -> SSL.Context | None:
+        """Return a new context if the files have changed and are valid, else None."""
+        try:
+            found = {name: _read(path) for name, path in self._files.items()}
+            settings = evolve(self._seen, **found)
+            if settings == self._seen:
+                return None
+            self._seen = settings
+            context = settings._context()
+        except ValueError as error:
+            if str(error) != self._problem:
+                self._problem = str(error)
+                logger.warning("keeping the previous TLS settings: %s", error)
+            return None
+        self._problem = ""
+        logger.info("reloaded the TLS files")
+        return context
 
 
 class Untrusted(Exception):
@@ -104,14 +158,22 @@ class Untrusted(Exception):
 
 
 @implementer(IPolicyForHTTPS)
-@frozen(slots=True)
+@define(slots=True, eq=False)
 class Policy:
     """The HTTPS policy for Twisted's agent that verifies each member's certificate."""
 
     _context: SSL.Context
+    _reloader: _Reloader | None = None
 
     def creatorForNetloc(self, hostname: bytes, port: int) -> Any:
-        return _Verifying(self._context, hostname.decode("ascii"))
+        # The agent calls this for every request, also on a connection that it reuses,
+        # so the files are not read before a connection is really opened.
+        return _Verifying(self._current_context, hostname.decode("ascii"))
+
+    def _current_context(self) -> SSL.Context:
+        if self._reloader is not None:
+            self._context = self._reloader.changed_context() or self._context
+        return self._context
 
 
 @implementer(IOpenSSLClientConnectionCreator)
@@ -122,7 +184,7 @@ class _Verifying:
     is valid for that host.
     """
 
-    _context: SSL.Context
+    _context: Callable[[], SSL.Context]
     _host: str
 
     def clientConnectionForTLS(self, protocol: Any) -> SSL.Connection:
@@ -140,7 +202,7 @@ class _Verifying:
                 protocol.failVerification(Failure(Untrusted(why)))
             return why is None
 
-        return connection_to(self._host, self._context, verify)
+        return connection_to(self._host, self._context(), verify)
 
 
 _NOT_SIGNED: Final = "is not signed by a trusted CA"
@@ -160,7 +222,7 @@ def _names(certificate: crypto.X509) -> str:
     return names.decode("ascii", "replace") or "(none)"
 
 
-def _read(path: str | None) -> bytes | None:
+def _read(path: str | os.PathLike[str] | None) -> bytes | None:
     if path is None:
         return None
     try:

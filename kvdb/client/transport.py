@@ -61,6 +61,7 @@ from kvdb.client.exchange import (
     TooLong,
 )
 from kvdb.client.exchange import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
+from kvdb.client.logs import logger
 from kvdb.client.tls import TLS, Untrusted
 
 IDLE_CONNECTIONS: Final = 32
@@ -203,12 +204,14 @@ class HTTPTransport:
     A `kvdb.client.exchange.Transport` on a reactor, which also opens streams.
 
     @ivar headers: sent with each request.
+    @ivar _silent: the endpoints that did not respond to their last request.
     """
 
     reactor: Any
     headers: dict[str, str] = field(repr=False)  # contains credentials
     _http: HTTPClient
     _close: Callable[[], Deferred[Any]]
+    _silent: set[str] = field(factory=set, init=False)
 
     @classmethod
     def for_client(
@@ -272,8 +275,8 @@ class HTTPTransport:
     async def ask(
         self, endpoint: str, request: HTTPRequest, seconds: float
     ) -> HTTPResponse:
-        response: HTTPResponse = await self._in_time(
-            self._ask(endpoint, request), seconds
+        response: HTTPResponse = await self._logged(
+            endpoint, self._ask(endpoint, request), seconds
         )
         return response
 
@@ -287,10 +290,26 @@ class HTTPTransport:
         @return: the response, and its body if the status is 200.
         @raise NoResponse: no response began within `seconds`.
         """
-        opened: tuple[HTTPResponse, Body | None] = await self._in_time(
-            self._open(endpoint, request), seconds
+        opened: tuple[HTTPResponse, Body | None] = await self._logged(
+            endpoint, self._open(endpoint, request), seconds
         )
         return opened
+
+    async def _logged(self, endpoint: str, coroutine: Any, seconds: float) -> Any:
+        """Run a request, and log when `endpoint` stops or resumes responding."""
+        try:
+            result = await self._in_time(coroutine, seconds)
+        except NoResponse as error:
+            if endpoint not in self._silent:
+                self._silent.add(endpoint)
+                # Once a request was sent, an error may quote bytes of the response.
+                why = "the request failed" if error.sent and not error.late else error
+                logger.warning("no response from %s: %s", endpoint, why)
+            raise
+        if endpoint in self._silent:
+            self._silent.discard(endpoint)
+            logger.info("reconnected to %s", endpoint)
+        return result
 
     async def _in_time(self, coroutine: Any, seconds: float) -> Any:
         asking: Deferred[Any] = Deferred.fromCoroutine(coroutine)

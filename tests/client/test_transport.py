@@ -264,6 +264,33 @@ async def test_client_certificates(authority: Identity, tmp_path: Path) -> None:
 
 
 @timed
+async def test_changed_files_are_used_for_new_connections(
+    authority: Identity, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    old = identity("old.test")
+    cacert, cert, key = (tmp_path / name for name in ("ca", "cert", "key"))
+    cacert.write_bytes(old.cert)
+    cert.write_bytes(old.cert)
+    key.write_bytes(old.key)
+    tls = TLS.from_files(cacert, cert, key)
+    server, mine = identity("localhost", authority), identity("me.test", authority)
+    async with serving(server, authority) as port:
+        client = patient(f"localhost:{port}", tls=tls)
+        async with client:
+            with pytest.raises(NotTrusted):
+                await client.get("/k")
+            cacert.write_bytes(authority.cert)
+            cert.write_bytes(mine.cert)
+            key.write_bytes(mine.key)
+            assert (await client.get("/k")).value == b"value"
+        for spoil in (lambda: cert.write_bytes(old.cert), cacert.unlink):
+            spoil()
+            async with client:  # opens a new connection
+                assert (await client.get("/k")).value == b"value"
+    assert caplog.text.count("keeping the previous TLS settings") == 2
+
+
+@timed
 async def test_a_server_without_tls() -> None:
     async with serving(None) as port:
         url = f"https://127.0.0.1:{port}"
