@@ -14,6 +14,9 @@ from typing import Any, Final
 
 from kvdb.json_fields import parse_json
 
+KEY_NOT_FOUND: Final = "key not found"
+"""The detail with which a member reports a missing key."""
+
 
 class ClientError(Exception):
     """
@@ -36,7 +39,20 @@ class ClientError(Exception):
 
 
 class NotFound(ClientError):
-    """The key, lease or member that the request names does not exist."""
+    """
+    The key, lease or member that the request names does not exist.
+
+    @ivar key: the missing key; None if a lease or a member is missing.
+    """
+
+    key: bytes | None = None
+
+    def name_key(self, key: bytes) -> None:
+        """Add the requested key to this error, if the key is what is missing."""
+        if str(self) == KEY_NOT_FOUND:
+            self.key = key
+            text = key.decode(errors="surrogateescape")
+            self.args = (f"{KEY_NOT_FOUND}: {text!r}",)
 
 
 class Conflict(ClientError):
@@ -79,9 +95,10 @@ class OutcomeUnknown(ClientError):
 
 
 class LeaseLost(ClientError):
-    """The lease has ended, or could not be renewed in time: a lock that depends on it
-    is
-    not held any more."""
+    """
+    The lease has ended or could not be renewed in time, or a lock's key was deleted or
+    replaced.  A lock that depends on the lease is not held any more.
+    """
 
 
 class Compacted(ClientError):

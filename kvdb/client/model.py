@@ -10,7 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic
 
 from attrs import frozen
 
@@ -20,6 +20,17 @@ from kvdb.json_fields import parse_json
 
 MAX_ID = MAX_MEMBER_ID
 """The former name of `MAX_MEMBER_ID`, kept for compatibility."""
+
+# The type of a listed value: `bytes` if values were requested.  Only type checkers need
+# the default, which `typing.TypeVar` accepts from Python 3.13 on.
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    V_co = TypeVar("V_co", bound=bytes | None, default=bytes | None, covariant=True)
+else:
+    from typing import TypeVar
+
+    V_co = TypeVar("V_co", bound=bytes | None, covariant=True)
 
 
 @frozen(slots=True)
@@ -35,19 +46,20 @@ class Value:
 
 
 @frozen(slots=True)
-class KeyValue:
+class KeyValue(Generic[V_co]):
     """
     A record: a key with its value and revisions, as a listing or transaction returns
     it.
 
-    @ivar value: None if only keys were requested.
+    @ivar value: None if only keys were requested.  A record that is known to have a
+        value has the type `KeyValue[bytes]`.
     @ivar create_revision: the revision that created the key.
     @ivar mod_revision: the same as `revision`, by etcd's name.
     @ivar version: the number of changes since its creation, from 1.
     """
 
     key: bytes
-    value: bytes | None
+    value: V_co
     create_revision: int
     mod_revision: int
     version: int
@@ -63,7 +75,7 @@ Entry = KeyValue
 
 
 @frozen(slots=True)
-class Page:
+class Page(Generic[V_co]):
     """
     One page of a listing of keys.
 
@@ -72,7 +84,7 @@ class Page:
     """
 
     revision: int
-    entries: Sequence[KeyValue]
+    entries: Sequence[KeyValue[V_co]]
     next: bytes | None
 
 
@@ -115,7 +127,7 @@ class TxnResult:
 
     succeeded: bool
     revision: int
-    results: Sequence[int | KeyValue | Omitted | None]
+    results: Sequence[int | KeyValue[bytes] | Omitted | None]
 
 
 @frozen(slots=True)
@@ -359,7 +371,7 @@ def page_of(value: Any, endpoint: str) -> Page:
     return Page(fields.number("revision"), entries, fields.maybe_bytes("next"))
 
 
-def _entry_of(value: Any, endpoint: str) -> KeyValue:
+def _entry_of(value: Any, endpoint: str) -> KeyValue[Any]:
     fields = _Fields(value, "keys", endpoint)
     return KeyValue(
         key=fields.bytes_("key"),
@@ -378,7 +390,7 @@ def txn_of(value: Any, endpoint: str) -> TxnResult:
     return TxnResult(succeeded, fields.number("revision"), results)
 
 
-def _result_of(value: Any, endpoint: str) -> int | KeyValue | Omitted | None:
+def _result_of(value: Any, endpoint: str) -> int | KeyValue[bytes] | Omitted | None:
     if value is None:
         return None
     fields = _Fields(value, "a transaction", endpoint)
