@@ -17,7 +17,7 @@ from kvdb.cli.console import escaped
 from kvdb.cli.options import FILE_NAME, Command, Count, key_argument, lease_argument
 from kvdb.cli.session import Job, Readable, Session, ShortJob
 from kvdb.client import lazy_model as model
-from kvdb.client.errors import ClientError, Conflict, NotFound
+from kvdb.client.errors import KEY_NOT_FOUND, ClientError, Conflict, NotFound
 from kvdb.json_fields import text_field
 
 if TYPE_CHECKING:
@@ -302,6 +302,8 @@ async def _explained(
     try:
         yield
     except (Conflict, NotFound) as error:
+        if isinstance(error, NotFound) and error.key is not None:
+            error.args = (KEY_NOT_FOUND,)  # kvdbctl escapes the key in its own way
         if session.as_json:
             raise
         if if_absent and isinstance(error, Conflict):
@@ -309,7 +311,7 @@ async def _explained(
                 f"the key exists: {escaped(key)}, at revision {error.revision}",
             )
             error.hint = "Without --if-absent, it is overwritten."
-        elif str(error) == "key not found":
+        elif str(error) == KEY_NOT_FOUND:
             error.args = (f"{error}: {escaped(key)}",)
             other = key[1:] if key.startswith(b"/") else b"/" + key
             with suppress(ClientError, ValueError):  # missing too, forbidden, or empty

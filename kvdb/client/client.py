@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import cache
 from importlib import import_module
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 from weakref import WeakSet
 
 from kvdb import __version__
@@ -239,8 +239,9 @@ class Client(LeaseCalls, ClusterCalls):
         request = HTTPRequest("GET", key_path(key) + query(parameters))
         try:
             response = await self._calls.call(request)
-        except NotFound:
+        except NotFound as error:
             if default is ...:
+                error.name_key(key_of("key", key))
                 raise
             return missing
         return self._value(response.body, self._revision(response))
@@ -326,7 +327,37 @@ class Client(LeaseCalls, ClusterCalls):
             arguments.number("if_revision", if_revision, 1)
         headers = _conditions(if_revision, False)
         request = HTTPRequest("DELETE", key_path(key), b"", headers)
-        return await self._write_key(request, idempotency_key)
+        try:
+            return await self._write_key(request, idempotency_key)
+        except NotFound as error:
+            error.name_key(key_of("key", key))
+            raise
+
+    @overload
+    def pages(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        page_keys: int = ...,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[model.Page[bytes]]: ...
+
+    @overload
+    def pages(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        page_keys: int = ...,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[model.Page]: ...
 
     async def pages(
         self,
@@ -387,6 +418,30 @@ class Client(LeaseCalls, ClusterCalls):
             if page.next is None:
                 return
             following = page.next
+
+    @overload
+    def list(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[model.KeyValue[bytes]]: ...
+
+    @overload
+    def list(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[model.KeyValue]: ...
 
     async def list(
         self,
@@ -585,13 +640,18 @@ class Client(LeaseCalls, ClusterCalls):
             self, self._reactor, lease, key_of("name", name), value_bytes(value)
         )
 
-    async def owner(self, name: Key) -> model.KeyValue | None:
+    async def owner(self, name: Key) -> model.KeyValue[bytes] | None:
         """
         Return the record of the contender that holds the lock or leads the election
         `name`, or None if there is no contender.
         """
+        from kvdb.client.locks import is_contender
+
+        prefix = key_of("name", name) + b"/"
         oldest = None
-        async for entry in self.list(key_of("name", name) + b"/"):
+        async for entry in self.list(prefix):
+            if not is_contender(entry.key, prefix):
+                continue
             if oldest is None or entry.create_revision < oldest.create_revision:
                 oldest = entry
         return oldest

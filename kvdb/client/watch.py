@@ -33,6 +33,7 @@ from kvdb.client.events import (
     ServerSentEvent,
 )
 from kvdb.client.exchange import HTTPRequest, NoResponse
+from kvdb.client.logs import logger
 from kvdb.client.model import Event, Put
 from kvdb.client.transport import Body
 
@@ -205,6 +206,8 @@ class Watch:
 
     def _connected(self, endpoint: str, body: Body) -> None:
         self.endpoint, self._body = endpoint, body
+        if self.connections:
+            logger.info("a watch reconnected to %s", endpoint)
         self.connections += 1
         self._reader = EventReader(MAX_EVENT_BYTES)
 

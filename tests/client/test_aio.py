@@ -45,7 +45,9 @@ async def test_keys(cluster: FakeCluster) -> None:
             await client.compare_and_set("/k", b"", 0)
         for number in range(150):
             await client.put(f"/many/{number:03}", b"")
-        keys = [assert_type(one, KeyValue).key async for one in client.list("/many/")]
+        keys = [
+            assert_type(one, KeyValue[bytes]).key async for one in client.list("/many/")
+        ]
         assert keys == [b"/many/%03d" % number for number in range(150)]
 
 

@@ -56,11 +56,14 @@ def test_put_get_and_delete(cluster: FakeCluster, client: Client) -> None:
     assert cluster.run(client.get("/k", stale=True)).value == b""
     assert cluster.run(client.get("/k", revision=2)).value == b"v"
     assert cluster.run(client.delete("/k")) == 4
-    with pytest.raises(NotFound, match="key not found") as caught:
+    with pytest.raises(NotFound, match="key not found: '/k'") as caught:
         cluster.run(client.get("/k"))
+    assert caught.value.key == b"/k"
     assert (caught.value.status, caught.value.endpoint) == (404, cluster.endpoints[0])
-    with pytest.raises(NotFound):
-        cluster.run(client.delete("/k"))
+    with pytest.raises(NotFound) as caught:
+        cluster.run(client.delete(b"/k\n\xff"))
+    assert str(caught.value).isprintable()
+    assert caught.value.key == b"/k\n\xff"
 
 
 def test_conditional_writes(cluster: FakeCluster, client: Client) -> None:

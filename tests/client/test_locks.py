@@ -293,7 +293,9 @@ def test_a_released_lock_leaves_nothing_running(cluster, client):
 def test_nested_names_are_independent(cluster, client):
     inner, outer = client.lock("/users/7"), client.lock("/users")
     cluster.run(inner.acquire())
+    assert cluster.run(client.owner("/users")) is None
     assert cluster.run(outer.acquire(timeout=0))
+    assert cluster.run(client.owner("/users")).key == outer.key
     assert not cluster.run(client.lock("/users").acquire(timeout=0))
     cluster.run(inner.release())
     cluster.run(outer.release())

@@ -33,8 +33,9 @@ from kvdb.client.adapters import (
 )
 from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes
+from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.loop_reactor import LoopReactor
-from kvdb.client.model import Event, Value
+from kvdb.client.model import Event, KeyValue, Page, Value
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -256,8 +257,14 @@ class Client(Settings):
     put = _call(twisted.Client.put)
     compare_and_set = _call(twisted.Client.compare_and_set)
     delete = _call(twisted.Client.delete)
-    pages = _items(twisted.Client.pages, 1)
-    list = _items(twisted.Client.list)
+    pages = cast(
+        PagesMethod[AsyncIterator[Page[bytes]], AsyncIterator[Page]],
+        _items(twisted.Client.pages, 1),
+    )
+    list = cast(
+        ListMethod[AsyncIterator[KeyValue[bytes]], AsyncIterator[KeyValue]],
+        _items(twisted.Client.list),
+    )
     count = _call(twisted.Client.count)
     delete_prefix = _call(twisted.Client.delete_prefix)
     txn = _call(twisted.Client.txn)

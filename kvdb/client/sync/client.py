@@ -30,7 +30,8 @@ from kvdb.client.adapters import (
 )
 from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes
-from kvdb.client.model import Event, Value
+from kvdb.client.listing_types import ListMethod, PagesMethod
+from kvdb.client.model import Event, KeyValue, Page, Value
 from kvdb.client.sync.loop_thread import Exiting, Runner, loop_thread
 
 P = ParamSpec("P")
@@ -288,8 +289,14 @@ class Client(Settings):
     put = _call(twisted.Client.put)
     compare_and_set = _call(twisted.Client.compare_and_set)
     delete = _call(twisted.Client.delete)
-    pages = _items(twisted.Client.pages, 1)
-    list = _items(twisted.Client.list)
+    pages = cast(
+        PagesMethod[Iterator[Page[bytes]], Iterator[Page]],
+        _items(twisted.Client.pages, 1),
+    )
+    list = cast(
+        ListMethod[Iterator[KeyValue[bytes]], Iterator[KeyValue]],
+        _items(twisted.Client.list),
+    )
     count = _call(twisted.Client.count)
     delete_prefix = _call(twisted.Client.delete_prefix)
     txn = _call(twisted.Client.txn)
