@@ -30,16 +30,16 @@ from kvdb.embed.ports import reserve_port
 from kvdb.embed.reports import Exit, Listening, StartError
 from kvdb.embed.values import Option, PlainOptions, plain_options
 
-STOP_SECONDS: Final = 60.0
+KILL_AFTER_SECONDS: Final = 60.0
 """How long `MemberProcess.stop` waits for a clean stop before it kills the member."""
 
 DRAIN_SECONDS: Final = 10.0
 """How long a stop waits for the application's log handlers to take the last lines."""
 
-POLL_MILLISECONDS: Final = 500
+EXIT_POLL_MILLISECONDS: Final = 500
 """How often a silent child is checked for having exited."""
 
-MAX_LINE_BYTES: Final = 1 << 20
+MAX_OUTPUT_LINE_BYTES: Final = 1 << 20
 """The length at which an unfinished line of a child's output is passed on anyway."""
 
 _SYSTEMD_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
@@ -112,13 +112,13 @@ class _Run:
             # A fork of the application may have inherited the child's end of a pipe,
             # which then stays open after the child has exited.
             has_exited = self.child.poll() is not None
-            events = poller.poll(0 if has_exited else POLL_MILLISECONDS)
+            events = poller.poll(0 if has_exited else EXIT_POLL_MILLISECONDS)
             if has_exited and not events:
                 return
             for descriptor, _ in events:
                 data = os.read(descriptor, 1 << 16)
                 *lines, rest = (unfinished.pop(descriptor) + data).split(b"\n")
-                if not data or len(rest) > MAX_LINE_BYTES:
+                if not data or len(rest) > MAX_OUTPUT_LINE_BYTES:
                     lines, rest = [*lines, rest], b""
                 if data:
                     unfinished[descriptor] = rest
@@ -304,7 +304,7 @@ class MemberProcess:
         if self._run is not None and self.is_owned:
             self._run.child.send_signal(number)
 
-    def stop(self, timeout: float = STOP_SECONDS) -> None:
+    def stop(self, timeout: float = KILL_AFTER_SECONDS) -> None:
         """Stop the member and wait for its end; kill it after `timeout` seconds."""
         if self._run is None or not self.is_owned:
             return

@@ -65,7 +65,7 @@ class OptionSources:
         self,
         table: Any,
         command_line: Sequence[str],
-        environment: Mapping[str, str] = os.environ,
+        environment: Mapping[str, str],
     ) -> None:
         self._environment = environment
         self._table = table
@@ -166,10 +166,10 @@ def _is_platform_value(name: str, value: str | None) -> bool:
     )
 
 
-def ignored_variables(environment: Mapping[str, str] = os.environ) -> list[str]:
+def ignored_variables(environment: Mapping[str, str] | None = None) -> list[str]:
     """Return a warning if `KVDB_PORT` is ignored because Kubernetes has set it."""
     variable = variable_name(_PLATFORM_OPTION)
-    value = environment.get(variable)
+    value = (os.environ if environment is None else environment).get(variable)
     if not _is_platform_value(_PLATFORM_OPTION, value):
         return []
     return [

@@ -99,7 +99,8 @@ class Options(usage.Options):
     """
     The options of `twistd kvdb`.
 
-    @param environment: the environment variables to read options from.
+    @param environment: the environment variables to read options from; by default,
+        those of this process.
     """
 
     synopsis = "--id ID --cluster URL[,URL...] --port PORT [--join]"
@@ -323,9 +324,9 @@ class Options(usage.Options):
         ],
     ]
 
-    def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
+    def __init__(self, environment: Mapping[str, str] | None = None) -> None:
         super().__init__()
-        self._environment = environment
+        self._environment = os.environ if environment is None else environment
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
