@@ -48,24 +48,33 @@ if TYPE_CHECKING:
         TxnResult,
         Value,
     )
+    from kvdb.client.recipes.counter import Counter
+    from kvdb.client.recipes.leadership import Leadership
+    from kvdb.client.recipes.mapping import Change, Snapshot, WatchedMapping
+    from kvdb.client.recipes.queue import Job, WorkQueue
+    from kvdb.client.recipes.registration import Registration
     from kvdb.client.tls import TLS
     from kvdb.client.watch import Watch
 
 __all__ = [
     "TLS",
     "BadRequest",
+    "Change",
     "Client",
     "ClientError",
     "Compacted",
     "Conflict",
+    "Counter",
     "Delete",
     "Deletion",
     "Entry",
     "Event",
     "Forbidden",
     "Health",
+    "Job",
     "KeptLease",
     "KeyValue",
+    "Leadership",
     "Lease",
     "LeaseLost",
     "Lock",
@@ -78,6 +87,8 @@ __all__ = [
     "Page",
     "Put",
     "Refused",
+    "Registration",
+    "Snapshot",
     "Status",
     "TxnResult",
     "Unauthorized",
@@ -86,9 +97,24 @@ __all__ = [
     "UnexpectedResponse",
     "Value",
     "Watch",
+    "WatchedMapping",
+    "WorkQueue",
 ]
 
-_MODULES = ("errors", "model", "client", "tls", "leases", "locks", "watch")
+_MODULES = (
+    "errors",
+    "model",
+    "client",
+    "tls",
+    "leases",
+    "locks",
+    "watch",
+    "recipes.counter",
+    "recipes.leadership",
+    "recipes.mapping",
+    "recipes.queue",
+    "recipes.registration",
+)
 """The submodules that define this package's public names, imported on first use."""
 
 

@@ -10,7 +10,7 @@ with the same signature.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -18,6 +18,9 @@ from kvdb.client.client import ATTEMPT_TIMEOUT, Client
 from kvdb.client.environment import completed
 from kvdb.client.leases import KeptLease
 from kvdb.client.locks import Lock
+from kvdb.client.recipes.mapping import Snapshot, SnapshotReader, WatchedMapping
+from kvdb.client.recipes.queue import Job
+from kvdb.client.recipes.registration import Registration
 from kvdb.client.tls import TLS
 from kvdb.client.watch import Watch
 
@@ -235,3 +238,79 @@ class LockState(Wrapper[Lock]):
         key; 0 until it contends.
         """
         return self._inner.revision
+
+
+class MappingState(Wrapper[WatchedMapping[T]], SnapshotReader[T]):
+    """The read methods that the asyncio and blocking `WatchedMapping` share."""
+
+    def snapshot(self) -> Snapshot[T]:
+        """Return the current contents, for reading several keys at one revision."""
+        return self._inner.snapshot()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the mapping is connected to a member, and so receives changes."""
+        return self._inner.is_connected
+
+    @property
+    def staleness(self) -> float:
+        """
+        The seconds since a member last sent the mapping a change, or confirmed that
+        there is none.  Members do that at least every ten seconds.
+        """
+        return self._inner.staleness
+
+
+class RegistrationState(Wrapper[Registration]):
+    """The properties that the asyncio and blocking `Registration` share."""
+
+    @property
+    def key(self) -> bytes:
+        """The registered key."""
+        return self._inner.key
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the key exists with this process's lease, as far as it can know."""
+        return self._inner.is_registered
+
+
+class JobState(Wrapper[Job]):
+    """The properties that the asyncio and blocking `Job` share."""
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+    @property
+    def id(self) -> str:
+        """The job's id, which the queue's `put` returned."""
+        return self._inner.id
+
+    @property
+    def value(self) -> bytes:
+        """The job's value."""
+        return self._inner.value
+
+    @property
+    def attempt(self) -> int:
+        """1 for the job's first claim, and higher for each later one."""
+        return self._inner.attempt
+
+    @property
+    def revision(self) -> int:
+        """The revision of the claim, for use as a fencing token."""
+        return self._inner.revision
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the claim has been neither finished nor lost."""
+        return self._inner.is_held
+
+
+async def keep_job(claim: Awaitable[Job | None], jobs: list[Job]) -> None:
+    """
+    Append the job that `claim` returns to `jobs`, so that a caller that is interrupted
+    at that moment can still release the job.
+    """
+    if (job := await claim) is not None:
+        jobs.append(job)

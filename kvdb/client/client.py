@@ -18,11 +18,18 @@ from __future__ import annotations
 import base64
 import json
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from functools import cache
 from importlib import import_module
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, Literal, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from weakref import WeakSet
 
 from kvdb import __version__
@@ -52,9 +59,21 @@ if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
     from kvdb.client.locks import Lock
+    from kvdb.client.recipes.context import Caller, Context
+    from kvdb.client.recipes.counter import Counter
+    from kvdb.client.recipes.leadership import Leadership
+    from kvdb.client.recipes.mapping import Change, WatchedMapping
+    from kvdb.client.recipes.queue import WorkQueue
+    from kvdb.client.recipes.registration import Registration
+    from kvdb.client.recipes.tasks import Task
     from kvdb.client.tls import TLS
     from kvdb.client.txn import Compare, Operation
     from kvdb.client.watch import Watch
+
+T = TypeVar("T")
+
+LeaderFunction = Callable[["Leadership"], Awaitable[object]]
+"""The type of the function that `Client.lead` runs while its process leads."""
 
 TIMEOUT: Final = 10.0
 """The default timeout of a call, in seconds, including all of its attempts."""
@@ -135,6 +154,7 @@ class Client(LeaseCalls, ClusterCalls):
         arguments.function("entropy", entropy)
         self._reactor = reactor
         self._watches: WeakSet[Watch] = WeakSet()
+        self._tasks: dict[Task[Any], None] = {}  # the running tasks of the recipes
         self._is_secure = tls is not None
         urls = endpoint_urls(endpoints, self._is_secure)
         headers = {
@@ -164,9 +184,11 @@ class Client(LeaseCalls, ClusterCalls):
 
     async def close(self) -> None:
         """
-        Close the client's connections and watches.  Using the client afterwards reopens
-        it with a warning.
+        Close the client's connections, watches and recipes.  Using the client
+        afterwards reopens it with a warning.
         """
+        if self._tasks:
+            await self._context().tasks.stop()
         for watch in tuple(self._watches):
             await watch.close()
         self._calls.usage.is_closed = True
@@ -606,7 +628,7 @@ class Client(LeaseCalls, ClusterCalls):
             "previous": "true" if arguments.flag("previous", previous) else None,
             "keys_only": "true" if keys_only else None,
         }
-        watch = Watch(self._calls.for_watch(), parameters, since)
+        watch = Watch(self._calls.for_watch(), parameters, since, self._reactor.seconds)
         self._watches.add(watch)
         return watch
 
@@ -655,6 +677,127 @@ class Client(LeaseCalls, ClusterCalls):
             if oldest is None or entry.create_revision < oldest.create_revision:
                 oldest = entry
         return oldest
+
+    # Recipes.
+
+    @overload
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: None = None,
+        on_change: Callable[[Change[bytes]], object] | None = None,
+    ) -> WatchedMapping[bytes]: ...
+
+    @overload
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: Callable[[bytes], T],
+        on_change: Callable[[Change[T]], object] | None = None,
+    ) -> WatchedMapping[T]: ...
+
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: Callable[[bytes], Any] | None = None,
+        on_change: Callable[[Change[Any]], object] | None = None,
+    ) -> WatchedMapping[Any]:
+        """
+        Return a local, read-only mapping of the keys that begin with `prefix`.  It
+        follows their changes during an `async with` block, or from `start` to `close`.
+
+        @param decode: converts each value.  A key whose value it refuses with an
+            exception is left out, and is listed in the mapping's `errors`.
+        @param on_change: called with a `Change` for the first contents, and after
+            changes.  It may be a coroutine function, and must not block.
+        """
+        from kvdb.client.recipes.mapping import WatchedMapping
+
+        return WatchedMapping(self._context(), prefix, decode, on_change)
+
+    async def lead(
+        self,
+        name: Key,
+        function: LeaderFunction,
+        *,
+        value: Bytes | str = b"",
+        ttl: int = LOCK_SECONDS,
+    ) -> None:
+        """
+        Campaign in the election `name`, and run `function` whenever this process leads.
+        When the leadership ends, `function` is cancelled.
+
+        The loop outlasts outages and exceptions of `function`, which are logged.  It
+        returns when `function` returns while still leading, or the client is closed.
+
+        @param value: what `owner` returns to others while this process leads.
+        @param ttl: seconds after which another process leads if this one dies.
+        """
+        from kvdb.client.recipes.leadership import lead
+
+        await lead(self._context(), name, function, value, ttl)
+
+    def registration(
+        self, key: Key, value: Bytes | str, *, ttl: int = LOCK_SECONDS
+    ) -> Registration:
+        """
+        Return a registration, which keeps `key` in existence during an `async with`
+        block, and writes the key again after an outage or a deletion.
+
+        @param ttl: seconds after which the key is deleted if this process dies.
+        """
+        from kvdb.client.recipes.registration import Registration
+
+        return Registration(self._context(), key, value, ttl)
+
+    def queue(self, name: Key, *, ttl: int = LOCK_SECONDS) -> WorkQueue:
+        """
+        Return the work queue `name`, for adding and claiming jobs.
+
+        @param ttl: seconds after which a claim ends if this process dies.
+        """
+        from kvdb.client.recipes.queue import WorkQueue
+
+        return WorkQueue(self._context(), name, ttl)
+
+    def semaphore(self, name: Key, holders: int, *, ttl: int = LOCK_SECONDS) -> Lock:
+        """
+        Return a lock that up to `holders` contenders can hold at the same time.
+
+        @param holders: must be the same for all contenders of the semaphore `name`.
+        @param ttl: seconds after which a place is released if this process dies.
+        """
+        from kvdb.client.recipes.semaphore import Semaphore
+
+        return Semaphore(self._context(), name, holders, ttl)
+
+    def counter(self, key: Key) -> Counter:
+        """Return the counter in `key`, an integer that changes atomically."""
+        from kvdb.client.recipes.counter import Counter
+
+        return Counter(self._context(), key)
+
+    def _context(self, call: Caller | None = None) -> Context:
+        """
+        Return the collaborators of a recipe.
+
+        @param call: calls the program's functions; by default, in the reactor.
+        """
+        from kvdb.client.recipes.context import Context, call_in_reactor
+        from kvdb.client.recipes.tasks import Tasks
+
+        usage = self._calls.usage
+        return Context(
+            self,
+            self._reactor,
+            Tasks(self._reactor, self._tasks),
+            self._calls.pause,
+            lambda: usage.is_closed,
+            call or call_in_reactor,
+        )
 
     async def _write_key(self, request: HTTPRequest, token: str | None) -> int:
         """Send a write, and return its revision."""

@@ -12,8 +12,9 @@ Rules:
 
 from __future__ import annotations
 
+import time
 from collections import deque
-from collections.abc import Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -84,6 +85,8 @@ class Watch:
         without `since` until it has connected.
     @ivar connections: the number of connections so far.
     @ivar endpoint: the current or last endpoint.
+    @ivar heard_at: when a member last sent a change or confirmed that there is none, by
+        the client's clock; 0 if none has.
     """
 
     def __init__(
@@ -91,7 +94,10 @@ class Watch:
         streams: Streams,
         parameters: Mapping[str, bytes | str | int | None],
         since: int | None,
+        clock: Callable[[], float] = time.time,
     ) -> None:
+        self.heard_at = 0.0
+        self._clock = clock
         self.revision = since
         self.connections = 0
         self._streams = streams
@@ -126,14 +132,34 @@ class Watch:
         return self
 
     async def __anext__(self) -> Event:
+        if not await self._has_events():
+            raise StopAsyncIteration
+        return self._give()
+
+    async def next_revision(self) -> Sequence[Event]:
+        """Wait for the next revision, and return its events; none if closed."""
+        if not await self._has_events():
+            return []
+        return [self._give() for _ in range(len(self._complete))]
+
+    async def by_revision(self) -> AsyncIterator[Sequence[Event]]:
+        """Yield the events grouped by revision, so that a transaction comes whole."""
+        while events := await self.next_revision():
+            yield events
+
+    async def _has_events(self) -> bool:
+        """
+        Wait until `_complete` holds the undelivered events of exactly one revision.
+        Return False if the watch is closed.
+        """
         while not self._closed:
             if self._complete:
-                return self._give()
+                return True
             if self._messages:
                 self._next()
             else:
                 await self._more()
-        raise StopAsyncIteration
+        return False
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
@@ -251,6 +277,7 @@ class Watch:
                 self.revision = model.position_of(value, self.endpoint)
             return
         self._losses = 0
+        self.heard_at = self._clock()
         if message.event == "progress":
             self._reach(model.position_of(value, self.endpoint))
             return

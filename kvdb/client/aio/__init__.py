@@ -4,6 +4,28 @@ The kvdb client for asyncio programs.  See docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
-from kvdb.client.aio.client import Client, KeptLease, Lock, Watch
+from kvdb.client.aio.client import (
+    Client,
+    Counter,
+    Job,
+    KeptLease,
+    Lock,
+    Registration,
+    Watch,
+    WatchedMapping,
+    WorkQueue,
+)
+from kvdb.client.recipes.leadership import Leadership
 
-__all__ = ["Client", "KeptLease", "Lock", "Watch"]
+__all__ = [
+    "Client",
+    "Counter",
+    "Job",
+    "KeptLease",
+    "Leadership",
+    "Lock",
+    "Registration",
+    "Watch",
+    "WatchedMapping",
+    "WorkQueue",
+]

@@ -13,33 +13,46 @@ Rules:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from kvdb.client import client as twisted
 from kvdb.client import leases, locks, watch
 from kvdb.client.adapters import (
     AHEAD_ITEMS,
     B,
+    JobState,
     LeaseState,
     LockState,
+    MappingState,
+    RegistrationState,
     Settings,
     WatchState,
     Wrapper,
+    keep_job,
     next_items,
 )
 from kvdb.client.addresses import Key
-from kvdb.client.arguments import Bytes
+from kvdb.client.arguments import LOCK_SECONDS, Bytes
+from kvdb.client.client import LeaderFunction
+from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.loop_reactor import LoopReactor
 from kvdb.client.model import Event, KeyValue, Page, Value
+from kvdb.client.recipes import counter, leadership, mapping, queue, registration
+from kvdb.client.recipes.mapping import Change
+from kvdb.client.recipes.service import Service
 
 P = ParamSpec("P")
 T = TypeVar("T")
 W = TypeVar("W")
+S = TypeVar("S", bound=Service)
+R = TypeVar("R")
 
 
 async def run(work: Coroutine[Any, Any, T]) -> T:
@@ -89,6 +102,15 @@ class Watch(_Block[watch.Watch], WatchState):
 
     async def __anext__(self) -> Event:
         return await run(self._inner.__anext__())
+
+    async def by_revision(self) -> AsyncIterator[Sequence[Event]]:
+        """Yield the events grouped by revision, so that a transaction comes whole."""
+        while events := await self.next_revision():
+            yield events
+
+    async def next_revision(self) -> Sequence[Event]:
+        """Wait for the next revision, and return its events; none if closed."""
+        return await run(self._inner.next_revision())
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
@@ -155,6 +177,160 @@ class Lock(_Block[locks.Lock], LockState):
         await run(self._inner.proclaim(value))
 
 
+class _Service(_Block[S]):
+    """The base of the recipes that work in the background until they are closed."""
+
+    async def start(self) -> Self:
+        """Start the recipe without `async with`, and return it once it is usable."""
+        return await self.__aenter__()
+
+    async def close(self) -> None:
+        """Stop the recipe's background work, and wait until it has cleaned up."""
+        await run(self._inner.close())
+
+
+class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
+    """
+    A local, read-only mapping of the keys with a prefix, which follows their changes
+    during an `async with` block.  Its keys are text, without the prefix.
+    """
+
+
+class Registration(_Service[registration.Registration], RegistrationState):
+    """
+    A key that exists during an `async with` block, and is written again whenever it is
+    deleted or its lease is lost.
+    """
+
+
+class Job(_Block[queue.Job], JobState):
+    """
+    A job that this process has claimed.  Leaving an `async with` block on the job
+    acknowledges it, or releases it if the block raises an exception.
+
+    @ivar lease: the lease of the claim, which is renewed in the background.
+    """
+
+    def __init__(self, inner: queue.Job) -> None:
+        super().__init__(inner)
+        self.lease = KeptLease(inner.lease)
+
+    async def ack(self) -> bool:
+        """
+        Remove the job from the queue, because it is done.  During an outage, this call
+        waits for the cluster.
+
+        @return: False if the claim was lost or released, so that the job may run again.
+        """
+        return await run(self._inner.ack())
+
+    async def release(self) -> None:
+        """Put the job back at the end of the queue, unless it was acknowledged."""
+        await run(self._inner.release())
+
+
+class WorkQueue:
+    """
+    A queue of jobs, each of which one worker at a time claims.  Iterating over the
+    queue claims one job after another until the client is closed.
+    """
+
+    def __init__(self, inner: queue.WorkQueue) -> None:
+        self._inner = inner
+
+    async def put(
+        self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
+    ) -> str:
+        """
+        Add a job at the end of the queue, and return its id.
+
+        @param retry_of: the error of the latest attempt to add this same job.  The job
+            is then added once in total.
+        @raise OutcomeUnknown: the job may have been added, or may yet be.
+        """
+        return await run(self._inner.put(value, retry_of=retry_of))
+
+    async def count(self) -> int:
+        """Return the number of jobs that are waiting or claimed."""
+        return await run(self._inner.count())
+
+    async def claim(self, *, timeout: float | None = None) -> Job | None:
+        """
+        Wait for a job, also through an outage, and claim it.
+
+        @param timeout: seconds to wait for a job, or 0; by default, no limit.
+        @return: None if no job came in time, or if the client was closed.
+        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        """
+        return await self._claim(self._inner.claim(timeout=timeout))
+
+    async def _claim(self, claim: Coroutine[Any, Any, queue.Job | None]) -> Job | None:
+        jobs: list[queue.Job] = []
+        try:
+            await run(keep_job(claim, jobs))
+        except asyncio.CancelledError:
+            if jobs:  # it succeeded just as the caller was interrupted
+                await run(jobs[0].release())
+            raise
+        return Job(jobs[0]) if jobs else None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Job:
+        job = await self._claim(self._inner.next_job())
+        if job is None:
+            raise StopAsyncIteration
+        return job
+
+
+class Counter:
+    """
+    An integer that any number of clients change atomically.  It is stored as decimal
+    text, and a missing key counts as 0.
+
+    @ivar key: the counter's key.
+    """
+
+    def __init__(self, inner: counter.Counter) -> None:
+        self.key = inner.key
+        self._inner = inner
+
+    async def get(self) -> int:
+        """
+        Return the counter's value.
+
+        @raise ValueError: the key holds something other than an integer.
+        """
+        return await run(self._inner.get())
+
+    async def add(
+        self, amount: int = 1, *, retry_of: OutcomeUnknown | None = None
+    ) -> int:
+        """
+        Add `amount`, which may be negative, and return the counter's new value.
+
+        @param retry_of: the error of the latest attempt at this same addition.  The
+            addition is then applied once in total.
+        @raise OutcomeUnknown: the addition may have been applied, or may yet be.
+        """
+        return await run(self._inner.add(amount, retry_of=retry_of))
+
+
+def _call_in_task(function: Callable[[], Any]) -> Deferred[Any]:
+    """Call a function of the program, and await its result in a task if need be."""
+
+    async def call() -> Any:
+        result = function()
+        return await result if inspect.isawaitable(result) else result
+
+    def translate(failure: Failure) -> None:
+        failure.trap(asyncio.CancelledError)
+        raise CancelledError
+
+    return Deferred.fromFuture(asyncio.ensure_future(call())).addErrback(translate)
+
+
 def _call(
     method: Callable[Concatenate[twisted.Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
@@ -182,7 +358,7 @@ def _items(
 
 
 def _block(
-    method: Callable[Concatenate[twisted.Client, P], B], kind: Callable[[B], W]
+    method: Callable[Concatenate[twisted.Client, P], R], kind: Callable[[R], W]
 ) -> Callable[Concatenate[Client, P], W]:
     @wraps(method)
     def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
@@ -251,6 +427,66 @@ class Client(Settings):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    @overload
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: None = None,
+        on_change: Callable[[Change[bytes]], object] | None = None,
+    ) -> WatchedMapping[bytes]: ...
+
+    @overload
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: Callable[[bytes], T],
+        on_change: Callable[[Change[T]], object] | None = None,
+    ) -> WatchedMapping[T]: ...
+
+    def watched_mapping(
+        self,
+        prefix: Key,
+        *,
+        decode: Callable[[bytes], Any] | None = None,
+        on_change: Callable[[Change[Any]], object] | None = None,
+    ) -> WatchedMapping[Any]:
+        """
+        Return a local, read-only mapping of the keys that begin with `prefix`.  It
+        follows their changes during an `async with` block, or from `start` to `close`.
+
+        @param decode: converts each value.  A key whose value it refuses with an
+            exception is left out, and is listed in the mapping's `errors`.
+        @param on_change: called with a `Change` for the first contents, and after
+            changes.  It may be a coroutine function, and must not block.
+        """
+        context = self._client()._context(_call_in_task)
+        return WatchedMapping(
+            mapping.WatchedMapping(context, prefix, decode, on_change)
+        )
+
+    async def lead(
+        self,
+        name: Key,
+        function: LeaderFunction,
+        *,
+        value: Bytes | str = b"",
+        ttl: int = LOCK_SECONDS,
+    ) -> None:
+        """
+        Campaign in the election `name`, and run `function` whenever this process leads.
+        When the leadership ends, `function` is cancelled.
+
+        The loop outlasts outages and exceptions of `function`, which are logged.  It
+        returns when `function` returns while still leading, or the client is closed.
+
+        @param value: what `owner` returns to others while this process leads.
+        @param ttl: seconds after which another process leads if this one dies.
+        """
+        context = self._client()._context(_call_in_task)
+        await run(leadership.lead(context, name, function, value, ttl))
+
     close = _call(twisted.Client.close)
 
     get = cast(_Get, _call(twisted.Client.get))
@@ -284,6 +520,11 @@ class Client(Settings):
     lock = _block(twisted.Client.lock, Lock)
     elect = _block(twisted.Client.elect, Lock)
     owner = _call(twisted.Client.owner)
+
+    registration = _block(twisted.Client.registration, Registration)
+    queue = _block(twisted.Client.queue, WorkQueue)
+    semaphore = _block(twisted.Client.semaphore, Lock)
+    counter = _block(twisted.Client.counter, Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)

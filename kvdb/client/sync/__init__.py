@@ -5,6 +5,28 @@ docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
-from kvdb.client.sync.client import Client, KeptLease, Lock, Watch
+from kvdb.client.sync.client import (
+    Client,
+    Counter,
+    Job,
+    KeptLease,
+    Leadership,
+    Lock,
+    Registration,
+    Watch,
+    WatchedMapping,
+    WorkQueue,
+)
 
-__all__ = ["Client", "KeptLease", "Lock", "Watch"]
+__all__ = [
+    "Client",
+    "Counter",
+    "Job",
+    "KeptLease",
+    "Leadership",
+    "Lock",
+    "Registration",
+    "Watch",
+    "WatchedMapping",
+    "WorkQueue",
+]

@@ -17,7 +17,7 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent import futures
 from typing import Any, Final, Protocol, TypeVar
 
@@ -124,6 +124,24 @@ class LoopThread:
             leave(work)
         else:
             self.run(work)
+
+    def call_in_thread(self, function: Callable[[], T]) -> Deferred[T]:
+        """
+        Call a function of the program in a new daemon thread, where it can block
+        without delaying any client.  Cancelling the Deferred does not stop the thread.
+        """
+        result: Deferred[T] = Deferred()
+
+        def call() -> None:
+            outcome: T | Failure
+            try:
+                outcome = function()
+            except BaseException:
+                outcome = Failure()
+            self._loop.call_soon_threadsafe(result.callback, outcome)
+
+        threading.Thread(target=call, name="kvdb-callback", daemon=True).start()
+        return result
 
 
 def leave(work: Coroutine[Any, Any, object]) -> None:

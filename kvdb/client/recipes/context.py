@@ -1,0 +1,149 @@
+"""What all recipes need from their client, and how they get through an outage."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+from kvdb.client.errors import (
+    BadRequest,
+    ClientError,
+    Compacted,
+    Forbidden,
+    Unauthorized,
+)
+from kvdb.client.leases import KeptLease
+from kvdb.client.logs import logger
+from kvdb.client.model import Delete
+from kvdb.client.recipes.tasks import Flag, Task, Tasks
+from kvdb.client.watch import Watch
+
+if TYPE_CHECKING:
+    from kvdb.client.client import Client
+
+T = TypeVar("T")
+
+Caller = Callable[[Callable[[], Any]], Deferred[Any]]
+"""
+Calls a function of the program where it belongs (in the reactor, in an asyncio task or
+in a thread), and returns a Deferred of its result.
+"""
+
+PERMANENT_ERRORS: Final = (BadRequest, Unauthorized, Forbidden)
+"""The errors that no retry cures, which a recipe raises if a caller waits for it."""
+
+
+def call_in_reactor(function: Callable[[], Any]) -> Deferred[Any]:
+    """The `Caller` for Twisted programs, whose functions may be coroutine functions."""
+    return maybeDeferred(function)
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class Context:
+    """
+    The collaborators of a recipe.
+
+    @ivar pause: waits before a retry, for longer the more failures it is given.
+    @ivar is_closed: tells whether the client has been closed.
+    """
+
+    client: Client
+    reactor: Any
+    tasks: Tasks
+    pause: Callable[[int], Awaitable[None]]
+    is_closed: Callable[[], bool]
+    call: Caller
+
+    def now(self) -> float:
+        """The time in seconds by the client's clock."""
+        return float(self.reactor.seconds())
+
+    async def call_and_wait(self, function: Callable[[], T]) -> T:
+        """
+        Call a function of the program, and return its result.  Cancelling this call
+        ends the wait at once, and lets the function finish unobserved.
+        """
+        ended = Flag(self.reactor)
+        outcome: Deferred[T] = Deferred()
+        self.call(function).chainDeferred(outcome).addCallback(ended.set)
+        await ended.wait()
+        return await outcome
+
+    async def call_logged(self, what: str, function: Callable[[], object]) -> bool:
+        """
+        Call a function of the program, and return whether it returned normally.  Its
+        exception is logged.  Cancelling this call cancels the function and waits for
+        it, and raises `CancelledError` whatever the function does about that.
+
+        @param what: describes the function in the log.
+        """
+        ended = Flag(self.reactor)
+        has_failed = False
+
+        def failed(failure: Failure) -> None:
+            nonlocal has_failed
+            has_failed = True
+            if not failure.check(CancelledError):
+                logger.error("%s has failed", what, exc_info=failure.value)
+
+        running = self.call(function).addErrback(failed).addCallback(ended.set)
+        try:
+            await ended.wait()
+        except CancelledError:
+            running.cancel()
+            await ended.wait()
+            raise
+        return not has_failed
+
+    async def back_off(self, recipe: str, error: ClientError, failures: int) -> None:
+        """
+        Wait before a recipe tries again.  Only the first failure in a row is logged.
+
+        @param failures: how many failures came directly before this one.
+        """
+        if failures == 0:
+            logger.warning("%s retries after %s", recipe, type(error).__name__)
+        await self.pause(failures)
+
+    async def wait_for_deletion(
+        self, watch: Watch, lease: KeptLease | None = None, seconds: float | None = None
+    ) -> None:
+        """
+        Wait until `watch` reports a deletion or may have missed one, `lease` is lost,
+        or `seconds` have passed.  The caller must read the keys to learn which.
+        """
+        over = Flag(self.reactor)
+
+        async def follow() -> None:
+            try:
+                async with watch:
+                    async for event in watch:
+                        if isinstance(event, Delete):
+                            return
+            except Compacted:
+                return
+            finally:
+                over.set()
+
+        following = Task(self.reactor, follow())
+        try:
+            await wait_unless_lost(over, lease, seconds)
+        finally:
+            await following.stop()
+        await following.result()
+
+
+async def wait_unless_lost(
+    flag: Flag, lease: KeptLease | None, seconds: float | None = None
+) -> None:
+    """Wait for `flag` for at most `seconds`, and set it early if `lease` is lost."""
+    lost: Deferred[None] = Deferred() if lease is None else lease.when_lost()
+    lost.addCallbacks(flag.set, lambda _: None)
+    try:
+        await flag.wait(seconds)
+    finally:
+        lost.cancel()

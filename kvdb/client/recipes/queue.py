@@ -1,0 +1,438 @@
+"""
+The work queue: jobs that are claimed under a lease, and acknowledged when done.
+
+A queue keeps these keys below `NAME/_queue/`, and touches no others:
+
+* `jobs/ID` holds a job's value until the job is acknowledged;
+* `waiting/POSITION-ID` marks a waiting job.  The position is a revision, so the order
+  needs no clocks.  The value is the number of earlier claims;
+* `claimed/ID` replaces that key while a worker has the job;
+* `owners/ID` is attached to the worker's lease.  A claimed job without an owner has
+  been abandoned, and is put back by the next worker that checks;
+* `idle/LEASE` stands for a worker that waits.  Whoever adds a job deletes one such key,
+  which wakes that worker alone;
+* `checked` exists for a few seconds after a check for abandoned jobs, so that the
+  workers share one check per period.
+
+Rules:
+
+* every change of a job's state is one conditional transaction;
+* a claim reads one short page of `waiting/`, so its cost depends on neither the number
+  of jobs nor the number of workers;
+* waking a worker is only a shortcut.  Idle workers also look for jobs periodically, in
+  case a producer or the woken worker dies at the wrong moment.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+from kvdb.client import arguments
+from kvdb.client.addresses import Key
+from kvdb.client.arguments import Bytes
+from kvdb.client.errors import ClientError, Conflict, OutcomeUnknown
+from kvdb.client.key_guard import KeyGuard
+from kvdb.client.leases import KeptLease
+from kvdb.client.logs import logger
+from kvdb.client.model import KeyValue
+from kvdb.client.recipes import retries
+from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
+from kvdb.client.recipes.tasks import Flag, is_discarded
+from kvdb.client.txn import Compare, Delete, Get, Operation, Put
+
+CANDIDATES: Final = 16
+"""How many of the first waiting jobs, or of the idle workers, one request lists."""
+
+CHECK_SECONDS: Final = 5
+"""Seconds between checks for abandoned jobs, and between an idle worker's looks."""
+
+KEYS_IN_PAGE: Final = 1000
+"""The number of claimed jobs that one request lists to find the abandoned ones."""
+
+_ID: Final = re.compile(rb"[0-9a-f]{32}")
+_WAITING: Final = re.compile(rb"[0-9a-f]{16}-[0-9a-f]{32}")
+_LEASE: Final = re.compile(rb"[0-9a-f]{16}")
+
+
+class _Keys:
+    """The keys of one queue, and the requests that producers and workers share."""
+
+    def __init__(self, context: Context, name: bytes) -> None:
+        self._client = context.client
+        root = name + b"/_queue/"
+        self.jobs = root + b"jobs/"
+        self.waiting = root + b"waiting/"
+        self.claimed = root + b"claimed/"
+        self.owners = root + b"owners/"
+        self.idle = root + b"idle/"
+        self.checked = root + b"checked"
+
+    def enqueue(self, job: bytes, position: int, claims: int) -> Put:
+        """The operation that makes a job wait."""
+        return Put(self.waiting + b"%016x-%s" % (position, job), b"%d" % claims)
+
+    async def revision(self) -> int:
+        """The cluster's current revision."""
+        return (await self._client.txn([], [Get(self.checked)])).revision
+
+    async def first(self, prefix: bytes, form: re.Pattern[bytes]) -> list[KeyValue]:
+        """The first few records below `prefix` whose names have the queue's `form`."""
+        async for page in self._client.pages(prefix, page_keys=CANDIDATES):
+            if found := [e for e in page.entries if form.fullmatch(e.key, len(prefix))]:
+                return found
+        return []
+
+    def pick(self, records: Sequence[KeyValue]) -> KeyValue:
+        """Choose a record at random, so that competing clients rarely collide."""
+        return records[int(self._client.new_idempotency_key(), 16) % len(records)]
+
+    async def wake_worker(self) -> None:
+        """Wake one idle worker, if there is one and the cluster responds."""
+        with suppress(ClientError):
+            while idle := await self.first(self.idle, _LEASE):
+                done = await self._client.txn([], [Delete(self.pick(idle).key)])
+                if done.results[0]:
+                    return
+
+    async def put_back(self, job: bytes, claim_revision: int, claims: int) -> None:
+        """Move a job to the end of the queue, if it still has the given claim."""
+        done = await self._client.txn(
+            [Compare(self.claimed + job, revision=claim_revision)],
+            [
+                Delete(self.claimed + job),
+                Delete(self.owners + job),
+                self.enqueue(job, await self.revision(), claims),
+            ],
+        )
+        if done.succeeded:
+            await self.wake_worker()
+
+
+def _claims_of(record: KeyValue) -> int:
+    """How often a job was claimed, by its `waiting/` or `claimed/` record."""
+    value = record.value or b""
+    return int(value) if value.isdigit() and len(value) < 20 else 0
+
+
+class Job:
+    """
+    A job that this process has claimed.  Leaving an `async with` block on the job
+    acknowledges it, or releases it if the block raises an exception.
+
+    @ivar id: the job's id, which `WorkQueue.put` returned.
+    @ivar value: the job's value.
+    @ivar attempt: 1 for the job's first claim, and higher for each later one.
+    @ivar revision: the revision of the claim, for use as a fencing token.
+    @ivar lease: the lease of the claim, which is renewed in the background.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        keys: _Keys,
+        lease: KeptLease,
+        job: bytes,
+        value: bytes,
+        attempt: int,
+        revision: int,
+    ) -> None:
+        self.id = job.decode()
+        self.value = value
+        self.attempt = attempt
+        self.revision = revision
+        self.lease = lease
+        self._context = context
+        self._keys = keys
+        self._id = job
+        self._is_done = False  # whether the program has asked to acknowledge the job
+        self._is_settled = False  # whether the cluster has answered that request
+        self._is_acknowledged = False
+        self._finished = Flag(context.reactor)
+        self._task = context.tasks.start(self._hold())
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id}, attempt {self.attempt}>"
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the claim has been neither finished nor lost."""
+        is_over = self._finished.is_set or self._task.ended.is_set
+        return not is_over and not self.lease.is_lost
+
+    async def ack(self) -> bool:
+        """
+        Remove the job from the queue, because it is done.  During an outage, this call
+        waits for the cluster.
+
+        @return: False if the claim was lost or released, so that the job may run again.
+        """
+        if not self._finished.is_set:
+            self._is_done = True
+        await self._finish()
+        return self._is_acknowledged
+
+    async def release(self) -> None:
+        """Put the job back at the end of the queue, unless it was acknowledged."""
+        await self._finish()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        await (self.ack() if kind is None else self.release())
+
+    async def _finish(self) -> None:
+        self._finished.set()
+        # If this wait is cancelled, the task goes on: a finished job must not run again
+        # only because its worker is being shut down.
+        await self._task.ended.wait()
+        await self._task.result()
+
+    async def _hold(self) -> None:
+        """Keep the claim until the program finishes the job, or closes the client."""
+        context, owner = self._context, self._keys.owners + self._id
+        guard = KeyGuard(
+            context.client, context.reactor, self.lease, owner, self.revision
+        )
+        guard.start()
+        try:
+            await self._finished.wait()
+            guard.stop()
+            if self._is_done:
+                await self._acknowledge()
+        finally:
+            if not is_discarded():
+                guard.stop()
+                await self._give_up()
+
+    async def _give_up(self) -> None:
+        """End the claim.  If that fails, another worker puts the job back later."""
+        self.lease.stop_renewing()
+        with suppress(ClientError):
+            if not self._is_done:
+                await self._keys.put_back(self._id, self.revision, self.attempt)
+            elif not self._is_settled:  # the client closed during the acknowledgement
+                await self._remove()
+        await self.lease.__aexit__()
+
+    async def _acknowledge(self) -> None:
+        failures = 0
+        while not self._is_settled:
+            try:
+                await self._remove()
+            except PERMANENT_ERRORS:
+                raise
+            except ClientError as error:
+                await self._context.back_off("an acknowledgement", error, failures)
+                failures += 1
+
+    async def _remove(self) -> None:
+        # The condition is on the claim and not on its lease, so a late acknowledgement
+        # still counts if nobody has put the job back yet.
+        keys, job = self._keys, self._id
+        done = await self._context.client.txn(
+            [Compare(keys.claimed + job, revision=self.revision)],
+            [Delete(prefix + job) for prefix in (keys.jobs, keys.claimed, keys.owners)],
+            idempotency_key=f"ack:{self.id}:{self.revision}",
+        )
+        self._is_settled, self._is_acknowledged = True, done.succeeded
+        if not done.succeeded:
+            logger.warning("a job was done after its claim was lost, and may run again")
+
+
+class WorkQueue:
+    """
+    A queue of jobs, each of which one worker at a time claims.  As an asynchronous
+    iterator, it claims one job after another until the client is closed.
+    """
+
+    def __init__(self, context: Context, name: Key, ttl: int) -> None:
+        self._context = context
+        self._client = context.client
+        self._keys = _Keys(context, arguments.key_of("name", name))
+        self._ttl = arguments.number("ttl", ttl, 1, arguments.MAX_TTL)
+        self._next_check = 0.0
+
+    async def put(
+        self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
+    ) -> str:
+        """
+        Add a job at the end of the queue, and return its id.
+
+        @param retry_of: the error of the latest attempt to add this same job.  The job
+            is then added once in total.
+        @raise OutcomeUnknown: the job may have been added, or may yet be.
+        """
+        value, keys = arguments.value_bytes(value), self._keys
+        if retry_of is None:
+            token, position = self._client.new_idempotency_key(), await keys.revision()
+        else:
+            token, (position,) = retries.parts_of("queue", retry_of)
+        job = token.encode()
+        with retries.still_unknown(retry_of):
+            await self._client.txn(
+                [],
+                [Put(keys.jobs + job, value), keys.enqueue(job, position, 0)],
+                idempotency_key=retries.idempotency_key("queue", token, position),
+            )
+        await keys.wake_worker()
+        return token
+
+    async def count(self) -> int:
+        """Return the number of jobs that are waiting or claimed."""
+        return await self._client.count(self._keys.jobs)
+
+    async def claim(self, *, timeout: float | None = None) -> Job | None:
+        """
+        Wait for a job, also through an outage, and claim it.
+
+        @param timeout: seconds to wait for a job, or 0; by default, no limit.
+        @return: None if no job came in time, or if the client was closed.
+        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        """
+        deadline = float("inf")
+        if timeout is not None:
+            deadline = self._context.now()
+            if timeout != 0:
+                deadline += arguments.seconds("timeout", timeout)
+        claimed: list[Job] = []
+        try:
+            await self._context.tasks.start(
+                self._claim(deadline, claimed.append)
+            ).result()
+        except BaseException:
+            for job in claimed:  # it succeeded just as the caller was cancelled
+                await job.release()
+            raise
+        return claimed[0] if claimed else None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def next_job(self) -> Job | None:
+        """Claim the next job of an iteration; None once the client is closed."""
+        # A worker that was busy while its client closed must not reopen the client.
+        return None if self._context.is_closed() else await self.claim()
+
+    async def __anext__(self) -> Job:
+        job = await self.next_job()
+        if job is None:
+            raise StopAsyncIteration
+        return job
+
+    async def _claim(self, deadline: float, deliver: Callable[[Job], None]) -> None:
+        failures = 0
+        while True:
+            # After any error the lease is given up.  If the error hid a successful
+            # claim, that job counts as abandoned and is put back.
+            lease, job = self._client.kept_lease(self._ttl), None
+            try:
+                await lease.__aenter__()
+                try:
+                    job = await self._wait_for_job(lease, deadline)
+                finally:
+                    if job is None and not is_discarded():
+                        await lease.__aexit__()
+            except ClientError as error:
+                is_late = self._context.now() >= deadline
+                if is_late or isinstance(error, PERMANENT_ERRORS):
+                    raise
+                await self._context.back_off("a queue's worker", error, failures)
+                failures += 1
+            else:
+                if job is not None:
+                    deliver(job)
+                return
+
+    async def _wait_for_job(self, lease: KeptLease, deadline: float) -> Job | None:
+        keys = self._keys
+        idle_key = keys.idle + lease.id.encode()
+        idle_since = 0  # the revision that wrote `idle_key`; 0 if it does not exist
+        while True:
+            lease.check()
+            await self._recover_abandoned_jobs()
+            if waiting := await keys.first(keys.waiting, _WAITING):
+                job = await self._take(waiting, lease, idle_key, bool(idle_since))
+                if job is not None:
+                    return job
+                continue
+            left = deadline - self._context.now()
+            if left <= 0:
+                return None
+            if not idle_since:
+                # Look once more: a job that came before this write woke nobody.
+                idle_since = await self._client.put(idle_key, b"", lease=lease.id)
+                continue
+            watch = self._client.watch(key=idle_key, since=idle_since, keys_only=True)
+            await self._context.wait_for_deletion(
+                watch, lease, min(left, CHECK_SECONDS)
+            )
+            read = await self._client.txn([], [Get(idle_key)])
+            idle_since = read.revision if read.results[0] else 0
+
+    async def _take(
+        self, waiting: list[KeyValue], lease: KeptLease, idle_key: bytes, is_idle: bool
+    ) -> Job | None:
+        """Claim the job of one of the `waiting/` records; None if all are gone."""
+        keys, record = self._keys, waiting[0]
+        while True:
+            job, attempt = record.key.rpartition(b"-")[2], _claims_of(record) + 1
+            operations: list[Operation] = [
+                Get(keys.jobs + job),
+                Delete(idle_key),
+                Delete(record.key),
+                Put(keys.claimed + job, b"%d" % attempt),
+                Put(keys.owners + job, b"", lease.id),
+            ]
+            done = await self._client.txn(
+                [Compare(record.key, revision=record.revision)], operations
+            )
+            if done.succeeded:
+                break
+            waiting.remove(record)
+            if not waiting:
+                return None
+            record = keys.pick(waiting)  # the other losers would also try the next job
+        if is_idle and not done.results[1]:
+            await keys.wake_worker()  # this worker was just woken for another job
+        stored = done.results[0]
+        if isinstance(stored, KeyValue):
+            value = stored.value or b""
+        elif large := await self._client.get(keys.jobs + job, default=None):
+            value = large.value  # too large for the response to a transaction
+        else:  # an operator has deleted the job
+            await self._client.txn(
+                [], [Delete(keys.claimed + job), Delete(keys.owners + job)]
+            )
+            return None
+        lease.check()
+        return Job(self._context, keys, lease, job, value, attempt, done.revision)
+
+    async def _recover_abandoned_jobs(self) -> None:
+        """Put back the jobs whose workers have died, if a check for them is due."""
+        client, keys = self._client, self._keys
+        if self._context.now() < self._next_check:
+            return
+        self._next_check = self._context.now() + CHECK_SECONDS
+        if await client.get(keys.checked, default=None) is not None:
+            return
+        try:
+            at = await client.put(keys.checked, b"", if_revision=0, ttl=CHECK_SECONDS)
+        except Conflict:
+            return
+        # Counting first keeps the usual check small, however many jobs are claimed.
+        claims = await client.count(keys.claimed, revision=at)
+        if claims == 0 or claims == await client.count(keys.owners, revision=at):
+            return
+        owned: set[bytes] = set()
+        async for page in client.pages(
+            keys.owners, keys_only=True, revision=at, page_keys=KEYS_IN_PAGE
+        ):
+            owned.update(entry.key[len(keys.owners) :] for entry in page.entries)
+        async for record in client.list(keys.claimed, revision=at):
+            job = record.key[len(keys.claimed) :]
+            if job not in owned and _ID.fullmatch(job):
+                await keys.put_back(job, record.revision, _claims_of(record))

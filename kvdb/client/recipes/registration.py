@@ -1,0 +1,104 @@
+"""
+The registration: a key that exists for as long as its process lives.
+
+Rule: starting a registration overwrites the key, so that a restarted process replaces
+its earlier self at once.  Later, a registration never overwrites what someone else has
+written, because two processes with the same key would overwrite each other forever.
+"""
+
+from __future__ import annotations
+
+from kvdb.client import arguments
+from kvdb.client.addresses import Key
+from kvdb.client.arguments import Bytes
+from kvdb.client.errors import ClientError
+from kvdb.client.key_guard import KeyGuard
+from kvdb.client.leases import KeptLease
+from kvdb.client.model import KeyValue
+from kvdb.client.recipes.context import Context, wait_unless_lost
+from kvdb.client.recipes.service import Service
+from kvdb.client.recipes.tasks import Flag, is_discarded
+from kvdb.client.txn import Compare, Get, Put
+
+
+class Registration(Service):
+    """
+    A key that exists during an `async with` block, and is written again whenever it is
+    deleted or its lease is lost.
+
+    @ivar key: the registered key.
+    """
+
+    def __init__(
+        self, context: Context, key: Key, value: Bytes | str, ttl: int
+    ) -> None:
+        super().__init__(context)
+        self.key = arguments.key_of("key", key)
+        self._value = arguments.value_bytes(value)
+        self._ttl = arguments.number("ttl", ttl, 1, arguments.MAX_TTL)
+        self._lease: KeptLease | None = None  # while the key is attached to it
+        self._revision = 0  # of this registration's last write
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the key exists with this process's lease, as far as it can know."""
+        lease = self._lease
+        return lease is not None and not lease.is_lost
+
+    async def _run(self, ready: Flag) -> None:
+        failures = 0
+        while True:
+            try:
+                conditions = await self._wait_until_free() if ready.is_set else []
+                await self._hold(conditions, ready)
+                failures = 0
+                await self._context.pause(0)
+            except ClientError as error:
+                if not ready.is_set:
+                    raise
+                await self._context.back_off("a registration", error, failures)
+                failures += 1
+
+    async def _wait_until_free(self) -> list[Compare]:
+        """
+        Wait until the key is missing or is as this registration wrote it.  Return the
+        condition that the key is still in that state.
+        """
+        client = self._context.client
+        while True:
+            page = await anext(client.pages(self.key, keys_only=True, page_keys=1))
+            found = [entry.revision for entry in page.entries if entry.key == self.key]
+            if found in ([], [self._revision]):
+                return [Compare(self.key, revision=self._revision if found else 0)]
+            await self._context.wait_for_deletion(
+                client.watch(key=self.key, since=page.revision, keys_only=True)
+            )
+
+    async def _hold(self, conditions: list[Compare], ready: Flag) -> None:
+        """Write the key if `conditions` hold, and return when it is lost."""
+        client, guard = self._context.client, None
+        lease = await client.kept_lease(self._ttl).__aenter__()
+        try:
+            write = Put(self.key, self._value, lease.id)
+            done = await client.txn(conditions, [write, Get(self.key)])
+            if not done.succeeded:
+                return
+            self._revision, record = done.revision, done.results[1]
+            if not isinstance(record, KeyValue):  # too large for the response
+                page = await anext(client.pages(self.key, keys_only=True, page_keys=1))
+                if not page.entries:
+                    return
+                record = page.entries[0]
+            guard = KeyGuard(
+                client, self._context.reactor, lease, self.key, record.create_revision
+            )
+            guard.start()
+            self._lease = lease
+            ready.set()
+            await wait_unless_lost(Flag(self._context.reactor), lease)
+        finally:
+            self._lease = None
+            if not is_discarded():
+                if guard is not None:
+                    guard.stop()
+                await lease.__aexit__()

@@ -1,0 +1,54 @@
+"""
+Retrying a recipe's write whose outcome is unknown.
+
+The cluster applies a retry once only if it is the same request.  A recipe computes its
+request from numbers that it has read, so it keeps those numbers in the idempotency key,
+from which it can build the same request again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kvdb.client.errors import ClientError, Conflict, OutcomeUnknown
+
+
+def idempotency_key(recipe: str, token: str, *numbers: int) -> str:
+    """Return an idempotency key that holds a random `token` and `numbers`."""
+    return ":".join((recipe, token, *map(str, numbers)))
+
+
+def parts_of(recipe: str, error: object) -> tuple[str, list[int]]:
+    """
+    Return the token and the numbers in the idempotency key of `error`.
+
+    @raise TypeError, ValueError: `error` is not an `OutcomeUnknown` of this recipe.
+    """
+    if not isinstance(error, OutcomeUnknown):
+        kind = type(error).__name__
+        raise TypeError(f"retry_of: requires an OutcomeUnknown, not {kind}")
+    found = re.fullmatch(recipe + r":(\w+)((?::-?\d+)+)", error.idempotency_key)
+    if found is None:
+        raise ValueError(f"retry_of: the error does not come from a {recipe}")
+    return found[1], [int(number) for number in found[2][1:].split(":")]
+
+
+@contextmanager
+def still_unknown(error: OutcomeUnknown | None) -> Iterator[None]:
+    """
+    Raise `error` again if the retry in the block fails without settling the outcome.
+    The retry's own error would claim that nothing was written.
+    """
+    try:
+        yield
+    except ClientError as failure:
+        if error is None or isinstance(failure, (Conflict, OutcomeUnknown)):
+            raise
+        raise OutcomeUnknown(
+            f"the outcome of the request is still unknown: {failure}",
+            error.idempotency_key,
+            endpoint=failure.endpoint,
+            hint=failure.hint,
+        ) from failure

@@ -1,0 +1,500 @@
+"""The recipes of `kvdb.client.recipes` under faults, on in-memory clusters."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
+
+from kvdb.client import LeaseLost, OutcomeUnknown, Unavailable, txn
+from kvdb.client.aio.testing import FakeCluster as AsyncCluster
+from kvdb.client.memory_connection import End
+from kvdb.client.recipes import mapping
+from kvdb.client.recipes.queue import CHECK_SECONDS
+from kvdb.client.testing import FakeCluster
+from kvdb.client.transport import HTTPTransport
+from kvdb.store import commands
+
+spawn = Deferred.fromCoroutine
+
+
+@pytest.fixture
+def cluster():
+    return FakeCluster()
+
+
+@pytest.fixture
+def client(cluster):
+    return cluster.client()
+
+
+def outage(cluster, seconds, members=(1, 2, 3)):
+    for number in members:
+        cluster.members[number].stop()
+    cluster.advance(seconds)
+    for number in members:
+        cluster.members[number].start()
+
+
+def keys(cluster, prefix=""):
+    page = cluster.run(anext(cluster.client().pages(prefix, page_keys=1000)))
+    return [entry.key for entry in page.entries]
+
+
+def put_all(cluster, values):
+    puts = [txn.Put(key, value) for key, value in values.items()]
+    client = cluster.client()
+    for start in range(0, len(puts), 128):
+        cluster.run(client.txn([], puts[start : start + 128]))
+    cluster.advance(0.1)
+
+
+def test_a_watch_groups_events_by_revision(cluster, client):
+    watch = client.watch("/", since=cluster.store.revision)
+    put_all(cluster, {"/a": "1", "/b": "1"})
+    put_all(cluster, {"/c": "1"})
+    assert [event.key for event in cluster.run(watch.next_revision())] == [b"/a", b"/b"]
+    assert watch.revision == cluster.store.revision - 1
+    assert [event.key for event in cluster.run(watch.next_revision())] == [b"/c"]
+
+
+# The watched mapping.
+
+
+def test_a_mapping_changes_by_whole_revisions(cluster, client):
+    put_all(cluster, {"/db/host": "old", "/db/port": "old", "/dbx": "other"})
+    changes = []
+    db = cluster.run(client.watched_mapping("/db/", on_change=changes.append).start())
+    first = db.snapshot()
+    put_all(cluster, {"/db/host": "new", "/db/port": "new"})
+    assert [dict(change.after) for change in changes] == [
+        {"host": b"old", "port": b"old"},
+        {"host": b"new", "port": b"new"},
+    ]
+    assert changes[1].keys == {"host", "port"}
+    assert changes[1].before == first == {"host": b"old", "port": b"old"}
+    assert db.revision == cluster.store.revision
+
+
+def test_all_pages_of_a_mapping_show_one_revision(cluster, client, monkeypatch):
+    monkeypatch.setattr(mapping, "KEYS_IN_PAGE", 1)
+    put_all(cluster, {"/m/a": "0", "/m/b": "0", "/m/c": "0"})
+    cluster.members[1].latency = 0.1
+    writer = cluster.client([cluster.members[2].url])
+    seen = []
+    starting = spawn(client.watched_mapping("/m/", on_change=seen.append).start())
+    for turn in range(20):
+        cluster.run(writer.txn([], [txn.Put(f"/m/{k}", str(turn)) for k in "abc"]))
+        cluster.advance(0.1)
+    cluster.run(starting)
+    assert {len(set(change.after.values())) for change in seen} == {1}
+
+
+@pytest.mark.parametrize("members", [(1, 2, 3), (2, 3)])
+def test_a_mapping_serves_in_an_outage_and_says_how_stale(cluster, client, members):
+    put_all(cluster, {"/m/a": "1"})
+    found = cluster.run(client.watched_mapping("/m/").start())
+    cluster.advance(100)
+    assert found.is_connected
+    assert found.staleness <= 11
+    outage(cluster, 60, members)
+    assert found == {"a": b"1"}
+    assert found.staleness >= 57
+    cluster.advance(12)
+    assert found.staleness <= 11
+
+
+def test_a_mapping_lists_again_after_a_compaction(cluster):
+    put_all(cluster, {"/m/same": "1", "/m/gone": "1", "/m/changed": "1"})
+    client, changes = cluster.client([cluster.members[3].url]), []
+    found = cluster.run(client.watched_mapping("/m/", on_change=changes.append).start())
+    cluster.members[3].stop()
+    cluster.run(cluster.client().delete("/m/gone"))
+    put_all(cluster, {"/m/changed": "2"})
+    put_all(cluster, {"/other": ""})
+    cluster.compact(cluster.store.revision)
+    cluster.members[3].start()
+    cluster.advance(5)
+    assert found == {"same": b"1", "changed": b"2"}
+    assert [change.keys for change in changes[1:]] == [{"gone", "changed"}]
+
+
+def test_a_value_that_cannot_be_decoded_is_left_out(cluster, client):
+    put_all(cluster, {"/m/a": "1", b"/m/\xff": "2"})
+    found = cluster.run(client.watched_mapping("/m/", decode=json.loads).start())
+    put_all(cluster, {"/m/a": "{", "/m/b": "3"})
+    assert found == {"\udcff": 2, "b": 3}
+    assert isinstance(found.errors["a"], ValueError)
+    put_all(cluster, {"/m/a": "4"})
+    assert (found["a"], dict(found.errors)) == (4, {})
+
+
+def test_a_slow_or_failing_callback_gets_merged_changes(cluster, client, caplog):
+    changes, busy = [], Deferred()
+
+    async def on_change(change):
+        changes.append(change)
+        if len(changes) == 1:
+            await busy
+        raise KeyError("a bug")
+
+    found = cluster.run(client.watched_mapping("/m/", on_change=on_change).start())
+    for number in range(20):
+        cluster.run(client.put(f"/m/{number}", ""))
+        cluster.run(client.delete(f"/m/{number}"))
+        put_all(cluster, {"/m/a": str(number)})
+    assert found == {"a": b"19"}
+    busy.callback(None)
+    cluster.advance(1)
+    assert [change.keys for change in changes] == [set(), {"a"}]
+    assert "a bug" in caplog.text
+
+
+def test_a_mapping_that_cannot_start_says_so(cluster, client):
+    found = client.watched_mapping("/m/")
+    for member in cluster.members.values():
+        member.stop()
+    with pytest.raises(Unavailable):
+        cluster.run(found.start())
+    with pytest.raises(RuntimeError, match="never started"):
+        found.get("a")
+
+
+# The registration.
+
+
+def test_a_registration_comes_back(cluster, client):
+    registration = cluster.run(client.registration("/s/1", "here", ttl=3).start())
+    for fault in (
+        lambda: outage(cluster, 30),
+        lambda: cluster.run(client.delete("/s/1")),
+        lambda: cluster.run(client.end_lease(registration._lease.id)),
+    ):
+        fault()
+        cluster.advance(10)
+        assert registration.is_registered
+        assert cluster.run(client.get("/s/1")).value == b"here"
+    cluster.run(registration.close())
+    assert (keys(cluster), registration.is_registered) == ([], False)
+
+
+def test_two_registrations_of_one_key_do_not_fight(cluster, client):
+    old = cluster.run(client.registration("/s/1", "old").start())
+    new = cluster.run(cluster.client().registration("/s/1", "new").start())
+    written = cluster.run(client.get("/s/1"))
+    cluster.advance(30)
+    assert cluster.run(client.get("/s/1")) == written
+    assert (old.is_registered, new.is_registered) == (False, True)
+    cluster.run(new.close())
+    cluster.advance(1)
+    assert cluster.run(client.get("/s/1")).value == b"old"
+
+
+# The leadership loop.
+
+
+def test_one_process_leads_after_every_fault(cluster, client):
+    leading, tokens = [], []
+
+    async def work(leadership):
+        leading.append(leadership)
+        tokens.append(leadership.revision)
+        try:
+            await Deferred()
+        finally:
+            assert not leadership.is_held
+            leading.remove(leadership)
+
+    loops = [spawn(cluster.client().lead("/leader", work)) for _ in range(2)]
+    cluster.advance(1)
+    for fault in (
+        lambda: outage(cluster, 26),
+        lambda: outage(cluster, 40, (2, 3)),
+        lambda: cluster.run(client.delete(leading[0].key)),
+        lambda: cluster.run(client.delete_prefix("/leader/")),
+    ):
+        before = leading[0]
+        fault()
+        cluster.advance(30)
+        assert len(leading) == 1
+        with pytest.raises(LeaseLost):
+            before.check()
+    assert tokens == sorted(set(tokens))
+    assert len(keys(cluster, "/leader/")) == 2
+    for loop in loops:
+        loop.addErrback(lambda _: None).cancel()
+    cluster.advance(1)
+    assert (leading, keys(cluster)) == ([], [])
+
+
+def test_a_leader_that_fails_campaigns_again(cluster, client, caplog):
+    calls = []
+
+    async def work(leadership):
+        calls.append(leadership)
+        if len(calls) < 3:
+            raise KeyError("a bug")
+
+    cluster.run(client.lead("/leader", work))
+    assert (len(calls), keys(cluster)) == (3, [])
+    assert "a bug" in caplog.text
+
+
+# The semaphore and the counter.
+
+
+def test_a_semaphore_admits_its_number_of_holders(cluster, client):
+    places = [client.semaphore("/s", 2) for _ in range(4)]
+    assert [cluster.run(one.acquire(timeout=1)) for one in places[:3]] == [1, 1, 0]
+    for place in places[2:]:
+        spawn(place.acquire())
+        cluster.advance(1)
+    cluster.run(places[0].release())  # not the holder just ahead of the first waiter
+    cluster.advance(1)
+    assert [place.is_held for place in places] == [False, True, True, False]
+    cluster.run(client.delete(places[2].key))
+    cluster.advance(1)
+    assert [place.is_held for place in places] == [False, True, False, True]
+
+
+def test_concurrent_additions_count_once_each(cluster):
+    cluster.members[1].responses_to_lose = 3
+    adding = [spawn(cluster.client().counter("/n").add(2)) for _ in range(20)]
+    assert sorted(cluster.run(gatherResults(adding))) == list(range(2, 42, 2))
+
+
+def test_a_counter_refuses_another_value(cluster, client):
+    put_all(cluster, {"/n": "1_0"})
+    with pytest.raises(ValueError, match="/n"):
+        cluster.run(client.counter("/n").add())
+
+
+@pytest.mark.parametrize("recipe", ["counter", "queue"])
+def test_a_retry_after_an_unknown_outcome_counts_once(cluster, recipe):
+    member = cluster.members[1]
+    client = cluster.client([member.url], timeout=0.01)
+    counter, queue = client.counter("/n"), client.queue("/q")
+    write, argument, read = {
+        "counter": (counter.add, 1, counter.get),
+        "queue": (queue.put, "job", queue.count),
+    }[recipe]
+    member.responses_to_lose = 1
+    with pytest.raises(OutcomeUnknown) as first:
+        cluster.run(write(argument))
+    member.stop()
+    with pytest.raises(OutcomeUnknown) as unknown:
+        cluster.run(write(argument, retry_of=first.value))
+    member.start()
+    cluster.run(write(argument))
+    cluster.run(write(argument, retry_of=unknown.value))
+    assert cluster.run(read()) == 2
+
+
+# The work queue.
+
+
+def test_jobs_come_in_order_and_other_keys_stay(cluster, client):
+    others = {"/jobs/daily/1f": "", "/jobs/note": "", "/jobs/_queue/waiting/0": ""}
+    put_all(cluster, others)
+    queue = client.queue("/jobs")
+    ids = [cluster.run(queue.put(str(number))) for number in range(20)]
+    for number, wanted in enumerate(ids):
+        job = cluster.run(queue.claim(timeout=0))
+        assert (job.id, job.value, job.attempt) == (wanted, b"%d" % number, 1)
+        assert cluster.run(job.ack())
+    assert cluster.run(queue.claim(timeout=1)) is None
+    cluster.advance(2 * CHECK_SECONDS)
+    assert keys(cluster) == sorted(key.encode() for key in others)
+
+
+def test_each_job_runs_once_although_responses_are_lost(cluster, client):
+    done = []
+
+    async def work(queue):
+        async for job in queue:
+            async with job:
+                await deferLater(cluster.reactor, 4)  # longer than the TTL
+                done.append(job.value)
+
+    clients = [cluster.client([cluster.members[1].url]) for _ in range(4)]
+    workers = [spawn(work(one.queue("/q", ttl=3))) for one in clients]
+    for number in range(20):
+        cluster.members[1].responses_to_lose = 2
+        cluster.run(client.queue("/q").put(b"%02d" % number))
+        cluster.advance(0.7)
+    cluster.advance(30)
+    assert sorted(done) == [b"%02d" % number for number in range(20)]
+    for one in clients:
+        cluster.run(one.close())
+    cluster.run(gatherResults(workers))
+
+
+@pytest.mark.parametrize("fault", ["death", "deletion"])
+def test_an_abandoned_job_runs_again(cluster, client, fault):
+    queue = client.queue("/q")
+    cluster.run(queue.put("job"))
+    first = cluster.run(cluster.client([cluster.members[3].url]).queue("/q").claim())
+    if fault == "death":
+        cluster.members[3].stop()
+    else:
+        cluster.run(client.delete_prefix("/q/_queue/owners/"))
+    second = cluster.run(queue.claim(), 10 + 3 * CHECK_SECONDS)
+    assert (second.id, second.attempt, first.is_held) == (first.id, 2, False)
+    cluster.members[3].start()
+    assert not cluster.run(first.ack())
+    assert cluster.run(second.ack())
+    assert cluster.run(queue.count()) == 0
+
+
+def test_an_acknowledgement_waits_for_the_end_of_an_outage(cluster, client):
+    queue = client.queue("/q")
+    cluster.run(queue.put("job"))
+    acknowledging = spawn(cluster.run(queue.claim()).ack())
+    outage(cluster, 60)
+    assert cluster.run(acknowledging)
+    assert cluster.run(queue.count()) == 0
+
+
+def test_a_released_job_goes_last_and_a_deleted_one_is_skipped(cluster, client):
+    queue = client.queue("/q")
+    ids = [cluster.run(queue.put(value)) for value in "abc"]
+    cluster.run(client.delete(f"/q/_queue/jobs/{ids[1]}"))
+    cluster.run(cluster.run(queue.claim()).release())
+    jobs = [cluster.run(queue.claim()) for _ in range(2)]
+    assert [(job.value, job.attempt) for job in jobs] == [(b"c", 1), (b"a", 2)]
+
+
+def cost_of_a_job(monkeypatch, *, waiting=0, claimed=0, idle=0):
+    """The requests and bytes of all clients to add, claim and finish a job."""
+    cluster = FakeCluster()
+    client = cluster.client()
+    queue = client.queue("/q", ttl=3600)
+    for number in range(waiting):
+        job = b"%032x" % number
+        cluster.apply(commands.Put(b"/q/_queue/jobs/" + job, b"job"))
+        cluster.apply(commands.Put(b"/q/_queue/waiting/%016x-%s" % (0, job), b"0"))
+    for number in range(waiting, waiting + claimed):
+        for kind in (b"jobs", b"claimed", b"owners"):
+            cluster.apply(commands.Put(b"/q/_queue/%s/%032x" % (kind, number), b"1"))
+    claims = [spawn(client.queue("/q", ttl=3600).claim()) for _ in range(idle)]
+    cluster.advance(1)
+    cost = {"requests": 0, "bytes": 0}
+
+    def counting(function, what, amount):
+        def counted(self, *arguments):
+            cost[what] += amount(*arguments)
+            return function(self, *arguments)
+
+        return counted
+
+    with monkeypatch.context() as patch:
+        patch.setattr(End, "write", counting(End.write, "bytes", len))
+        for name in ("ask", "open"):
+            send = getattr(HTTPTransport, name)
+            patch.setattr(HTTPTransport, name, counting(send, "requests", lambda *_: 1))
+        cluster.run(queue.put("job"))
+        cluster.advance(0.01)
+        if idle:
+            (claim,) = [claim for claim in claims if claim.called]
+        else:
+            claim = queue.claim()
+        assert cluster.run(cluster.run(claim).ack())
+    return cost
+
+
+@pytest.mark.parametrize(
+    ("few", "many"),
+    [
+        pytest.param({"waiting": 20}, {"waiting": 20_000}, marks=pytest.mark.slow),
+        ({"claimed": 2}, {"claimed": 1000}),
+        ({"idle": 20}, {"idle": 60}),
+    ],
+)
+def test_the_cost_of_a_job_does_not_grow(monkeypatch, few, many):
+    small, large = cost_of_a_job(monkeypatch, **few), cost_of_a_job(monkeypatch, **many)
+    assert 0 < large["requests"] == small["requests"]
+    assert 0 < large["bytes"] < 1.05 * small["bytes"]  # revisions have more digits
+
+
+# All recipes.
+
+
+def test_closing_the_client_ends_its_recipes(cluster, client, recwarn):
+    async def work(leadership):
+        await leadership.wait()
+
+    queue = client.queue("/q")
+    cluster.run(queue.put("job"))
+    job = cluster.run(queue.claim())
+    found = cluster.run(client.watched_mapping("/").start())
+    cluster.run(client.registration("/s", "").start())
+    waiting = [spawn(client.lead("/l", work)), spawn(client.queue("/empty").claim())]
+    cluster.advance(1)
+    cluster.run(client.close())
+    assert cluster.run(gatherResults(waiting)) == [None, None]
+    cluster.advance(30)
+    assert not found.is_connected
+    assert not job.is_held
+    assert [key.split(b"/")[3] for key in keys(cluster)] == [b"jobs", b"waiting"]
+    assert not [one for one in recwarn if one.category is RuntimeWarning]
+
+
+@pytest.mark.parametrize(
+    ("name", "call"),
+    [
+        ("decode", lambda client: client.watched_mapping("/", decode="json")),
+        ("ttl", lambda client: client.registration("/a", "", ttl=0)),
+        ("name", lambda client: client.queue("")),
+        ("holders", lambda client: client.semaphore("/a", 0)),
+        ("key", lambda client: client.counter(5)),
+    ],
+)
+def test_an_invalid_argument_is_named(client, name, call):
+    with pytest.raises((TypeError, ValueError), match=name):
+        call(client)
+
+
+def test_the_recipes_with_asyncio():
+    async def main():
+        async with AsyncCluster() as cluster, cluster.client() as client:
+            changes, terms = asyncio.Queue(), asyncio.Queue()
+
+            async def work(leadership):
+                await terms.put(leadership)
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    await asyncio.sleep(0)
+                    await terms.put("cancelled")
+
+            async with (
+                client.watched_mapping("/n/", decode=int, on_change=changes.put) as got,
+                client.registration("/n/a", "1"),
+                client.semaphore("/s", 2),
+            ):
+                assert await client.counter("/n/b").add(2) == 2
+                while (await changes.get()).after != {"a": 1, "b": 2}:
+                    pass
+                assert got == {"a": 1, "b": 2}
+
+            loop = asyncio.create_task(client.lead("/leader", work))
+            await client.delete((await terms.get()).key)
+            assert await terms.get() == "cancelled"
+            assert (await terms.get()).is_held
+            loop.cancel()
+            await asyncio.wait([loop])
+            assert (terms.get_nowait(), loop.cancelled()) == ("cancelled", True)
+            assert await client.owner("/leader") is None
+
+            queue = client.queue("/q")
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(queue.claim(), 0.01)
+            await queue.put("job")
+            async with await anext(queue) as job:
+                assert job.value == b"job"
+            assert await queue.count() == 0
+
+    asyncio.run(asyncio.wait_for(main(), 60))
