@@ -43,6 +43,7 @@ def _report(channel: int, *report: object) -> None:
 
 def _run(values: PlainOptions, report: Callable[..., None]) -> int:
     # These imports take a second, during which the process must already be stoppable.
+    from twisted.internet.error import ReactorNotRunning
     from twisted.logger import globalLogBeginner
 
     from kvdb.embed.in_process import MemberService
@@ -76,7 +77,8 @@ def _run(values: PlainOptions, report: Callable[..., None]) -> int:
     def report_failure(ending: Exit) -> None:
         failures.append(ending)
         report("exit", *ending)
-        reactor.stop()
+        with suppress(ReactorNotRunning):  # a signal has stopped it meanwhile
+            reactor.stop()
 
     def stop() -> Any:
         stopped.cancel()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import evolve
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -60,6 +61,7 @@ class MemberService(Service):
         self._tree: Kvdb | None = None
         self._listening: Listening | None = None
         self._exit: Exit | None = None
+        self._pending_stop: IDelayedCall | None = None
         self._stop_waiters: list[Deferred[Exit]] = []
 
     @property
@@ -145,10 +147,13 @@ class MemberService(Service):
             return
         self._exit = Exit(with_keywords(why), tree.is_excluded())
         # The caller is in the middle of the member's work, which must finish first.
-        self._reactor.callLater(0, lambda: self._tree is tree and self.stopService())
+        if self.running:
+            self._pending_stop = self._reactor.callLater(0, self.stopService)
 
     def stopService(self) -> Deferred[Exit]:
         """Hand over leadership, finish the requests in flight, and close the data."""
+        if self._pending_stop is not None and self._pending_stop.active():
+            self._pending_stop.cancel()
         stopped = (
             self.when_stopped() if self._tree is not None else succeed(self._ending())
         )

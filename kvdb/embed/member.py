@@ -6,13 +6,13 @@ import atexit
 import os
 import sys
 from collections.abc import Callable, Generator
-from threading import Lock
+from threading import Lock, Thread
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
 from kvdb.embed.process import MemberProcess
-from kvdb.embed.reports import Exit, Listening
-from kvdb.embed.supervisor import Supervisor
+from kvdb.embed.reports import Exit, Listening, StartError
+from kvdb.embed.supervisor import Supervisor, log
 from kvdb.embed.trust import client_settings
 from kvdb.embed.values import Option
 
@@ -63,9 +63,19 @@ def start(
     member = Member(process, Supervisor(process, restart, on_exit), wait, timeout)
     process.start()
     _running.add(member)
-    if not _is_in_task():
+    if _is_in_task():
+        # The caller may never await the member, which must be supervised all the same.
+        Thread(target=_finish_or_log, args=[member], daemon=True).start()
+    else:
         member._finish_start()
     return member
+
+
+def _finish_or_log(member: Member) -> None:
+    try:
+        member._finish_start()
+    except StartError as error:
+        log.error("the member did not start: %s", error)
 
 
 def _is_in_task() -> bool:
@@ -108,6 +118,7 @@ class Member:
         self._timeout = timeout
         self._starting = Lock()
         self._has_started = False
+        self._start_error: StartError | None = None
         self._clients: WeakSet[sync.Client] = WeakSet()
         self._async_clients: WeakSet[aio.Client] = WeakSet()
 
@@ -117,15 +128,25 @@ class Member:
             return
         try:
             with self._starting:
-                if self._waits_until_ready:
-                    self._process.wait_ready(self._timeout)
-                else:
-                    self._process.wait_listening(self._timeout)
                 if not self._has_started:
+                    self._wait_for_start()
                     self._has_started = True
                     self._supervisor.start()
         except BaseException:
             self.stop()
+            raise
+
+    def _wait_for_start(self) -> None:
+        """Wait for the member; raise the same error for every caller if that fails."""
+        if self._start_error is not None:
+            raise StartError(str(self._start_error))
+        try:
+            if self._waits_until_ready:
+                self._process.wait_ready(self._timeout)
+            else:
+                self._process.wait_listening(self._timeout)
+        except StartError as error:
+            self._start_error = error
             raise
 
     def _listening(self) -> Listening:
