@@ -67,18 +67,22 @@ def allow_open_files() -> int:
 
     @return: how many client connections the limit allows.
     """
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return connection_capacity()
+        soft = hard
+    return _connections_within(soft)
 
 
 def connection_capacity() -> int:
     """Return how many client connections this process's limit of open files allows."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY:
+    return _connections_within(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+
+
+def _connections_within(open_files: int) -> int:
+    if open_files == resource.RLIM_INFINITY:
         return MAX_CONNECTIONS_LIMIT
-    return max(FEWEST_CONNECTIONS, soft - RESERVED_FILES)
+    return max(FEWEST_CONNECTIONS, open_files - RESERVED_FILES)
 
 
 def all_addresses() -> str:
