@@ -105,7 +105,12 @@ class TLS:
             own["certificate"] = mine.original
             own["privateKey"] = mine.privateKey.original
         options = CertificateOptions(trustRoot=_trust(self.cacert), **own)
-        return options.getContext()
+        context: SSL.Context = options.getContext()
+        if self.cacert is not None and (store := context.get_cert_store()) is not None:
+            # As in curl and Go, every given certificate is trusted, also one that is
+            # not self-signed.  An embedded member's client may know only the member's.
+            store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+        return context
 
 
 def _rereadable(paths: Mapping[str, str | os.PathLike[str] | None]) -> dict[str, Path]:

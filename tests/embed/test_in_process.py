@@ -12,6 +12,7 @@ from twisted.application.service import MultiService
 from twisted.internet import reactor
 from twisted.logger import globalLogPublisher
 
+from kvdb.client import TLS, NotTrusted
 from kvdb.embed import StartError, service
 from kvdb.server.preflight import StartupError
 from tests.support.certificates import Authority
@@ -68,6 +69,23 @@ async def test_a_fatal_error_stops_only_the_member(tmp_path):
             assert (await client.get("/a")).value == b"1"
     finally:
         await application.stopService()
+
+
+@timed
+async def test_the_client_trusts_its_member_without_the_ca_but_no_other(tmp_path):
+    authority = Authority(tmp_path / "ca")
+    pair, other = authority.issue("127.0.0.1"), authority.issue("127.0.0.1")
+    member = service(tmp_path / "data", cert_file=pair.cert, key_file=pair.key)
+    member.startService()
+    try:
+        await member.when_ready()
+        async with member.client(timeout=PATIENCE) as client:
+            assert len(await client.members()) == 1
+        async with member.client(tls=TLS.from_files(other.cert)) as client:
+            with pytest.raises(NotTrusted):
+                await client.members()
+    finally:
+        await member.stopService()
 
 
 @timed
