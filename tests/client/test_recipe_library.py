@@ -13,7 +13,7 @@ from kvdb.client import LeaseLost, OutcomeUnknown, Unavailable, txn
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.memory_connection import End
 from kvdb.client.recipes import mapping
-from kvdb.client.recipes.queue import CHECK_SECONDS
+from kvdb.client.recipes.queue import RECOVERY_SECONDS
 from kvdb.client.testing import FakeCluster
 from kvdb.client.transport import HTTPTransport
 from kvdb.store import commands
@@ -306,7 +306,7 @@ def test_jobs_come_in_order_and_other_keys_stay(cluster, client):
         assert (job.id, job.value, job.attempt) == (wanted, b"%d" % number, 1)
         assert cluster.run(job.ack())
     assert cluster.run(queue.claim(timeout=1)) is None
-    cluster.advance(2 * CHECK_SECONDS)
+    cluster.advance(2 * RECOVERY_SECONDS)
     assert keys(cluster) == sorted(key.encode() for key in others)
 
 
@@ -341,7 +341,7 @@ def test_an_abandoned_job_runs_again(cluster, client, fault):
         cluster.members[3].stop()
     else:
         cluster.run(client.delete_prefix("/q/_queue/owners/"))
-    second = cluster.run(queue.claim(), 10 + 3 * CHECK_SECONDS)
+    second = cluster.run(queue.claim(), 10 + 3 * RECOVERY_SECONDS)
     assert (second.id, second.attempt, first.is_held) == (first.id, 2, False)
     cluster.members[3].start()
     assert not cluster.run(first.ack())

@@ -1,53 +1,49 @@
-"""The recipes in docs/using/recipes.md, as shown there."""
+"""The examples in docs/using/recipes.md, as shown there."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from kvdb.client import LeaseLost, NotFound
-from kvdb.client.sync import Client
+from kvdb.client import LeaseLost
+from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.sync.testing import FakeCluster
 from tests.support import ROOT
 from tests.support.pages import PROGRAMS, python_blocks
 
+*BLOCKING, ASYNCIO = python_blocks("recipes.md")
 
-@pytest.fixture(scope="module")
-def recipes() -> dict[str, Any]:
-    names: dict[str, Any] = {}
-    for block in python_blocks("recipes.md"):
+
+def run(blocks):
+    names = {}
+    for block in blocks:
         exec(compile(block, "recipes.md", "exec", dont_inherit=True), names)
     return names
 
 
 @pytest.fixture
-def cluster() -> FakeCluster:
-    return FakeCluster()
-
-
-@pytest.fixture
-def client(cluster: FakeCluster) -> Iterator[Client]:
-    with cluster.client() as client:
-        yield client
+def cluster(monkeypatch):
+    cluster = FakeCluster()
+    monkeypatch.setattr("kvdb.client.sync.Client", cluster.client)
+    return cluster
 
 
 @pytest.mark.slow
 def test_the_types_are_correct(tmp_path: Path) -> None:
     programs = [
-        "\n".join(python_blocks("recipes.md")),
+        "\n".join(BLOCKING),
+        ASYNCIO,
         *python_blocks("python-client.md", *PROGRAMS),
     ]
     paths = [tmp_path / f"program_{number}.py" for number in range(len(programs))]
     for path, program in zip(paths, programs, strict=True):
         path.write_text(program)
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", *paths],
+        [sys.executable, "-m", "mypy", "--strict", *paths],
         cwd=ROOT,
         env={**os.environ, "MYPYPATH": str(ROOT)},
         capture_output=True,
@@ -56,65 +52,52 @@ def test_the_types_are_correct(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout.decode()
 
 
-def test_a_lock_with_fencing(
-    recipes: dict[str, Any], cluster: FakeCluster, client: Client
-) -> None:
-    def suspended() -> bytes:
-        [contender] = cluster.client().list("/locks/report/")
-        cluster.client().delete(contender.key)
-        return b"too late"
+def test_the_blocking_examples(cluster, capsys):
+    names = run(BLOCKING)
+    client = names["client"]
+    assert names["address"] == "db1:5432"
+    printed = capsys.readouterr().out
+    assert "['host', 'port'] changed" in printed
+    assert "sending to ada@example.com" in printed
+    assert client.get("/reports").value == b"3"
+    assert client.get("/report").value == b"done"
+    assert client.count("/services/") == client.count("/scheduler/") == 0
 
-    recipes["write_alone"](client, "/report", lambda: b"in time")
+
+def test_the_asyncio_example(monkeypatch, capsys):
+    with AsyncCluster() as cluster:
+        monkeypatch.setattr("kvdb.client.aio.Client", cluster.client)
+        run([ASYNCIO])
+    assert capsys.readouterr().out == "writing a report as pdf\n"
+
+
+def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
+    names = run([BLOCKING[0], *python_blocks("recipes.md", "A lock with fencing")])
+    client = names["client"]
+    send = client.txn
+
+    def suspended(*arguments):
+        client.delete_prefix("/locks/report/")
+        return send(*arguments)
+
+    monkeypatch.setattr(client, "txn", suspended)
     with pytest.raises(LeaseLost):
-        recipes["write_alone"](client, "/report", suspended)
-    assert client.get("/report").value == b"in time"
+        names["write_alone"]("/report", b"too late")
+    assert client.get("/report").value == b"done"
 
 
-def test_leader_election(
-    recipes: dict[str, Any], cluster: FakeCluster, client: Client
-) -> None:
-    steps: list[int] = []
+def test_a_blocking_leader_outlasts_an_outage_and_its_own_failure(cluster):
+    tokens = []
 
-    def work(token: int) -> None:
-        assert recipes["leader"](client) == b"10.0.0.1"
-        steps.append(token)
-        if len(steps) == 3:
+    def work(leadership):
+        tokens.append(leadership.revision)
+        if len(tokens) == 1:
             for member in cluster.members.values():
                 member.stop()
-            cluster.advance(11)
+                cluster.reactor.callLater(26, member.start)
+            assert leadership.wait()
+        elif len(tokens) == 2:
+            raise KeyError("a bug")
 
-    assert recipes["leader"](client) is None
-    with pytest.raises(LeaseLost):
-        recipes["lead"](client, b"10.0.0.1", work)
-    assert steps == steps[:1] * 3
-
-
-def test_configuration(
-    recipes: dict[str, Any], cluster: FakeCluster, client: Client
-) -> None:
-    client.put("/config/a", b"1")
-    following = recipes["configurations"](client, "/config/")
-    assert next(following) == {b"/config/a": b"1"}
-    client.put("/config/b", b"2")
-    assert next(following) == {b"/config/a": b"1", b"/config/b": b"2"}
-    client.delete("/config/a")
-    assert next(following) == {b"/config/b": b"2"}
-    cluster.members[1].stop()
-    client.put("/config/b", b"3")
-    client.put("/config/b", b"4")
-    cluster.compact(cluster.store.revision)
-    assert next(following) == {b"/config/b": b"4"}
-    following.close()
-
-
-def test_a_counter(recipes: dict[str, Any], client: Client) -> None:
-    assert [recipes["add"](client, "/visits", amount) for amount in (1, 2)] == [1, 3]
-
-
-def test_a_queue(recipes: dict[str, Any], client: Client) -> None:
-    jobs = [b"%d" % number for number in range(5)]
-    for job in jobs:
-        recipes["enqueue"](client, job)
-    assert [recipes["dequeue"](client) for _ in jobs] == jobs
-    with pytest.raises(NotFound):
-        client.get("/jobs/0")
+    cluster.client().lead("/leader", work)
+    assert tokens[0] < tokens[1] < tokens[2]

@@ -12,7 +12,7 @@ from kvdb.client.errors import Conflict, OutcomeUnknown
 from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import Context
 
-MAX_COUNT: Final = 2**63 - 1
+MAX_MAGNITUDE: Final = 2**63 - 1
 """The largest absolute value of a counter, which other languages can hold too."""
 
 _INTEGER: Final = re.compile(rb"\s*[-+]?[0-9]{1,19}\s*")
@@ -51,7 +51,7 @@ class Counter:
         @raise ValueError: the key holds something other than an integer, or the sum
             would be out of range.
         """
-        amount = arguments.number("amount", amount, -MAX_COUNT, MAX_COUNT)
+        amount = arguments.number("amount", amount, -MAX_MAGNITUDE, MAX_MAGNITUDE)
         if retry_of is not None:
             token, (total, revision) = retries.parts_of("counter", retry_of)
             with suppress(Conflict), retries.still_unknown(retry_of):
@@ -59,7 +59,9 @@ class Counter:
         conflicts = 0
         while True:
             value, revision = await self._read()
-            total = arguments.number("the sum", value + amount, -MAX_COUNT, MAX_COUNT)
+            total = arguments.number(
+                "the sum", value + amount, -MAX_MAGNITUDE, MAX_MAGNITUDE
+            )
             token = self._context.client.new_idempotency_key()
             with suppress(Conflict):
                 return await self._write(token, total, revision)

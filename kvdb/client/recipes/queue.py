@@ -46,7 +46,7 @@ from kvdb.client.txn import Compare, Delete, Get, Operation, Put
 CANDIDATES: Final = 16
 """How many of the first waiting jobs, or of the idle workers, one request lists."""
 
-CHECK_SECONDS: Final = 5
+RECOVERY_SECONDS: Final = 5
 """Seconds between checks for abandoned jobs, and between an idle worker's looks."""
 
 KEYS_IN_PAGE: Final = 1000
@@ -78,14 +78,16 @@ class _Keys:
         """The cluster's current revision."""
         return (await self._client.txn([], [Get(self.checked)])).revision
 
-    async def first(self, prefix: bytes, form: re.Pattern[bytes]) -> list[KeyValue]:
+    async def first(
+        self, prefix: bytes, form: re.Pattern[bytes]
+    ) -> list[KeyValue[bytes]]:
         """The first few records below `prefix` whose names have the queue's `form`."""
         async for page in self._client.pages(prefix, page_keys=CANDIDATES):
             if found := [e for e in page.entries if form.fullmatch(e.key, len(prefix))]:
                 return found
         return []
 
-    def pick(self, records: Sequence[KeyValue]) -> KeyValue:
+    def pick(self, records: Sequence[KeyValue[bytes]]) -> KeyValue[bytes]:
         """Choose a record at random, so that competing clients rarely collide."""
         return records[int(self._client.new_idempotency_key(), 16) % len(records)]
 
@@ -368,13 +370,17 @@ class WorkQueue:
                 continue
             watch = self._client.watch(key=idle_key, since=idle_since, keys_only=True)
             await self._context.wait_for_deletion(
-                watch, lease, min(left, CHECK_SECONDS)
+                watch, lease, min(left, RECOVERY_SECONDS)
             )
             read = await self._client.txn([], [Get(idle_key)])
             idle_since = read.revision if read.results[0] else 0
 
     async def _take(
-        self, waiting: list[KeyValue], lease: KeptLease, idle_key: bytes, is_idle: bool
+        self,
+        waiting: list[KeyValue[bytes]],
+        lease: KeptLease,
+        idle_key: bytes,
+        is_idle: bool,
     ) -> Job | None:
         """Claim the job of one of the `waiting/` records; None if all are gone."""
         keys, record = self._keys, waiting[0]
@@ -416,11 +422,13 @@ class WorkQueue:
         client, keys = self._client, self._keys
         if self._context.now() < self._next_check:
             return
-        self._next_check = self._context.now() + CHECK_SECONDS
+        self._next_check = self._context.now() + RECOVERY_SECONDS
         if await client.get(keys.checked, default=None) is not None:
             return
         try:
-            at = await client.put(keys.checked, b"", if_revision=0, ttl=CHECK_SECONDS)
+            at = await client.put(
+                keys.checked, b"", if_revision=0, ttl=RECOVERY_SECONDS
+            )
         except Conflict:
             return
         # Counting first keeps the usual check small, however many jobs are claimed.

@@ -18,7 +18,7 @@ from kvdb.client.model import KeyValue
 from kvdb.client.recipes.context import Context, wait_unless_lost
 from kvdb.client.recipes.service import Service
 from kvdb.client.recipes.tasks import Flag, is_discarded
-from kvdb.client.txn import Compare, Get, Put
+from kvdb.client.txn import Compare, Put
 
 
 class Registration(Service):
@@ -64,15 +64,20 @@ class Registration(Service):
         Wait until the key is missing or is as this registration wrote it.  Return the
         condition that the key is still in that state.
         """
-        client = self._context.client
         while True:
-            page = await anext(client.pages(self.key, keys_only=True, page_keys=1))
-            found = [entry.revision for entry in page.entries if entry.key == self.key]
-            if found in ([], [self._revision]):
-                return [Compare(self.key, revision=self._revision if found else 0)]
+            record, revision = await self._read()
+            if record is None or record.revision == self._revision:
+                return [Compare(self.key, revision=self._revision if record else 0)]
             await self._context.wait_for_deletion(
-                client.watch(key=self.key, since=page.revision, keys_only=True)
+                self._context.client.watch(key=self.key, since=revision, keys_only=True)
             )
+
+    async def _read(self) -> tuple[KeyValue | None, int]:
+        """Return the key's record, if any, and the revision at which it was read."""
+        pages = self._context.client.pages(self.key, keys_only=True, page_keys=1)
+        page = await anext(pages)
+        is_found = page.entries and page.entries[0].key == self.key
+        return page.entries[0] if is_found else None, page.revision
 
     async def _hold(self, conditions: list[Compare], ready: Flag) -> None:
         """Write the key if `conditions` hold, and return when it is lost."""
@@ -80,15 +85,13 @@ class Registration(Service):
         lease = await client.kept_lease(self._ttl).__aenter__()
         try:
             write = Put(self.key, self._value, lease.id)
-            done = await client.txn(conditions, [write, Get(self.key)])
+            done = await client.txn(conditions, [write])
             if not done.succeeded:
                 return
-            self._revision, record = done.revision, done.results[1]
-            if not isinstance(record, KeyValue):  # too large for the response
-                page = await anext(client.pages(self.key, keys_only=True, page_keys=1))
-                if not page.entries:
-                    return
-                record = page.entries[0]
+            self._revision = done.revision
+            record, _ = await self._read()
+            if record is None:
+                return
             guard = KeyGuard(
                 client, self._context.reactor, lease, self.key, record.create_revision
             )

@@ -39,7 +39,7 @@ from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.logs import logger
 from kvdb.client.model import Event, KeyValue, Page, Value
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
-from kvdb.client.recipes.mapping import Change
+from kvdb.client.recipes.mapping import Change, Snapshot
 from kvdb.client.recipes.service import Service
 from kvdb.client.sync.loop_thread import Exiting, LoopThread, Runner, loop_thread
 
@@ -199,6 +199,13 @@ class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
     A local, read-only mapping of the keys with a prefix, which follows their changes
     during a `with` block.  Its keys are text, without the prefix.
     """
+
+    def snapshot(self) -> Snapshot[T]:
+        """Return the current contents, for reading several keys at one revision."""
+        # In a forked child nothing updates the mapping, which must not go unnoticed.
+        if isinstance(self._runner, LoopThread) and self._runner.is_inherited:
+            raise RuntimeError("opened before the process was forked: open it again")
+        return super().snapshot()
 
 
 class Registration(_Service[registration.Registration], RegistrationState):
