@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from kvdb.client import LeaseLost, OutcomeUnknown, Unavailable, txn
+from kvdb.client.adapters import next_items
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.memory_connection import End
 from kvdb.client.recipes import mapping
@@ -440,6 +441,27 @@ def test_closing_the_client_ends_its_recipes(cluster, client, recwarn):
     assert not job.is_held
     assert [key.split(b"/")[3] for key in keys(cluster)] == [b"jobs", b"waiting"]
     assert not [one for one in recwarn if one.category is RuntimeWarning]
+
+
+@pytest.mark.parametrize("moment", range(14))
+def test_a_client_can_close_between_any_two_requests(cluster, client, moment):
+    async def work(queue):
+        async for job in queue:
+            await job.ack()
+
+    cluster.run(client.queue("/q").put("job"))
+    cluster.members[1].latency = 0.05
+    started = [
+        spawn(client.watched_mapping("/", decode=len).start()),
+        spawn(client.registration("/s", "").start()),
+        spawn(client.lead("/l", lambda leadership: leadership.wait())),
+        spawn(work(client.queue("/q"))),
+    ]
+    cluster.advance(0.1 * moment + 0.07)
+    cluster.run(client.close(), 5)
+    cluster.run(gatherResults(started), 5)
+    cluster.advance(20)
+    assert cluster.run(next_items(cluster.client().leases(), 1)) == []
 
 
 @pytest.mark.parametrize(

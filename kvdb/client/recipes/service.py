@@ -5,6 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Self
 
+from twisted.internet.defer import CancelledError
+
+from kvdb.client.logs import logger
 from kvdb.client.recipes.context import Context
 from kvdb.client.recipes.tasks import Flag, Task
 
@@ -40,6 +43,11 @@ class Service(ABC):
         async def run() -> None:
             try:
                 await self._run(ready)
+            except Exception as error:
+                # Once the recipe has started, no caller would ever see this error.
+                if ready.is_set and not isinstance(error, CancelledError):
+                    logger.exception("a %s has stopped", type(self).__name__)
+                raise
             finally:
                 ready.set()
 
