@@ -1,0 +1,11 @@
+"""
+Real members for the tests of applications.  See docs/using/testing-with-pytest.md.
+
+The pytest fixtures `kvdb_cluster` and `kvdb_member` provide these classes.  For members
+in memory, which start faster but do not run Raft, see `kvdb.client.testing`.
+"""
+
+from kvdb.testing.cluster import Cluster
+from kvdb.testing.member import Member
+
+__all__ = ["Cluster", "Member"]
