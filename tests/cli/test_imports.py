@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import PATIENCE, local_cluster
+from tests.support.processes import PATIENCE
 
 SCRIPT = """
 import atexit, sys
@@ -54,7 +54,7 @@ def test_completion(typed):
     ) <= {"attr", "attrs", "click", "kvdb"}
 
 
-def test_short_commands(tmp_path):
+def test_short_commands(kvdb_member):
     single_keys = ["put /k v", "get /k", "del /k"]
     others = [
         "ls --count",
@@ -65,12 +65,11 @@ def test_short_commands(tmp_path):
         "status",
         "health",
     ]
-    with local_cluster(tmp_path, 1) as cluster:
-        for line in single_keys + others:
-            url = cluster.nodes[1].url
-            found = libraries(line, KVDB_ENDPOINTS=url, KVDB_TIMEOUT=str(PATIENCE))
-            decoding = {"attr", "attrs"} if line in others else set()
-            assert found - decoding == {"click", "kvdb"}, line
+    url = kvdb_member.url
+    for line in single_keys + others:
+        found = libraries(line, KVDB_ENDPOINTS=url, KVDB_TIMEOUT=str(PATIENCE))
+        decoding = {"attr", "attrs"} if line in others else set()
+        assert found - decoding == {"click", "kvdb"}, line
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

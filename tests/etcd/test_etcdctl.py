@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from kvdb.testing import Cluster, Member
 from tests.judges import etcdctl_smoke
 from tests.judges.etcdctl_smoke import Etcdctl
 from tests.support.console_docs import Shell, steps_of
-from tests.support.processes import Process, local_cluster
 
 PROGRAM = shutil.which("etcdctl")
 
@@ -26,9 +26,9 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
-    with local_cluster(tmp_path_factory.mktemp("member"), 1) as cluster:
-        yield cluster.nodes[1]
+def member() -> Iterator[Member]:
+    with Cluster(size=1) as cluster:
+        yield cluster.members[0]
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         etcdctl_smoke.locks,
     ],
 )
-def test_commands(member: Process, section: Callable[[Etcdctl], None]) -> None:
+def test_commands(member: Member, section: Callable[[Etcdctl], None]) -> None:
     assert PROGRAM is not None
     ctl = Etcdctl(PROGRAM, [member.port])
     section(ctl)
@@ -48,7 +48,7 @@ def test_commands(member: Process, section: Callable[[Etcdctl], None]) -> None:
     assert ctl.checks.passed
 
 
-def test_the_page_as_typed(member: Process, tmp_path: Path) -> None:
+def test_the_page_as_typed(member: Member, tmp_path: Path) -> None:
     ports = dict.fromkeys(("12380", "22380", "32380"), str(member.port))
     page = "docs/using/etcd-compatibility.md"
     shell = Shell(tmp_path, ports)

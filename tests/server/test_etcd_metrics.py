@@ -11,7 +11,7 @@ import pytest
 from kvdb.server.etcd_metrics import ETCD_METRICS
 from kvdb.server.metric_table import COUNTER, METRICS
 from tests.support import ROOT
-from tests.support.processes import PATIENCE, ask, local_cluster, until
+from tests.support.processes import PATIENCE, ask, until
 
 SIZE = "etcd_mvcc_db_total_size_in_bytes"
 HOLDING = [
@@ -51,22 +51,20 @@ def test_each_metric_is_on_the_page():
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="no Prometheus here")
-def test_the_expressions_of_the_rules(tmp_path):
-    with local_cluster(tmp_path, 2, "--etcd-metrics") as cluster:
-        url = cluster.leader().url
-        with grpc.insecure_channel(url.removeprefix("http://")) as channel:
-            put = channel.unary_unary("/etcdserverpb.KV/Put")
-            put(b"\x0a\x01k", PATIENCE)
-            with pytest.raises(grpc.RpcError):
-                put(b"\xff", PATIENCE)
+@pytest.mark.kvdb(size=2, etcd_metrics=True)
+def test_the_expressions_of_the_rules(kvdb_cluster, tmp_path):
+    leader = kvdb_cluster.leader()
+    with grpc.insecure_channel(leader.address) as channel:
+        put = channel.unary_unary("/etcdserverpb.KV/Put")
+        put(b"\x0a\x01k", PATIENCE)
+        with pytest.raises(grpc.RpcError):
+            put(b"\xff", PATIENCE)
 
-        def scrape():
-            return ask("GET", url + "/metrics").body.decode()
+    def scrape():
+        return ask("GET", leader.url + "/metrics").body.decode()
 
-        until(
-            lambda: re.search(r"trip_time_seconds_count\S* [1-9]", scrape()), "a ping"
-        )
-        samples = re.findall(r"^((?:etcd|grpc)_\S+) (\S+)$", scrape(), re.M)
+    until(lambda: re.search(r"trip_time_seconds_count\S* [1-9]", scrape()), "a ping")
+    samples = re.findall(r"^((?:etcd|grpc)_\S+) (\S+)$", scrape(), re.M)
     # Each minute, counters gain what they have now.
     series = [
         {"series": name, "values": f"{value}+{value if is_counter(name) else 0}x20"}
