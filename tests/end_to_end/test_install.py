@@ -23,6 +23,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support import ROOT
+from tests.support.pages import python_blocks
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
 SCRIPT = run_path(str(ROOT / "scripts/build_release.py"))
@@ -141,7 +142,37 @@ def test_from_the_wheel_to_the_first_response(tmp_path: Path, home: Path) -> Non
     assert re.findall(r".*(?:warn|error|traceback).*", text, re.IGNORECASE) == []
     # Nothing is written but the data.
     assert [one.name for one in home.iterdir()] == ["data"]
+    embed_a_member(programs, tmp_path / "application")
+    use_the_fixtures(programs, tmp_path / "project")
     follow_the_unit_file(release, tmp_path)
+
+
+EMBEDDING = """\
+from urllib.request import urlopen
+
+import kvdb.embed
+
+with kvdb.embed.start("data/") as member:
+    member.client().put("/greeting", "hello")
+    print(urlopen(f"{member.url}/greeting").read().decode())
+"""
+
+
+def embed_a_member(programs: Path, directory: Path) -> None:
+    """Run a program of at most ten lines that embeds a member."""
+    assert len(EMBEDDING.splitlines()) <= 10
+    directory.mkdir()
+    (directory / "program.py").write_text(EMBEDDING)
+    assert run([programs / "python", "program.py"], directory) == "hello\n"
+
+
+def use_the_fixtures(programs: Path, directory: Path) -> None:
+    """Run the manual's tests of both fixtures, in a project without configuration."""
+    run([programs / "pip", "install", "--quiet", "--no-compile", "pytest"], programs)
+    directory.mkdir()
+    tests = python_blocks("testing-with-pytest.md", "One member", "Failover")
+    (directory / "test_fixtures.py").write_text("\n".join(tests))
+    assert "\n2 passed in" in run([programs / "pytest", "-q", "-Werror"], directory)
 
 
 def follow_the_unit_file(release: Path, directory: Path) -> None:
