@@ -122,6 +122,7 @@ def test_a_failed_test_shows_the_log_and_leaves_nothing(project):
     assert "1 failed, 1 error in" in output, output
     assert "Failed: on purpose" in output
     assert re.search(r"- Log of member 1 of kvdb_member -+\n\S+ \S+ INFO ", output)
+    assert "Captured log" not in output
     assert "the marker kvdb takes only keyword arguments" in output
     assert project.leftovers() == []
 

@@ -18,10 +18,11 @@ _LEVELS: Final = {
 }
 
 
-def forward(line: str, data_dir: str) -> bool:
+def forward(line: str, data_dir: str, logger: logging.Logger | None = None) -> bool:
     """
     Log a line of the output of the member in `data_dir`.
 
+    @param logger: gets the line in place of the loggers under `kvdb.member`.
     @return: whether the line was an event of the member's log.  Other output, such as
         Python's own traceback, is logged as a warning.
     """
@@ -31,9 +32,9 @@ def forward(line: str, data_dir: str) -> bool:
         level, message = _LEVELS[event["level"]], event["message"]
         name = f"{LOGGER}.{event['namespace'].removeprefix('kvdb.')}"
     except (ValueError, LookupError, TypeError, AttributeError):
-        logging.getLogger(LOGGER).warning("%s", line, extra=extra)
+        (logger or logging.getLogger(LOGGER)).warning("%s", line, extra=extra)
         return False
     if "traceback" in event:
         message = f"{message}\n{event['traceback']}"
-    logging.getLogger(name).log(level, "%s", message, extra=extra)
+    (logger or logging.getLogger(name)).log(level, "%s", message, extra=extra)
     return True

@@ -14,6 +14,7 @@ Rules:
 from __future__ import annotations
 
 import json
+import logging
 import os
 import select
 import signal
@@ -55,7 +56,11 @@ class _Run:
     """
 
     def __init__(
-        self, options: PlainOptions, environment: Mapping[str, str], directory: str
+        self,
+        options: PlainOptions,
+        environment: Mapping[str, str],
+        directory: str,
+        logger: logging.Logger | None,
     ) -> None:
         self.changed = Condition()
         self.listening: Listening | None = None
@@ -63,6 +68,7 @@ class _Run:
         self.exit: Exit | None = None
         self.reservations = ExitStack()
         self._data_dir = str(options["data_dir"])
+        self._logger = logger
         self._reported_exit: Exit | None = None
         self._last_output = ""
         self._channel, theirs = socket.socketpair()
@@ -130,7 +136,7 @@ class _Run:
     def _log(self, line: str) -> None:
         # An error in the application's log handler must not end the supervision.
         with suppress(Exception):
-            if not forward(line, self._data_dir):
+            if not forward(line, self._data_dir, self._logger):
                 self._last_output = line
 
     def _take_report(self, line: str) -> None:
@@ -182,6 +188,7 @@ class MemberProcess:
     @ivar data_dir: the absolute path of the data directory.
     @param options: the member's options by keyword, as for `kvdb.embed.start`.
     @param use_environment: whether `KVDB_*` environment variables set options too.
+    @param logger: gets the member's log in place of the loggers under `kvdb.member`.
     """
 
     def __init__(
@@ -190,9 +197,11 @@ class MemberProcess:
         options: Mapping[str, Option] | None = None,
         *,
         use_environment: bool = False,
+        logger: logging.Logger | None = None,
     ) -> None:
         self._options = plain_options(data_dir, options or {})
         self.data_dir = str(self._options["data_dir"])
+        self._logger = logger
         # A restart must see the same variables and relative paths as the first start.
         self._environment = _child_environment(use_environment)
         self._directory = os.getcwd()
@@ -249,7 +258,9 @@ class MemberProcess:
             self._options.update(self._listening.same_ports)
             self._reservations.close()
             self._reservations = self._run.reservations.pop_all()
-        self._run = _Run(self._options, self._environment, self._directory)
+        self._run = _Run(
+            self._options, self._environment, self._directory, self._logger
+        )
 
     def wait_listening(self, timeout: float | None = None) -> Listening:
         """

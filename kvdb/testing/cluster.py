@@ -18,7 +18,7 @@ from kvdb.embed.ports import reserve_port
 from kvdb.embed.process import MemberProcess
 from kvdb.testing.clients import Clients
 from kvdb.testing.janitor import Janitor
-from kvdb.testing.logs import collected_log
+from kvdb.testing.logs import MemberLog
 from kvdb.testing.member import MEMBER_WAIT_SECONDS, Member
 
 T = TypeVar("T")
@@ -97,14 +97,22 @@ class Cluster:
             port = cleanup.enter_context(reserve_port(LOOPBACK)).getsockname()[1]
             peer_urls[member_id] = f"{scheme}://{LOOPBACK}:{port}"
         for member_id in peer_urls:
+            log = MemberLog()
             process = MemberProcess(
                 janitor.directory / f"member-{member_id}",
                 {**self._options, "id": member_id, "cluster": peer_urls},
+                logger=log.logger,
             )
-            log = cleanup.enter_context(collected_log(process.data_dir))
             self._processes.append(process)
             self.members.append(
-                Member(member_id, process, log, self._clients, janitor, self.wait_ready)
+                Member(
+                    member_id,
+                    process,
+                    log.lines,
+                    self._clients,
+                    janitor,
+                    self.wait_ready,
+                )
             )
             cleanup.callback(process.close)
             # The data is about to be deleted, so a graceful stop would only take time.

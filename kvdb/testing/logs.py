@@ -4,41 +4,28 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
-
-from kvdb.embed.forwarded_log import LOGGER
 
 KEPT_LOG_LINES: Final = 10_000
 """The most events of one member's log that are kept in memory."""
 
 
-class _Collector(logging.Handler):
-    """Formats and keeps the log records of the member in one data directory."""
+class MemberLog(logging.Handler):
+    """
+    The end of one member's log.
 
-    def __init__(self, data_dir: str) -> None:
+    @ivar lines: the formatted events, oldest first.
+    @ivar logger: the logger to which the member's events must be sent.
+    """
+
+    def __init__(self) -> None:
         super().__init__()
         self.lines: deque[str] = deque(maxlen=KEPT_LOG_LINES)
-        self.addFilter(lambda record: vars(record).get("kvdb_data_dir") == data_dir)
-        self.setFormatter(
-            logging.Formatter("{asctime} {levelname} {message}", style="{")
-        )
+        self.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+        # Unlike a logger from `getLogger`, this one has no parent.  So the events stay
+        # out of the test's `caplog`, and the test's log levels do not filter them.
+        self.logger = logging.Logger("kvdb.member")
+        self.logger.addHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:
         self.lines.append(self.format(record))
-
-
-@contextmanager
-def collected_log(data_dir: str) -> Iterator[deque[str]]:
-    """Collect the log of the member in `data_dir` during a `with` block."""
-    logger, collector = logging.getLogger(LOGGER), _Collector(data_dir)
-    level = logger.level
-    # The member's own option `log_level` decides which events arrive.
-    logger.setLevel(logging.DEBUG)
-    logger.addHandler(collector)
-    try:
-        yield collector.lines
-    finally:
-        logger.removeHandler(collector)
-        logger.setLevel(level)
