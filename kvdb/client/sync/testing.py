@@ -36,6 +36,11 @@ class _Turns:
         self._owner: int | None = None  # the thread that has the turn
 
     def run(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
+        if self._owner == threading.get_ident():  # taking the lock would deadlock
+            work.close()
+            raise RuntimeError(
+                "a function that the client calls cannot call the client"
+            )
         with self._lock:
             self._owner = threading.get_ident()
             try:
