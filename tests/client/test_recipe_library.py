@@ -520,3 +520,22 @@ def test_the_recipes_with_asyncio():
             assert await queue.count() == 0
 
     asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_closing_an_asynchronous_generator_ends_its_recipes():
+    async def stream(client):
+        async with (
+            client.registration("/r", "") as one,
+            client.watched_mapping("/") as two,
+        ):
+            yield one, two
+
+    async def main():
+        async with AsyncCluster() as cluster, cluster.client() as client:
+            events = stream(client)
+            registration, found = await anext(events)
+            await events.aclose()
+            assert (registration.is_registered, found.is_connected) == (False, False)
+            assert await client.count("/r") == 0
+
+    asyncio.run(asyncio.wait_for(main(), 60))

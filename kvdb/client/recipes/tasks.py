@@ -7,6 +7,7 @@ work.  Twisted cannot cancel a coroutine that is on the current call stack.
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Coroutine
 from typing import Any, Generic, TypeVar
@@ -23,7 +24,12 @@ def is_discarded() -> bool:
     Whether the garbage collector is closing the calling coroutine, for example after a
     test has dropped its in-memory cluster.  The coroutine's cleanup must not wait then.
     """
-    return isinstance(sys.exception(), GeneratorExit)
+    error = sys.exception()
+    if not isinstance(error, GeneratorExit) or error.__traceback__ is None:
+        return False
+    # An asynchronous generator that is closed early handles a GeneratorExit too, but
+    # its cleanup can wait, and must end the recipes that the generator has started.
+    return bool(error.__traceback__.tb_frame.f_code.co_flags & inspect.CO_COROUTINE)
 
 
 class Flag:
