@@ -36,6 +36,7 @@ from kvdb.client.errors import (
 from kvdb.client.key_guard import DELETED, GuardClient, KeyGuard
 from kvdb.client.leases import KeptLease
 from kvdb.client.model import Delete, KeyValue
+from kvdb.client.recipes.tasks import is_discarded
 from kvdb.client.txn import Compare, Put
 
 CONTENDERS_IN_PAGE: Final = 1000
@@ -165,7 +166,7 @@ class Lock:
                 await self._deletion_of(*older, left)
             is_oldest = True
         finally:
-            if not is_oldest:
+            if not is_oldest and not is_discarded():
                 await self.lease.__aexit__()  # deletes the key
         return True
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
+import sys
 
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
@@ -539,3 +541,25 @@ def test_closing_an_asynchronous_generator_ends_its_recipes():
             assert await client.count("/r") == 0
 
     asyncio.run(asyncio.wait_for(main(), 60))
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda client: client.lock("/l").acquire(),
+        lambda client: client.semaphore("/l", 1).acquire(),
+        lambda client: client.lead("/l", lambda leadership: leadership.wait()),
+    ],
+    ids=["lock", "semaphore", "lead"],
+)
+def test_a_waiter_is_discarded_silently_with_its_cluster(wait, monkeypatch):
+    gc.collect()
+    ignored = []
+    monkeypatch.setattr(sys, "unraisablehook", ignored.append)
+    cluster = FakeCluster()
+    cluster.run(cluster.client().lock("/l").acquire())
+    spawn(wait(cluster.client()))
+    cluster.advance(1)
+    del cluster
+    gc.collect()
+    assert [one.exc_value for one in ignored] == []
