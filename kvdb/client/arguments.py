@@ -147,6 +147,22 @@ def function(name: str, value: object) -> None:
         raise TypeError(f"{name}: requires a function, not {_type(value)}")
 
 
+def blocking_function(name: str, value: object) -> None:
+    """
+    Validate that the argument called `name` does its work when it is called.
+
+    @raise TypeError: `value` is not callable, or is a coroutine function.
+    """
+    from inspect import iscoroutinefunction  # slow to import, and rarely needed
+
+    function(name, value)
+    if iscoroutinefunction(value):
+        raise TypeError(
+            f"{name}: the blocking client cannot await a coroutine function;"
+            " pass a plain function, or use kvdb.client.aio"
+        )
+
+
 def idempotency_key(value: object) -> str:
     """
     Validate an idempotency key that the caller has supplied, and return it.

@@ -17,6 +17,7 @@ from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.memory_connection import End
 from kvdb.client.recipes import mapping
 from kvdb.client.recipes.queue import RECOVERY_SECONDS
+from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
 from kvdb.client.transport import HTTPTransport
 from kvdb.store import commands
@@ -563,3 +564,14 @@ def test_a_waiter_is_discarded_silently_with_its_cluster(wait, monkeypatch):
     del cluster
     gc.collect()
     assert [one.exc_value for one in ignored] == []
+
+
+def test_the_blocking_client_refuses_a_coroutine_function():
+    async def never_awaited(argument):
+        pass
+
+    with BlockingCluster().client() as client:
+        with pytest.raises(TypeError, match="function: the blocking client cannot"):
+            client.lead("/l", never_awaited)
+        with pytest.raises(TypeError, match="on_change: the blocking client cannot"):
+            client.watched_mapping("/", on_change=never_awaited)

@@ -532,6 +532,9 @@ class Client(Settings):
         @param on_change: called with a `Change` for the first contents, and after
             changes.  It runs in a thread of its own, and may block or call the client.
         """
+        for name, function in (("decode", decode), ("on_change", on_change)):
+            if function is not None:
+                arguments.blocking_function(name, function)
         client, runner = self._use()
         # An in-memory cluster has no threads, so there the functions are called inline.
         call = runner.call_in_thread if isinstance(runner, LoopThread) else None
@@ -556,7 +559,7 @@ class Client(Settings):
         @param value: what `owner` returns to others while this process leads.
         @param ttl: seconds after which another process leads if this one dies.
         """
-        arguments.function("function", function)
+        arguments.blocking_function("function", function)
         client, runner = self._use()
         loop = leadership.SteppedLoop(client._context(), name, value, ttl)
         has_returned = True
