@@ -575,3 +575,12 @@ def test_the_blocking_client_refuses_a_coroutine_function():
             client.lead("/l", never_awaited)
         with pytest.raises(TypeError, match="on_change: the blocking client cannot"):
             client.watched_mapping("/", on_change=never_awaited)
+
+
+def test_a_put_that_fails_before_its_write_can_be_repeated(cluster, client):
+    queue = client.queue("/q")
+    assert cluster.run(queue.count()) == 0
+    for member in cluster.members.values():
+        member.freeze()
+    with pytest.raises(Unavailable):
+        cluster.run(queue.put("job"))

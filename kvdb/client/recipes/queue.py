@@ -76,7 +76,9 @@ class _Keys:
 
     async def revision(self) -> int:
         """The cluster's current revision."""
-        return (await self._client.txn([], [Get(self.checked)])).revision
+        # A transaction could raise `OutcomeUnknown`, although no job was added yet.
+        pages = self._client.pages(self.checked, keys_only=True, page_keys=1)
+        return (await anext(pages)).revision
 
     async def first(
         self, prefix: bytes, form: re.Pattern[bytes]
