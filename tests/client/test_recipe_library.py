@@ -584,3 +584,12 @@ def test_a_put_that_fails_before_its_write_can_be_repeated(cluster, client):
         member.freeze()
     with pytest.raises(Unavailable):
         cluster.run(queue.put("job"))
+
+
+def test_an_event_loop_can_end_while_a_mapping_runs(caplog):
+    async def main():
+        found = await AsyncCluster().client().watched_mapping("/").start()
+        assert found.is_connected
+
+    asyncio.run(main())
+    assert [one.getMessage() for one in caplog.records if one.name == "asyncio"] == []

@@ -226,7 +226,9 @@ class WatchedMapping(Service, SnapshotReader[T]):
         try:
             async with watch:
                 ready.set()
-                async for events in watch.by_revision():
+                # Not `by_revision`: `asyncio.run` logs an error if it ends while an
+                # asynchronous generator is waiting.
+                while events := await watch.next_revision():
                     written = {
                         self._name_of(event.key): (event.value, event.revision)
                         for event in events
