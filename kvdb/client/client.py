@@ -187,6 +187,18 @@ class Client(LeaseCalls, ClusterCalls):
         Close the client's connections, watches and recipes.  Using the client
         afterwards reopens it with a warning.
         """
+        if not self._tasks:
+            await self._close()
+            return
+        from kvdb.client.recipes.tasks import Task
+
+        # A recipe's function may be the caller, and is then cancelled by this call.  So
+        # the closing runs in a task that outlasts the caller.
+        closing = Task(self._reactor, self._close())
+        await closing.ended.wait()
+        await closing.result()
+
+    async def _close(self) -> None:
         if self._tasks:
             await self._context().tasks.stop()
         for watch in tuple(self._watches):

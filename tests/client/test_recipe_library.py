@@ -593,3 +593,11 @@ def test_an_event_loop_can_end_while_a_mapping_runs(caplog):
 
     asyncio.run(main())
     assert [one.getMessage() for one in caplog.records if one.name == "asyncio"] == []
+
+
+def test_a_leader_can_close_its_own_client(cluster, client):
+    watch = cluster.run(client.watch("/other").__aenter__())
+    cluster.run(client.lead("/l", lambda leadership: client.close()))
+    cluster.advance(1)
+    assert not watch.is_connected
+    assert keys(cluster) == []
