@@ -122,6 +122,10 @@ class KeptLease:
             self._is_lost = True
         return self._is_lost
 
+    @is_lost.setter
+    def is_lost(self, is_lost: bool) -> None:
+        self._is_lost = is_lost
+
     @property
     def may_exist(self) -> bool:
         """

@@ -299,3 +299,12 @@ def test_nested_names_are_independent(cluster, client):
     assert not cluster.run(client.lock("/users").acquire(timeout=0))
     cluster.run(inner.release())
     cluster.run(outer.release())
+
+
+def test_a_program_can_simulate_a_loss_by_setting_is_lost(cluster, client):
+    lock = client.lock("/jobs")
+    cluster.run(lock.acquire())
+    lock.lease.is_lost = True
+    assert not lock.is_held
+    with pytest.raises(LeaseLost):
+        cluster.run(lock.release())
