@@ -6,7 +6,7 @@ import atexit
 import os
 import sys
 from collections.abc import Callable, Generator
-from threading import Lock, Thread
+from threading import TIMEOUT_MAX, Lock, Thread
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
@@ -59,6 +59,9 @@ def start(
         Without `port` and `cluster`, the system chooses the ports.
     @raise StartError: the member cannot start, or is not ready within `timeout`.
     """
+    timeout = _checked_timeout(timeout)
+    if on_exit is not None and not callable(on_exit):
+        raise TypeError(f"on_exit: requires a function, not {on_exit!r}")
     process = MemberProcess(data_dir, options, use_environment=use_environment)
     member = Member(process, Supervisor(process, restart, on_exit), wait, timeout)
     process.start()
@@ -69,6 +72,17 @@ def start(
     else:
         member._finish_start()
     return member
+
+
+def _checked_timeout(timeout: object) -> float | None:
+    """Validate the argument `timeout`; return its seconds, or None for no limit."""
+    if timeout is None:
+        return None
+    if not isinstance(timeout, (int, float)):
+        raise TypeError(f"timeout: requires a number of seconds, not {timeout!r}")
+    if not timeout >= 0:
+        raise ValueError(f"timeout: requires 0 or more seconds, not {timeout}")
+    return None if timeout >= TIMEOUT_MAX else timeout
 
 
 def _finish_or_log(member: Member) -> None:
@@ -180,7 +194,7 @@ class Member:
         @raise StartError: the member has ended, or `timeout` seconds have passed.
         """
         self._finish_start()
-        self._process.wait_ready(timeout)
+        self._process.wait_ready(_checked_timeout(timeout))
 
     def client(self, **settings: Any) -> sync.Client:
         """

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.embed import StartError
+from kvdb.embed import StartError, start
 from kvdb.embed.options import parse_options
 from kvdb.embed.values import plain_options
 
@@ -84,3 +84,17 @@ kvdb.embed.start
 assert not {"twisted", "attrs", "asyncio", "kvdb.server"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("timeout", "5"),
+        ("timeout", timedelta(seconds=5)),
+        ("timeout", -1),
+        ("on_exit", 5),
+    ],
+)
+def test_an_invalid_argument_of_start_is_named(tmp_path, name, value):
+    with pytest.raises((TypeError, ValueError), match=f"^{name}: requires"):
+        start(tmp_path, **{name: value})
