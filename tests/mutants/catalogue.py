@@ -240,14 +240,14 @@ MUTANTS: Final = (
         "raft/read_index.py",
         "    if alone or raft.read_only.option",
         "    if True or raft.read_only.option",
-        seed=46,
+        seed=37,
     ),
     Mutant(
         "a read before the leader's first commit",
         "raft/read_index.py",
         "    if not raft.log.matches(raft.log.committed, raft.term):\n",
         "    if raft.log.committed == 0:\n",
-        seed=44,
+        seed=10,
     ),
     Mutant(
         "one response confirms a read",
@@ -523,7 +523,7 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=2,
+        seed=12,
     ),
     Mutant(
         "the log keeps overwritten entries",
@@ -560,21 +560,21 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost or bad:\n",
-        seed=22,
+        seed=16,
     ),
     Mutant(
         "corruption is treated as a torn end",
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost:\n",
-        seed=10,
+        seed=12,
     ),
     Mutant(
         "the checksum of an entry is not verified",
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=27,
+        seed=12,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -727,7 +727,7 @@ MUTANTS: Final = (
         "node/proposals.py",
         "            if _QUEUED < waiting.term < term:\n",
         "            if _QUEUED < waiting.term <= term:\n",
-        seed=3,
+        seed=5,
     ),
     Mutant(
         "an unknown outcome is reported as a refusal",
@@ -964,7 +964,7 @@ MUTANTS: Final = (
         "node/applier.py",
         "        start = max(0, self.store.applied_index + 1 - entries[0].index)\n",
         "        start = 0\n",
-        seed=1,
+        seed=7,
     ),
     Mutant(
         "a commit update is delayed forever",
@@ -1209,7 +1209,7 @@ MUTANTS: Final = (
         "            keys.put(step.key, value, lease, time_ms, current, joins)\n"
         "            joins = True\n",
         "            keys.put(step.key, value, lease, time_ms, current, joins)\n",
-        seed=2,
+        seed=4,
     ),
     Mutant(
         "one compare that holds is enough",
@@ -1407,7 +1407,7 @@ MUTANTS: Final = (
         "etcd/watch.py",
         "            response.fragment = False\n",
         "",
-        seed=2,
+        seed=120,
     ),
     # Ends of parts, caches, and crossings.
     Mutant(
