@@ -39,6 +39,7 @@ def pytest_configure(config: pytest.Config) -> None:
 SLOW: Final = (
     "benchmarks",
     "chaos",
+    "client/test_aio_threads.py",  # needs FastAPI, which only `make slow` installs
     "client/test_end_to_end.py",
     "client/test_secured.py",
     "dashboard",

@@ -63,6 +63,10 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "endpoint": (*NO_TEXTS, "", "ftp://a:1", "http://", "http://u:p@a:1", "a b"),
     "file": (None, 5, "path", b""),
     "progress": (None, 5, "text"),
+    "function": (None, 5, "text"),
+    "decode": (5, "utf-8"),
+    "on_change": (5, "text"),
+    "holders": (*NO_NUMBERS, 0, None),
     # Parameters of the constructor.
     "endpoints": (5, b"http://a:1", [], [b"http://a:1"], [5], "", None, "ftp://a:1"),
     "spread": (*NO_FLAGS, None),
@@ -89,6 +93,8 @@ RIGHT: Final[dict[str, Any]] = {
     "seconds": 1.0,
     "name": "/n",
     "document": {},
+    "function": print,
+    "holders": 2,
     "reactor": Clock(),
 }
 """For required parameters."""
