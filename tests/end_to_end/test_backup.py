@@ -254,8 +254,11 @@ def test_old_and_restored_clusters_refuse_each_other(
         assert not old.nodes[1].ready()
         members = old.nodes[2].status()["members"]
         assert [one["connected"] for one in members][:1] == [False]
-        stale = ask("GET", old.nodes[1].url + "/new?consistency=stale")
-        assert stale.status == 404
+        # If the log ends in an entry that may be committed, the member first waits a
+        # few election timeouts for a leader, and refuses stale reads meanwhile.
+        stale = old.nodes[1].url + "/new?consistency=stale"
+        until(lambda: ask("GET", stale).status != 503, "it has replayed its log")
+        assert ask("GET", stale).status == 404
 
 
 def restore_in_place(cluster: LocalCluster, number: int, file: Path) -> None:
