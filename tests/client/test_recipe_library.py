@@ -314,6 +314,17 @@ def test_jobs_come_in_order_and_other_keys_stay(cluster, client):
     assert keys(cluster) == sorted(key.encode() for key in others)
 
 
+def test_of_workers_that_claim_at_the_same_time_one_gets_the_job(cluster, client):
+    cluster.run(client.queue("/q").put("job"))
+    # A recent check for abandoned jobs keeps any worker from falling behind in one.
+    cluster.run(client.put("/q/_queue/checked", ""))
+    queues = [cluster.client([cluster.members[1].url]).queue("/q") for _ in range(4)]
+    claims = [spawn(queue.claim(timeout=0)) for queue in queues]
+    jobs = [job for job in cluster.run(gatherResults(claims)) if job is not None]
+    assert [job.value for job in jobs] == [b"job"]
+    assert cluster.run(jobs[0].ack())
+
+
 def test_each_job_runs_once_although_responses_are_lost(cluster, client):
     done = []
 
