@@ -419,6 +419,20 @@ class _Collector:
         return RangeResult(view.revision, count, more, self.kept, None, last_key)
 
 
+def select(query: RangeQuery, found: list[Found], revision: int) -> RangeResult:
+    """Run a query on `found`, which holds all records of its range at `revision`."""
+    if query.count_only:
+        return RangeResult(revision, len(found), False, [])
+    collector = _Collector(query, None, SortMemory())
+    collector.add([one for one in found if query.selects(one[1])])
+    more = 0 < query.limit < collector.selected
+    if collector.sorts_all or query.order is not None:
+        collector.kept.sort(key=query.rank, reverse=bool(query.descending))
+    return RangeResult(
+        revision, len(found), more, collector.kept[: query.limit or None]
+    )
+
+
 def next_slice(scan: Iterator[Found], most: int, max_bytes: int) -> list[Found]:
     """
     Take up to `most` records from `scan`, stopping early once they exceed `max_bytes`.

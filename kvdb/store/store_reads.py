@@ -40,6 +40,12 @@ point-in-time views of the storage engine (`kvdb.store.shared_views`), so each n
 little memory.
 """
 
+SHORT_RANGE_KEYS: Final = 512
+"""The most keys of a range that is read at once, which takes about a millisecond."""
+
+SHORT_RANGE_BYTES: Final = 1 << 20
+"""The most bytes of keys and values of a range that is read at once."""
+
 
 @define(slots=True, eq=False, kw_only=True)
 class StoreReads:
@@ -252,6 +258,18 @@ class StoreReads:
             if max_bytes < 0:
                 return None
         return found if len(found) <= most else None
+
+    def short_range(
+        self, keys: KeyRange, revision: int | None = None
+    ) -> list[Pair] | None:
+        """
+        The keys of a short range with their encoded records, now or at a recent
+        `revision`, without a check for compaction.  None means that the range cannot be
+        read at once, and needs `open_range`.
+        """
+        if revision is not None and revision != self.revision:
+            return None
+        return self.few(keys, SHORT_RANGE_KEYS, SHORT_RANGE_BYTES)
 
     def open_range(self, revision: int | None = None) -> RangeView:
         """

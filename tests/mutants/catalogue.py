@@ -1257,7 +1257,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a read in a transaction sees keys that it has deleted",
-        "queries/transaction_reads.py",
+        "queries/changed_view.py",
         " and not any(key in one for one in self.deleted)",
         "",
         tests="tests/etcd/test_txn.py",
