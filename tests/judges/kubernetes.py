@@ -267,7 +267,7 @@ def judge(store: Cluster, checks: Checks, programs: Mapping[str, str]) -> None:
         took, used = time.monotonic() - began, store.processor_seconds() - before
         print(
             f"  fixed part: {len(checks.passed)} passed in {took:.0f} s; "
-            f"the members used {used:.1f} processor seconds",
+            f"the members used {used:.1f} s of CPU time",
             flush=True,
         )
         work.failures()

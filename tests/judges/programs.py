@@ -7,6 +7,7 @@ with the block that started it, by its id.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,6 +30,25 @@ def installed(program: str, package: str) -> str:
     if path is None:
         raise NotInstalled(f"{program} is not installed: apt-get install {package}")
     return path
+
+
+def etcdctl_of(release: str) -> str:
+    """
+    The path of the first etcdctl on PATH that belongs to a release, such as `3.5`.
+
+    @raise NotInstalled: there is none.
+    """
+    for directory in os.get_exec_path():
+        if path := shutil.which("etcdctl", path=directory):
+            version = subprocess.run(
+                [path, "version"], capture_output=True, text=True, check=False
+            )
+            if f"etcdctl version: {release}." in version.stdout:
+                return path
+    raise NotInstalled(
+        f"no etcdctl {release} is on PATH: the package etcd-client has 3.4 in Debian 12"
+        " and 3.5 in Debian 13"
+    )
 
 
 def from_conda_forge(program: str, prefix: Path, *packages: str) -> str:
