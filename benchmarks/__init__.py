@@ -3,8 +3,9 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 
 ::
 
-    python -m benchmarks                        all suites, all installed systems
+    python -m benchmarks                        kvdb's goals, against etcd
     python -m benchmarks --preset performance   the figures of the performance page
+    python -m benchmarks --preset all           all suites, all installed systems
     python -m benchmarks --quick                a short trial run
     python -m benchmarks --suites puts,reads --systems kvdb,etcd-http
 
@@ -16,11 +17,13 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `rounds`               one measurement; rounds, medians and ratios
 `throughput`           the suites puts, reads and mix
 `open_loop`            the suite open
-`comparison`           the suites tls, leader and renewals
+`comparison`           the suites tls, small-pages, leader and renewals
+`counts`               the suite counts
 `certificates`         the certificates of the suite tls
 `availability`, `footprint`, `recovery`   the suites failover, memory and costs
 `watch`                the suite watch
 `scale`                the suite scale
+`goals`                the goals, and whether a run meets them
 `report`, `plot`      tables, JSON, Markdown; curves
 ======================  =========================================================
 

@@ -2,7 +2,8 @@
 Command line of the benchmarks; see `benchmarks`.
 
 The exit status is 0 if all measurements are valid, 1 if not, 2 if the run could not
-start, and 130 after Ctrl-C, which still writes the results so far.
+start, and 130 after Ctrl-C, which still writes the results so far.  A missed goal does
+not change the status.
 """
 
 from __future__ import annotations
@@ -20,9 +21,11 @@ from attrs import asdict, evolve
 from rich.console import Console
 
 from benchmarks import plot, report
-from benchmarks.comparison import leader, renewals, tls
+from benchmarks.comparison import leader, renewals, small_pages, tls
 from benchmarks.costs import costs, failover
+from benchmarks.counts import counts
 from benchmarks.footprint import memory
+from benchmarks.goals import goals
 from benchmarks.goload import Goload
 from benchmarks.grpc import grpc
 from benchmarks.load import MAX_KEYS, Skew
@@ -45,8 +48,10 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "open": open_loop,
     "grpc": grpc,
     "tls": tls,
+    "small-pages": small_pages,
     "leader": leader,
     "renewals": renewals,
+    "counts": counts,
     "failover": failover,
     "memory": memory,
     "costs": costs,
@@ -55,16 +60,28 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "long-ranges": long_ranges,
 }
 
+_GOALS: Final[dict[str, object]] = {
+    "suites": ("tls", "small-pages", "renewals", "counts", "memory"),
+    "systems": ("kvdb-grpc", "etcd-grpc"),
+    "rounds": 5,
+    "seconds": 1,
+    "warm_up_seconds": 0,
+    "keys": 2000,
+}
+
 PRESETS: Final[dict[str, dict[str, object]]] = {
+    "goals": _GOALS,
     "performance": {
-        "suites": ("tls", "leader", "renewals", "failover", "memory"),
+        **_GOALS,
+        "suites": (
+            *("tls", "small-pages", "leader", "renewals", "counts"),
+            *("failover", "memory"),
+        ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
-        "rounds": 3,
         "seconds": 2,
-        "warm_up_seconds": 0,
-        "keys": 2000,
         "repetitions": 3,
     },
+    "all": {"suites": SUITES, "systems": tuple(SYSTEMS)},
 }
 """The settings that `--preset` selects; see docs/operating/performance.md."""
 
@@ -114,6 +131,14 @@ def _whole(text: str) -> int:
     return int(text)
 
 
+def _environment(text: str) -> Path:
+    if not Path(text, "bin", "twistd").is_file():
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a virtual environment with kvdb: it has no bin/twistd"
+        )
+    return Path(text)
+
+
 def _names(known: tuple[str, ...]) -> Callable[[str], tuple[str, ...]]:
     def read(text: str) -> tuple[str, ...]:
         named = text.split(",")
@@ -135,7 +160,19 @@ def parse(arguments: list[str] | None) -> Settings:
     add = parser.add_argument
     add("--systems", type=_names(tuple(SYSTEMS)))
     add("--suites", type=_names(SUITES))
-    add("--preset", choices=PRESETS, help="the settings of the performance page")
+    add(
+        "--preset",
+        choices=PRESETS,
+        help="goals (the default): the suites that have goals; performance: the figures"
+        " of the performance page; all (the default with --suites): every suite and"
+        " system, with longer measurements",
+    )
+    add(
+        "--baseline",
+        type=_environment,
+        metavar="VENV",
+        help="also measure the kvdb in this virtual environment, in the same rounds",
+    )
     add("--quick", action="store_true", help="few points, one second each")
     add("--rounds", type=_number)
     add("--seconds", type=_number, help="of each measurement")
@@ -160,7 +197,7 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--scale-keys", type=_numbers)
     add("--sizes", type=_numbers, help="of clusters, in the suite scale")
     add("--watchers", type=_number, help="in the suite watch")
-    add("--long-keys", type=_number, help="in the suite long-ranges")
+    add("--long-keys", type=_number, help="in the suites long-ranges and counts")
     add("--seed", type=_whole)
     add(
         "--data-dir",
@@ -170,8 +207,9 @@ def parse(arguments: list[str] | None) -> Settings:
     )
     add("--output", type=Path, default=Path("run/benchmarks"))
     told = vars(parser.parse_args(arguments))
-    chosen: dict[str, object] = {"systems": tuple(SYSTEMS), "suites": SUITES}
-    chosen |= PRESETS.get(told.pop("preset"), {})
+    # The preset goals has only two systems, and other suites need the rest.
+    preset = told.pop("preset") or ("all" if told["suites"] else "goals")
+    chosen = dict(PRESETS[preset])
     chosen |= QUICK if told.pop("quick") else {}
     chosen |= {name: value for name, value in told.items() if value is not None}
     chosen.setdefault("data_directory", Path(tempfile.gettempdir()))
@@ -227,11 +265,12 @@ def main(arguments: list[str] | None = None) -> int:
         console.print(f"warning: {warning}", markup=False)
     try:
         complete = _measure(run)
-        for table in report.tables(run.results):
+        judged = goals(run.results, settings)
+        for table in report.tables(run.results, judged):
             report.show(table, console)
         for note in run.results.notes:
             console.print(f"* {note}", markup=False)
-        report.write(run.results, about, _as_text(settings), settings.output)
+        report.write(run.results, judged, about, _as_text(settings), settings.output)
         written = plot.write(run.results, settings.output)
     except Failed as error:
         console.print(f"error: {error}", markup=False)

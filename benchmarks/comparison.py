@@ -1,8 +1,10 @@
 """
-The suites tls, leader and renewals: the rates in docs/operating/performance.md.
+The suites that compare kvdb's rates with etcd's for docs/operating/performance.md.
 
 * B{tls} uses a cluster as programs do: TLS on every connection, requests to all
   members, values of 2 KB, and seven shapes of request.
+* B{small-pages} reads the pages of the suite tls with small values, where the cost per
+  key matters more than the cost per byte.
 * B{leader} is kvdb's best case: its own HTTP API, small values and no TLS, with all
   requests sent to the leader.  etcd is measured over gRPC, its faster API.
 * B{renewals} renews leases on the leader as fast as it responds.
@@ -24,6 +26,7 @@ from benchmarks.throughput import size_text
 
 OVER_GRPC: Final = (KvdbGrpc.name, EtcdGrpc.name)
 TLS_VALUE_BYTES: Final = 2000
+SMALL_VALUE_BYTES: Final = 64
 TLS_KEYS: Final = 5000
 TLS_CALLERS: Final = (1, 32)
 UPDATE_WATCHERS: Final = 3
@@ -41,30 +44,42 @@ TLS_REQUESTS: Final = {
 """The kinds of request in the suite tls, with their names in the report."""
 
 
-def tls_points(settings: Settings) -> Iterator[Point]:
-    """The points of the suite tls: each kind of request, for each number of callers."""
-    for kind, name in TLS_REQUESTS.items():
-        for callers in TLS_CALLERS:
-            load = Load(
-                kind,
-                min(callers, FEW_CONNECTIONS),
-                TLS_VALUE_BYTES,
-                TLS_KEYS,
-                settings.skew,
-                settings.seed,
-                callers=callers,
-                span=PAGE_KEYS if kind is Kind.PAGE else 0,
-                watchers=UPDATE_WATCHERS if kind is Kind.UPDATE else 0,
-                all_members=True,
-            )
-            who = "1 caller" if callers == 1 else f"{callers} callers"
-            yield Point(f"{name}, {who}", load)
-
-
 def tls(run: Run) -> None:
     """Run the suite tls: both stores over gRPC with TLS, through all members."""
-    points = list(tls_points(run.settings))
+    points = [
+        point
+        for kind, name in TLS_REQUESTS.items()
+        for point in _tls_points(run.settings, kind, name, TLS_VALUE_BYTES)
+    ]
     run.rounds_on_one_cluster("tls", points, OVER_GRPC, tls=True)
+
+
+def small_pages(run: Run) -> None:
+    """Run the suite small-pages: the pages of the suite tls, with small values."""
+    name = f"{TLS_REQUESTS[Kind.PAGE]} of {size_text(SMALL_VALUE_BYTES)}"
+    points = list(_tls_points(run.settings, Kind.PAGE, name, SMALL_VALUE_BYTES))
+    run.rounds_on_one_cluster("small-pages", points, OVER_GRPC, tls=True)
+
+
+def _tls_points(
+    settings: Settings, kind: Kind, name: str, value_bytes: int
+) -> Iterator[Point]:
+    """Yield the points of one kind of request, one for each number of callers."""
+    for callers in TLS_CALLERS:
+        load = Load(
+            kind,
+            min(callers, FEW_CONNECTIONS),
+            value_bytes,
+            TLS_KEYS,
+            settings.skew,
+            settings.seed,
+            callers=callers,
+            span=PAGE_KEYS if kind is Kind.PAGE else 0,
+            watchers=UPDATE_WATCHERS if kind is Kind.UPDATE else 0,
+            all_members=True,
+        )
+        who = "1 caller" if callers == 1 else f"{callers} callers"
+        yield Point(f"{name}, {who}", load)
 
 
 def leader(run: Run) -> None:

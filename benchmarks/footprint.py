@@ -62,6 +62,11 @@ def takes(run: Run, kind: type[HttpCluster]) -> None:
             run.results.costs.append(cost)
 
 
+def resident_row_name(keys: int) -> str:
+    """The name in the report of the resident memory that the suite memory measures."""
+    return f"{keys:,} keys of {VALUE_BYTES} B, largest member: resident memory"
+
+
 def memory(run: Run) -> None:
     """
     Run the suite memory: the memory of the largest member with `memory_keys` keys.
@@ -70,10 +75,10 @@ def memory(run: Run) -> None:
     the single puts of the suite costs.
     """
     count = run.settings.memory_keys
-    title = f"{count:,} keys of {VALUE_BYTES} B, largest member"
+    resident = resident_row_name(count)
     rows = {
-        f"{title}: resident memory": "resident_bytes",
-        f"{title}: resident memory without mapped files": "private_bytes",
+        resident: "resident_bytes",
+        f"{resident} without mapped files": "private_bytes",
     }
     if not run.over_grpc():
         run.skip("memory", "no system is measured over gRPC")

@@ -125,7 +125,7 @@ class Goload:
         command += ["-value-bytes", str(load.value_bytes), "-keys", str(keys)]
         command += ["-rate", str(load.rate or 0), "-seed", str(load.seed)]
         command += ["-callers", str(load.callers), "-span", str(load.span)]
-        command += ["-watchers", str(load.watchers)]
+        command += ["-watchers", str(load.watchers), "-starts", str(load.starts)]
         return [*command, "-prefix", load.prefix]
 
 

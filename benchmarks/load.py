@@ -75,7 +75,7 @@ class Kind(Enum):
     """Linearizable reads of `Load.span` keys, or of all."""
 
     COUNT = "count"
-    """Counts of all keys."""
+    """Counts of all keys, or of those from a random key on (see `Load.starts`)."""
 
     DELETE = "delete"
     """The deletion of all keys by their prefix."""
@@ -116,6 +116,8 @@ class Load:
     @ivar prefix: begins all keys.
     @ivar watchers: the number of watchers that receive every write of `Kind.UPDATE`.
     @ivar all_members: whether gRPC requests go to all members in turn, not to one.
+    @ivar starts: the range of a page or a count starts at a random one of this many
+        first keys.  With 0, a page starts at any key and a count at the first key.
     """
 
     kind: Kind
@@ -130,6 +132,7 @@ class Load:
     prefix: str = KEY_PREFIX
     watchers: int = 0
     all_members: bool = False
+    starts: int = 0
 
     @property
     def requires_grpc(self) -> bool:

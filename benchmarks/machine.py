@@ -15,7 +15,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from benchmarks.systems.etcd import newest_etcd
+from benchmarks.systems.etcd import installed_etcd
 
 PACKAGES: Final = ("kvdb", "Twisted", "rocksdict", "klein", "attrs", "pysyncobj")
 PROGRAMS: Final = {"wrk": ["-v"], "go": ["version"]}
@@ -79,7 +79,7 @@ def _versions() -> Iterator[tuple[str, str]]:
             yield package, metadata.version(package)
         except metadata.PackageNotFoundError:
             pass
-    etcd = newest_etcd()
+    etcd = installed_etcd()
     if etcd is not None:
         yield "etcd", etcd[1]
     for program, arguments in PROGRAMS.items():

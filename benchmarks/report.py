@@ -6,20 +6,22 @@ from __future__ import annotations
 
 import json
 import statistics
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from attrs import define, field
+from attrs import asdict, define, field
 from rich import box
 from rich.console import Console
 from rich.table import Table as RichTable
 
+from benchmarks.goals import Goal
 from benchmarks.rounds import (
     Cost,
     Measurement,
     Results,
     Value,
+    mean_ratio,
     median,
     of,
     rate,
@@ -70,8 +72,8 @@ def markdown(table: Table) -> str:
     return "\n".join(lines) + "\n"
 
 
-def tables(results: Results) -> list[Table]:
-    """All tables, in the order of the measurements."""
+def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
+    """All tables, in the order of the measurements, and last that of the goals."""
     found = []
     for suite in dict.fromkeys(m.suite for m in results.measurements):
         measured = [m for m in results.measurements if m.suite == suite]
@@ -85,7 +87,19 @@ def tables(results: Results) -> list[Table]:
     problems = _problems(results)
     if problems.rows:
         found.append(problems)
+    if goals:
+        found.append(_goals(goals))
     return found
+
+
+def _goals(goals: Sequence[Goal]) -> Table:
+    met = sum(goal.verdict == "met" for goal in goals)
+    columns = ["ratio", "measured", "goal", "verdict"]
+    table = Table(f"goals: {met} of {len(goals)} met", columns)
+    for goal in goals:
+        bound = f"{'at most' if goal.is_upper_bound else 'at least'} {goal.bound:.1f}"
+        table.rows.append([goal.what, _number(goal.measured), bound, goal.verdict])
+    return table
 
 
 def _labels(measured: Iterable[Measurement]) -> list[str]:
@@ -193,7 +207,7 @@ def _ratios(suite: str, measured: list[Measurement]) -> Table:
         if any(cell != NOTHING for cell in cells):
             table.rows.append([label, *cells])
     if table.rows and suite in SUITES_WITH_MEAN:
-        means = (_mean_ratio(measured, ours_is, system) for system in others)
+        means = (mean_ratio(measured, ours_is, system) for system in others)
         table.rows.append(["geometric mean", *map(_number, means)])
     return table
 
@@ -205,16 +219,6 @@ def _ratio(ours: list[Measurement], theirs: list[Measurement], value: Value) -> 
     if len(singles) > 1:
         text += f" ({_number(min(singles))} to {_number(max(singles))})"
     return text
-
-
-def _mean_ratio(measured: list[Measurement], ours: str, theirs: str) -> float | None:
-    """The geometric mean of the ratios of all points; None if a point has no ratio."""
-    ratios = [
-        ratio(of(measured, ours, label), of(measured, theirs, label))
-        for label in _labels(measured)
-    ]
-    known = [one for one in ratios if one is not None]
-    return statistics.geometric_mean(known) if known == ratios else None
 
 
 def _costs(suite: str, costs: list[Cost]) -> Table:
@@ -280,16 +284,18 @@ def _number(value: float | None) -> str:
 
 def write(
     results: Results,
+    goals: Sequence[Goal],
     machine: dict[str, str],
     settings: dict[str, object],
     directory: Path,
 ) -> None:
     """Write `results.json` and `results.md`."""
     told = {"machine": machine, "settings": settings, **results.as_json()}
+    told["goals"] = [{**asdict(goal), "verdict": goal.verdict} for goal in goals]
     (directory / "results.json").write_text(json.dumps(told, indent=1) + "\n")
     lines = ["# Measurements", ""]
     lines += [f"* {name}: {value}" for name, value in machine.items()]
     lines += [f"* skipped: {what}: {why}" for what, why in results.skipped.items()]
     lines += [f"* {note}" for note in results.notes]
-    parts = ["\n".join(lines) + "\n", *(markdown(table) for table in tables(results))]
+    parts = ["\n".join(lines) + "\n", *map(markdown, tables(results, goals))]
     (directory / "results.md").write_text("\n".join(parts))

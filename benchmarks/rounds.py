@@ -155,6 +155,29 @@ def ratio(
     return None if mine is None or other is None else mine / other
 
 
+def mean_ratio(measured: Sequence[Measurement], ours: str, theirs: str) -> float | None:
+    """
+    The geometric mean, over all points, of the rate of the system `ours` divided by
+    that of `theirs`; None if a point has no ratio.
+    """
+    ratios = [
+        ratio(of(measured, ours, label), of(measured, theirs, label))
+        for label in dict.fromkeys(m.point.label for m in measured)
+    ]
+    known = [one for one in ratios if one is not None]
+    return statistics.geometric_mean(known) if known == ratios else None
+
+
+def median_cost(costs: Iterable[Cost], system: str, what: str) -> float | None:
+    """The median of a system's valid values of `what`; None if there are none."""
+    values = [
+        cost.value
+        for cost in costs
+        if cost.system == system and cost.what == what and cost.value is not None
+    ]
+    return statistics.median(values) if values else None
+
+
 def ratios_by_round(
     ours: Sequence[Measurement], theirs: Sequence[Measurement], value: Value = rate
 ) -> list[float]:

@@ -23,6 +23,7 @@ from benchmarks.systems.base import (
     fresh_directory,
     running,
 )
+from benchmarks.systems.kvdb import BASELINES, Kvdb, baseline_of
 
 
 @define(slots=True, eq=False)
@@ -43,9 +44,15 @@ class Run:
         for name in self.settings.systems:
             absence = SYSTEMS[name].absence(self.goload)
             if absence is None:
-                self.available[name] = SYSTEMS[name]
+                self._add(SYSTEMS[name])
             else:
                 self.skip(name, absence)
+
+    def _add(self, kind: type[System]) -> None:
+        self.available[kind.name] = kind
+        if self.settings.baseline is not None and issubclass(kind, Kvdb):
+            baseline = baseline_of(kind, self.settings.baseline)
+            self.available[baseline.name] = baseline
 
     def skip(self, what: str, why: str) -> None:
         """Record and report, once, that something is not measured."""
@@ -141,9 +148,11 @@ class Run:
         This takes about half as long as `rounds`, which starts a cluster for every
         point.  The keys of the first point are preloaded, and all points must use them.
 
-        @param names: the systems to measure, if they are available.
+        @param names: the systems to measure, if they are available, and with them their
+            baselines.
         """
-        kinds = [self.available[name] for name in names if name in self.available]
+        wanted = [*names, *(BASELINES[name] for name in names if name in BASELINES)]
+        kinds = [kind for name, kind in self.available.items() if name in wanted]
         if not kinds:
             self.skip(suite, f"neither {' nor '.join(names)} is measured")
             return

@@ -12,7 +12,8 @@ from attrs import frozen
 from benchmarks.load import Skew
 
 SUITES: Final = (
-    *("puts", "reads", "mix", "open", "grpc", "tls", "leader", "renewals"),
+    *("puts", "reads", "mix", "open", "grpc"),
+    *("tls", "small-pages", "leader", "renewals", "counts"),
     *("failover", "memory", "costs", "watch", "scale", "long-ranges"),
 )
 """In the order in which they run."""
@@ -31,7 +32,9 @@ class Settings:
     @ivar restart_keys: numbers of keys with which restarts are measured.
     @ivar sizes: numbers of members.
     @ivar watchers: number of watchers on one member.
-    @ivar long_keys: number of keys in the suite long-ranges.
+    @ivar long_keys: number of keys in the suites long-ranges and counts.
+    @ivar baseline: the virtual environment of another installation of kvdb, which is
+        measured in the same rounds; None for no such comparison.
     @ivar data_directory: a directory on the disk to measure.
     """
 
@@ -55,5 +58,6 @@ class Settings:
     watchers: int = 5_000
     long_keys: int = 1_000_000
     seed: int = 1
+    baseline: Path | None = None
     data_directory: Path
     output: Path

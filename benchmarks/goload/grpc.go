@@ -131,8 +131,7 @@ func (c *grpcCaller) other(s *settings, keys *source) error {
 	case "range":
 		return c.read(ending, s, keys)
 	case "count":
-		_, err := c.client.Get(ending, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
-		return err
+		return c.count(ending, s, keys)
 	case "delete":
 		done, err := c.client.Delete(ending, prefix, clientv3.WithPrefix())
 		if err == nil && done.Deleted != int64(s.keys) {

@@ -42,7 +42,7 @@ type settings struct {
 	transport, dialect, address, kind, skew string
 	caFile                                  string
 	connections, callers, seconds, watchers int
-	valueBytes, keys, span, rate            int
+	valueBytes, keys, span, starts, rate    int
 	seed                                    int64
 	untilEOF                                bool
 }
@@ -278,6 +278,7 @@ func main() {
 	flag.IntVar(&s.valueBytes, "value-bytes", 64, "of each value")
 	flag.IntVar(&s.keys, "keys", 10000, "how many there are")
 	flag.IntVar(&s.span, "span", 0, "keys in a range, or watchers of each key")
+	flag.IntVar(&s.starts, "starts", 0, "pages and counts start at one of this many first keys")
 	flag.IntVar(&s.watchers, "watchers", 0, "watchers of all keys that the kind update writes")
 	flag.IntVar(&s.rate, "rate", 0, "requests a second; 0 for a closed loop")
 	flag.Int64Var(&s.seed, "seed", 1, "of the keys that are drawn")

@@ -63,11 +63,31 @@ func (c *grpcCaller) register(ending context.Context, keys *source) error {
 // Reads the first -span keys of the range from a random key to the last one.  The response
 // also counts the keys of the whole range.
 func (c *grpcCaller) readPage(ending context.Context, s *settings, keys *source) error {
-	first := keys.random.Intn(s.keys - s.span + 1)
+	starts := s.starts
+	if starts == 0 {
+		starts = s.keys - s.span + 1
+	}
+	first := keys.random.Intn(starts)
 	page, err := c.client.Get(ending, keyName(first),
 		clientv3.WithRange(keyName(s.keys)), clientv3.WithLimit(int64(s.span)))
 	if err == nil && (len(page.Kvs) != s.span || page.Count != int64(s.keys-first)) {
 		err = fmt.Errorf("pages with a wrong length or count")
+	}
+	return err
+}
+
+// Counts all keys, or with -starts those from a random key to the last one.
+func (c *grpcCaller) count(ending context.Context, s *settings, keys *source) error {
+	if s.starts == 0 {
+		// The result is not checked, because another client may be deleting the keys.
+		_, err := c.client.Get(ending, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+		return err
+	}
+	first := keys.random.Intn(s.starts)
+	counted, err := c.client.Get(ending, keyName(first),
+		clientv3.WithRange(keyName(s.keys)), clientv3.WithCountOnly())
+	if err == nil && counted.Count != int64(s.keys-first) {
+		err = fmt.Errorf("wrong counts")
 	}
 	return err
 }

@@ -20,8 +20,13 @@ TWISTD: Final = str(Path(sys.executable).parent / "twistd")
 
 @define(slots=True, eq=False)
 class Kvdb(HttpCluster):
-    """A kvdb cluster."""
+    """
+    A kvdb cluster.
 
+    @cvar twistd: the program that starts a member, which selects the installation.
+    """
+
+    twistd: ClassVar[str] = TWISTD
     name: ClassVar[str] = "kvdb"
     dialect: ClassVar[Dialect] = dialect.Kvdb()
 
@@ -29,7 +34,7 @@ class Kvdb(HttpCluster):
         ports = free_ports(2 * self.size)
         urls = [self.url(port) for port in ports[: self.size]]
         for number, port in enumerate(ports[self.size :], 1):
-            command = [TWISTD, "-n", "--pidfile=", "kvdb", "--id", str(number)]
+            command = [self.twistd, "-n", "--pidfile=", "kvdb", "--id", str(number)]
             command += ["--cluster", ",".join(urls), "--port", str(port)]
             command += self.tls_options()
             process = Process(
@@ -55,3 +60,16 @@ class KvdbGrpc(GrpcCluster, Kvdb):
     """kvdb over the API of etcd v3."""
 
     name: ClassVar[str] = "kvdb-grpc"
+
+
+BASELINES: Final = {Kvdb.name: "baseline", KvdbGrpc.name: "baseline-grpc"}
+"""For each system of kvdb, the name of that system in the installation `--baseline`."""
+
+
+def baseline_of(kind: type[Kvdb], environment: Path) -> type[Kvdb]:
+    """The system `kind` as it is installed in another virtual environment."""
+    attributes = {
+        "name": BASELINES[kind.name],
+        "twistd": str(environment.absolute() / "bin" / "twistd"),
+    }
+    return type("Baseline", (kind,), attributes)

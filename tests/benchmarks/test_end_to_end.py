@@ -50,21 +50,25 @@ def test_baselines(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_every_load_with_tls_is_valid_on_kvdb(tmp_path: Path) -> None:
+def test_every_load_with_a_goal_is_valid_on_kvdb(tmp_path: Path) -> None:
     if not (shutil.which("go") and shutil.which("wrk") and ETCD_CLIENT.is_dir()):
         pytest.skip("Go, wrk or etcd's client for Go is not installed")
     status = subprocess.run(
         [
-            *(sys.executable, "-m", "benchmarks", "--quick", "--suites", "tls"),
+            *(sys.executable, "-m", "benchmarks", "--quick"),
             *("--systems", "kvdb-grpc", "--output", str(tmp_path)),
         ],
         cwd=ROOT,
         check=False,
-        timeout=BUILD_SECONDS + PATIENCE,
+        timeout=BUILD_SECONDS + 2 * PATIENCE,
     ).returncode
     assert status == 0  # any failed request or missing event makes it 1
-    measured = json.loads((tmp_path / "results.json").read_text())["measurements"]
-    assert len({one["point"]["label"] for one in measured}) == 14
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert len({one["point"]["label"] for one in results["measurements"]}) == 17
+    assert len(results["goals"]) == 21
+    # Only the growth of the CPU time can be judged without etcd.
+    judged = [goal["what"] for goal in results["goals"] if goal["measured"]]
+    assert [what.partition(":")[0] for what in judged] == ["counts", "counts"]
 
 
 def test_errors_are_one_line(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from benchmarks.rounds import (
     ratio,
     ratios_by_round,
 )
+from benchmarks.settings import SUITES
 
 POINT = Point("put", Load(Kind.PUT, 8, 64, 100))
 
@@ -68,7 +69,7 @@ def test_invalid_measurements_are_ignored() -> None:
 
 def test_options_override_a_preset() -> None:
     settings = parse(["--preset", "performance", "--quick", "--seconds", "4"])
-    assert settings.suites == ("tls", "leader", "renewals", "failover", "memory")
+    assert {"tls", "leader", "failover"} < set(settings.suites) < set(SUITES)
     assert (settings.rounds, settings.seconds) == (1, 4)
 
 

@@ -1,0 +1,144 @@
+"""
+kvdb's performance goals, and whether the results of a run meet them.
+
+Every goal is a ratio of two figures of the same run, so it does not depend on the speed
+of the machine.  A run has the goals of the suites that it included.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from attrs import frozen
+
+from benchmarks import counts, footprint
+from benchmarks.load import Kind
+from benchmarks.rounds import (
+    Measurement,
+    Results,
+    mean_ratio,
+    median_cost,
+    of,
+    ratio,
+)
+from benchmarks.settings import Settings
+from benchmarks.systems.etcd import EtcdGrpc
+from benchmarks.systems.kvdb import BASELINES, KvdbGrpc
+
+MEAN_RATE: Final = 1.0
+"""The least geometric mean of kvdb's rates in the suite tls, divided by etcd's."""
+
+EVERY_RATE: Final = 0.7
+"""The least rate of any load in the suites tls and renewals, divided by etcd's."""
+
+PAGE_RATE: Final = 2.0
+"""The least rate of pages, divided by etcd's."""
+
+COUNT_GROWTH: Final = 2.0
+"""The most by which the CPU time of a page or a count grows with ten times the keys."""
+
+MEMORY: Final = 0.5
+"""The most resident memory of a member, divided by that of a member of etcd."""
+
+BASELINE_RATE: Final = 1.0
+"""The least rate of any load, divided by that of the installation in `--baseline`."""
+
+
+@frozen(slots=True)
+class Goal:
+    """
+    A bound on a ratio, with the ratio that was measured.
+
+    @ivar measured: None if one of the two figures is missing or invalid.
+    @ivar is_upper_bound: whether the ratio must be at most `bound`, not at least.
+    """
+
+    what: str
+    measured: float | None
+    bound: float
+    is_upper_bound: bool = False
+
+    @property
+    def verdict(self) -> str:
+        """`met`, `missed` or `not measured`."""
+        if self.measured is None:
+            return "not measured"
+        if self.is_upper_bound:
+            return "met" if self.measured <= self.bound else "missed"
+        return "met" if self.measured >= self.bound else "missed"
+
+
+def goals(results: Results, settings: Settings) -> list[Goal]:
+    """The goals of the suites in `settings`, with their figures from `results`."""
+    return [
+        *_rates(results),
+        *_growth(results, settings),
+        *_memory(results, settings),
+        *_against_baseline(results),
+    ]
+
+
+def _points(results: Results) -> list[list[Measurement]]:
+    """Group the measurements of all systems and rounds by their suite and point."""
+    by_point: dict[tuple[str, str], list[Measurement]] = {}
+    for one in results.measurements:
+        by_point.setdefault((one.suite, one.point.label), []).append(one)
+    return list(by_point.values())
+
+
+def _rate_goal(
+    measured: list[Measurement], ours: str, theirs: str, bound: float
+) -> Goal:
+    label = measured[0].point.label
+    found = ratio(of(measured, ours, label), of(measured, theirs, label))
+    return Goal(f"{measured[0].suite}: {label}: rate / {theirs}", found, bound)
+
+
+def _rates(results: Results) -> Iterator[Goal]:
+    ours, etcd = KvdbGrpc.name, EtcdGrpc.name
+    if table := [one for one in results.measurements if one.suite == "tls"]:
+        mean = mean_ratio(table, ours, etcd)
+        yield Goal(f"tls: geometric mean: rate / {etcd}", mean, MEAN_RATE)
+    for measured in _points(results):
+        if measured[0].suite in ("tls", "small-pages", "renewals"):
+            is_page = measured[0].point.load.kind is Kind.PAGE
+            yield _rate_goal(measured, ours, etcd, PAGE_RATE if is_page else EVERY_RATE)
+
+
+def _growth(results: Results, settings: Settings) -> Iterator[Goal]:
+    if counts.SUITE not in settings.suites:
+        return
+    few, many = counts.sizes(settings.long_keys)
+    for kind, name in counts.REQUESTS.items():
+        growth = _quotient(
+            median_cost(results.costs, KvdbGrpc.name, counts.row_name(kind, many)),
+            median_cost(results.costs, KvdbGrpc.name, counts.row_name(kind, few)),
+        )
+        what = f"{counts.SUITE}: {name}: CPU time of {many:,} keys / {few:,} keys"
+        yield Goal(what, growth, COUNT_GROWTH, is_upper_bound=True)
+
+
+def _memory(results: Results, settings: Settings) -> Iterator[Goal]:
+    if "memory" not in settings.suites:
+        return
+    row = footprint.resident_row_name(settings.memory_keys)
+    share = _quotient(
+        median_cost(results.costs, KvdbGrpc.name, row),
+        median_cost(results.costs, EtcdGrpc.name, row),
+    )
+    yield Goal(f"memory: {row} / {EtcdGrpc.name}", share, MEMORY, is_upper_bound=True)
+
+
+def _against_baseline(results: Results) -> Iterator[Goal]:
+    for measured in _points(results):
+        if measured[0].point.load.rate is not None:
+            continue  # in an open loop, the client sets the rate
+        systems = {one.system for one in measured}
+        for ours, baseline in BASELINES.items():
+            if baseline in systems:
+                yield _rate_goal(measured, ours, baseline, BASELINE_RATE)
+
+
+def _quotient(dividend: float | None, divisor: float | None) -> float | None:
+    return dividend / divisor if dividend is not None and divisor else None
