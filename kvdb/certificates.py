@@ -12,12 +12,10 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Final
 
 from cryptography import x509
-from OpenSSL import SSL, crypto
 from service_identity import CertificateError
 from service_identity.hazmat import DNS_ID, DNSPattern
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -32,7 +30,7 @@ a host name (RFC 1035, 2.3.4).
 """
 
 
-def valid_for(certificate: crypto.X509, host: str) -> bool:
+def valid_for(certificate: x509.Certificate, host: str) -> bool:
     """Whether a certificate's subject alternative names hold `host` (RFC 9525)."""
     try:
         names = _alternative_names(certificate)
@@ -46,7 +44,7 @@ def valid_for(certificate: crypto.X509, host: str) -> bool:
     return any(one is not None and wanted.verify(one) for one in patterns)
 
 
-def shown_names(certificate: crypto.X509, other: bytes = b"") -> list[bytes]:
+def shown_names(certificate: x509.Certificate, other: bytes = b"") -> list[bytes]:
     """
     Return the first `MAX_SHOWN_NAMES` alternative names of a certificate, unescaped,
     for a message.  A DNS name that can match no host, such as an IP address, is marked
@@ -71,14 +69,14 @@ def shown_names(certificate: crypto.X509, other: bytes = b"") -> list[bytes]:
     return names
 
 
-def _alternative_names(certificate: crypto.X509) -> list[x509.GeneralName]:
+def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
     """
     Return the subject alternative names of a certificate.
 
     @raise ValueError: the certificate's names cannot be read.
     """
     try:
-        extensions = certificate.to_cryptography().extensions
+        extensions = certificate.extensions
         found = extensions.get_extension_for_class(x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
         return []
@@ -98,19 +96,12 @@ def _pattern(name: x509.DNSName) -> DNSPattern | None:
         return None
 
 
-def connection_to(
-    host: str, context: SSL.Context, verify: Callable[..., bool]
-) -> SSL.Connection:
+def server_name(host: str) -> str | None:
     """
-    Create a TLS connection to `host` that requires a certificate from the server, and
-    calls `verify` for each certificate in its chain.
+    Return the name that a TLS client sends to ask for `host`: none for an address, and
+    otherwise the name without a trailing dot (RFC 6066, section 3).
     """
-    connection = SSL.Connection(context, None)
-    if not _is_address(host):
-        # Without a trailing dot: RFC 6066, section 3.
-        connection.set_tlsext_host_name(host.removesuffix(".").encode("ascii"))
-    connection.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify)
-    return connection
+    return None if _is_address(host) else host.removesuffix(".")
 
 
 def _is_address(host: str) -> bool:

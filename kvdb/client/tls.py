@@ -34,7 +34,7 @@ from zope.interface import implementer
 
 from kvdb.certificates import MAX_SHOWN_BYTES as MAX_SHOWN_BYTES  # noqa: PLC0414
 from kvdb.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC0414
-from kvdb.certificates import connection_to, shown_names, valid_for
+from kvdb.certificates import server_name, shown_names, valid_for
 from kvdb.client.logs import logger
 from kvdb.saved_text import pem_hint, plain_pem, typed_path
 
@@ -199,7 +199,11 @@ class _Verifying:
             # OpenSSL would swallow an exception raised here.
             try:
                 why = None if ok else _WHY.get(error, _NOT_SIGNED)
-                if why is None and depth == 0 and not valid_for(found, self._host):
+                if (
+                    why is None
+                    and depth == 0
+                    and not valid_for(found.to_cryptography(), self._host)
+                ):
                     why = f"is for another host name: {_names(found)}"
             except Exception:
                 why = "cannot be read"
@@ -207,7 +211,11 @@ class _Verifying:
                 protocol.failVerification(Failure(Untrusted(why)))
             return why is None
 
-        return connection_to(self._host, self._context(), verify)
+        connection = SSL.Connection(self._context(), None)
+        if (name := server_name(self._host)) is not None:
+            connection.set_tlsext_host_name(name.encode("ascii"))
+        connection.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify)
+        return connection
 
 
 _NOT_SIGNED: Final = "is not signed by a trusted CA"
@@ -223,7 +231,7 @@ not listed are reported as a problem with the signature.
 
 
 def _names(certificate: crypto.X509) -> str:
-    names = b", ".join(shown_names(certificate, b"not a host name"))
+    names = b", ".join(shown_names(certificate.to_cryptography(), b"not a host name"))
     return names.decode("ascii", "replace") or "(none)"
 
 

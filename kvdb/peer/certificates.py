@@ -35,7 +35,7 @@ def verify_certificate(transport: Any, node_id: int, url: str) -> Refusal | None
     the URL of the member that it claims to be.
     """
     from kvdb.certificates import valid_for
-    from kvdb.tls.transport import names_of
+    from kvdb.tls.refusals import names_of
 
     host = read_url(url)[1]
     certificate = transport.peer_certificate()

@@ -58,7 +58,7 @@ EXPIRY_SECONDS: Final = 14 * 86400
 
 def load_tls(files: Files, named: TLSFiles) -> Any:
     """
-    Load certificates with `kvdb.tls.files`, which requires pyOpenSSL.
+    Load certificates with `kvdb.tls.files`, which is imported only if TLS is used.
 
     @raise InvalidFile: a file is unusable, or the packages for TLS are not installed.
     """
@@ -67,7 +67,7 @@ def load_tls(files: Files, named: TLSFiles) -> Any:
     except ImportError as error:
         raise InvalidFile(
             f"--{named.prefix}cert-file: TLS requires packages that are not installed"
-            f" ({error}): pip install 'kvdb-raft[tls]'"
+            f" ({error}): pip install cryptography service-identity"
         ) from None
     return load(files, named)
 
@@ -258,14 +258,14 @@ class Security(Service):
             inner = plain(url)
             if not is_secured(url):
                 return inner
-            from kvdb.tls.transport import Dialler, SecuredEndpoint
+            from kvdb.tls.transport import SecuredEndpoint
 
             try:
                 peer_tls, _ = self._require_peer_tls(url)
             except InvalidFile as error:
                 return UnreachableEndpoint(error)
-            creator = Dialler(peer_tls, parse_peer_url(url)[0])
-            return SecuredEndpoint(inner, creator, self._host.reactor)
+            host = parse_peer_url(url)[0]
+            return SecuredEndpoint(inner, peer_tls, host, self._host.reactor)
 
         return dial
 
@@ -405,7 +405,7 @@ class Security(Service):
         if self.peer_tls is None or not is_secured(self.peer_url):
             return
         from kvdb.certificates import valid_for
-        from kvdb.tls.transport import names_of
+        from kvdb.tls.refusals import names_of
 
         certificate = self.peer_tls.value.certificate
         host = parse_peer_url(self.peer_url)[0]

@@ -1,40 +1,29 @@
 """
 Loading of certificates, keys and CAs for OpenSSL.
 
-Rules: TLS 1.2 or later, and only ciphers with forward secrecy and authentication;
-errors in a file are detected when it is read, and reported in one line that names the
-option.
+Rules: errors in a file are detected when it is read, and reported in one line that
+names the option.
 """
 
 from __future__ import annotations
 
 import datetime
+import ssl
 from collections.abc import Sequence
-from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from attrs import frozen
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from OpenSSL import SSL, crypto
 
 from kvdb.saved_text import pem_hint, plain_pem
+from kvdb.tls.contexts import new_context, present
 from kvdb.tls.fitness import objections
+from kvdb.tls.presented import observe
+from kvdb.tls.reasons import text_of
 from kvdb.tls.reload import Files, InvalidFile, read_file
 from kvdb.tls.settings import TLSFiles
-
-CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
-"""
-The cipher suites that are allowed with TLS 1.2.  All suites of TLS 1.3 are allowed.
-"""
-
-_OPTIONS: Final = (
-    SSL.OP_NO_COMPRESSION
-    | SSL.OP_NO_TICKET
-    | SSL.OP_NO_RENEGOTIATION
-    | SSL.OP_CIPHER_SERVER_PREFERENCE
-)
 
 
 @frozen(slots=True, eq=False)
@@ -52,10 +41,10 @@ class Material:
         names and dates.
     """
 
-    server: SSL.Context
-    client: SSL.Context
+    server: ssl.SSLContext
+    client: ssl.SSLContext
     expires: float
-    certificate: crypto.X509
+    certificate: x509.Certificate
     begins: float
     objections: Sequence[str]
 
@@ -72,48 +61,40 @@ def load(files: Files, named: TLSFiles) -> Material:
     trusted = []
     if named.ca is not None:
         trusted = _certificates(files, named.ca, f"--{named.prefix}trusted-ca-file")
-    context = partial(_context, named, chain, key, trusted)
+    server, client = new_context(True, trusted), new_context(False, trusted)
+    try:
+        for context in (server, client):
+            present(context, chain, key)
+            observe(context)
+        found = objections(chain, key, trusted, named)
+    except ssl.SSLError as error:
+        raise _refused(named, text_of(error)) from None
+    except OSError as error:
+        raise InvalidFile(
+            f"{option}: {named.cert} cannot be passed to OpenSSL in a temporary file"
+            f" ({error.strerror or error})"
+        ) from None
     return Material(
-        context(),
-        context(),
+        server,
+        client,
         min(one.not_valid_after_utc.timestamp() for one in (*chain, *trusted)),
-        crypto.X509.from_cryptography(chain[0]),
+        chain[0],
         max(one.not_valid_before_utc.timestamp() for one in chain),
-        # A context cannot be changed after its first use, so the trial gets its own.
-        objections(context(), context(), named),
+        found,
     )
 
 
-def _context(
-    named: TLSFiles,
-    chain: Sequence[x509.Certificate],
-    key: Any,
-    trusted: Sequence[x509.Certificate],
-) -> SSL.Context:
-    context = SSL.Context(SSL.TLS_METHOD)
-    context.set_min_proto_version(SSL.TLS1_2_VERSION)
-    context.set_cipher_list(CIPHERS)
-    context.set_options(_OPTIONS)
-    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
-    try:
-        context.use_certificate(chain[0])
-        context.use_privatekey(key)
-        context.check_privatekey()
-    except (SSL.Error, ValueError, TypeError):
-        raise InvalidFile(
-            f"--{named.prefix}key-file: {named.key} is not the key of the"
-            f" certificate in {named.cert}"
-        ) from None
-    for extra in chain[1:]:
-        context.add_extra_chain_cert(extra)
-    store = context.get_cert_store()
-    assert store is not None, "a context without a store"
-    # Every certificate in the file is trusted, even if it is not a root.
-    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
-    for one in trusted:
-        store.add_cert(crypto.X509.from_cryptography(one))
-    return context
+def _refused(named: TLSFiles, why: str) -> InvalidFile:
+    """Return the error for a certificate and key that OpenSSL refuses to load."""
+    if "too small" in why or "too weak" in why:
+        return InvalidFile(
+            f"--{named.prefix}cert-file: {named.cert} has a certificate whose key or"
+            f" signature is too weak ({why})"
+        )
+    return InvalidFile(
+        f"--{named.prefix}key-file: {named.key} is not the key of the"
+        f" certificate in {named.cert}"
+    )
 
 
 def _certificates(files: Files, path: str, option: str) -> list[x509.Certificate]:

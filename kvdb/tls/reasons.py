@@ -1,13 +1,15 @@
 """
 Explanations of failed TLS connections.
 
-OpenSSL's errors look like `[('SSL routines', '', 'sslv3 alert certificate expired')]`.
-This module does not import OpenSSL, as a member without TLS handles such errors too.
+The `ssl` module's errors look like
+`[SSL: TLSV1_ALERT_UNKNOWN_CA] tlsv1 alert unknown ca (_ssl.c:992)`.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+import re
+import ssl
+from typing import Final
 
 from twisted.python.failure import Failure
 
@@ -25,6 +27,11 @@ _VERIFICATION_ERRORS: Final = {
     68: "it is signed with a hash that is too weak",
 }
 """What is wrong with a certificate, by OpenSSL's error number (X509_V_ERR_*)."""
+
+DATE_ERRORS: Final = frozenset({9, 10})
+"""The numbers of OpenSSL's errors for a certificate that is not valid at this time."""
+
+_DECORATION: Final = re.compile(r"^\[[^]]*\] | \(_ssl\.c:\d+\)$")
 
 _HANDSHAKE_ERRORS: Final = (
     (
@@ -78,13 +85,16 @@ def of_certificate(number: int) -> str:
     return _VERIFICATION_ERRORS.get(number, f"OpenSSL's verification error {number}")
 
 
+def text_of(error: ssl.SSLError) -> str:
+    """Return OpenSSL's own words for `error`, without codes and line numbers."""
+    return _DECORATION.sub("", error.strerror or "") or type(error).__name__
+
+
 def of_failure(reason: Failure) -> str:
     """Explain why a connection ended, and put an error of OpenSSL into plain words."""
-    error: Any = reason.value
-    if not type(error).__module__.startswith("OpenSSL"):
+    if not isinstance(reason.value, ssl.SSLError):
         return reason.getErrorMessage()
-    entries = error.args[0] if error.args and isinstance(error.args[0], list) else []
-    text = "; ".join(str(entry[-1]) for entry in entries) or type(error).__name__
+    text = text_of(reason.value)
     for sign, meaning in _HANDSHAKE_ERRORS:
         if sign in text:
             return f"TLS: {meaning} ({text})"

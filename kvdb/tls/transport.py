@@ -1,9 +1,8 @@
 """
-TLS connections, for both sides.
+Dialling and accepting TLS connections.
 
-`Server` and `Dialler` add TLS to another protocol, with the `Reloadable` files that are
-valid when a connection is made.  A `Secured` connection knows why it failed (`fault`),
-as a message for users.
+`Server` and `SecuredEndpoint` add TLS to another protocol, with the `Reloadable` files
+that are valid when a connection is made.  Their connections are `Secured` ones.
 
 Rules:
 
@@ -16,202 +15,112 @@ Rules:
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable, Sequence
-from functools import cached_property
 from typing import Any, Final
 
-from cryptography.x509.oid import NameOID
-from OpenSSL import SSL, crypto
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
     IDelayedCall,
-    IOpenSSLClientConnectionCreator,
-    IOpenSSLServerConnectionCreator,
     IProtocol,
     IProtocolFactory,
     IReactorTime,
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
+from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvdb.certificates import connection_to, shown_names, valid_for
+from kvdb.certificates import server_name, valid_for
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls import reasons
 from kvdb.tls.files import Material
+from kvdb.tls.refusals import is_current, names_of
 from kvdb.tls.reload import Reloadable
+from kvdb.tls.secured import Secured
 
 HANDSHAKE_SECONDS: Final = 10.0
 """How long a client may take to complete the TLS handshake."""
-
-TLS_CLOSE_SECONDS: Final = 15.0
-"""How long the other side may take to confirm the close of a TLS connection."""
 
 _TLS_RECORD: Final = b"\x16"
 """The first byte of a TLS connection: that of a handshake record (RFC 8446, 5.1)."""
 
 
-def names_of(certificate: crypto.X509) -> str:
-    """Return the host names and addresses in a certificate, escaped for a message."""
-    try:
-        names = shown_names(certificate)
-    except ValueError:
-        names = []
-    # The creator of the certificate chose the names freely: escape them for the log.
-    return ", ".join(repr(name)[2:-1] for name in names) or "no host"
-
-
-class Secured(TLSMemoryBIOProtocol):
-    """
-    One TLS connection, on either side, which can explain why it failed.
-
-    Unlike in Twisted's own wrapper, writes are not collected until the next turn: whole
-    responses and frames are written here.
-
-    @ivar fault: why the connection failed, if that is known better than from OpenSSL's
-        error.
-    """
-
-    factory: SecuredFactory
-    fault = ""
-    _closing: IDelayedCall | None = None
-
-    @property
-    def established(self) -> bool:
-        """Whether the TLS handshake is complete."""
-        connection = self.getHandle()
-        return connection is not None and connection.get_peer_finished() is not None
-
-    def peer_certificate(self) -> crypto.X509 | None:
-        """The certificate of the other side, if it sent one."""
-        found = self.getHandle().get_peer_certificate()
-        return found if isinstance(found, crypto.X509) else None
-
-    @cached_property
-    def certificate_name(self) -> str | None:
-        """The common name in the other side's certificate, if it sent one."""
-        found = self.peer_certificate()
-        if found is None:
-            return None
-        subject = found.to_cryptography().subject
-        names = subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        return str(names[0].value) if names else None
-
-    def loseConnection(self) -> None:
-        """Close the connection; the other side has a limited time to confirm."""
-        super().loseConnection()
-        if self._closing is None and self.connected:
-            clock = self.factory.clock
-            self._closing = clock.callLater(
-                TLS_CLOSE_SECONDS, self._abort_unconfirmed_close
-            )
-
-    def loseWriteConnection(self) -> None:
-        """
-        Close the connection.  Data that arrives until the other side confirms the close
-        is still delivered to the wrapped protocol.
-        """
-        self.loseConnection()
-
-    def _abort_unconfirmed_close(self) -> None:
-        self._closing = None
-        self.abortConnection()
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._closing is not None:
-            self._closing.cancel()
-            self._closing = None
-        super().connectionLost(reason)
-
-
-class SecuredFactory(TLSMemoryBIOFactory):
-    """A factory that wraps another factory's connections in TLS, as `Secured` ones."""
-
-    protocol: Any = Secured
-
-    def __init__(
-        self,
-        creator: Any,
-        is_client: bool,
-        wrapped: IProtocolFactory,
-        clock: IReactorTime,
-    ) -> None:
-        super().__init__(creator, is_client, wrapped, clock)
-        self.clock = clock
-
-
-def _verify(protocol: Secured, host: str | None) -> Callable[..., bool]:
-    """
-    Return the callback with which OpenSSL verifies each certificate of the other side.
-    The callback records the reason for a refusal in `protocol.fault`.
-
-    @param host: the host for which the other side's own certificate must be valid; None
-        to check no name.
-    """
-
-    def verify(_: Any, certificate: Any, number: int, depth: int, ok: int) -> bool:
-        try:
-            if not ok:
-                who = names_of(certificate)
-                problem = reasons.of_certificate(number)
-                protocol.fault = f"TLS: the certificate for {who}: {problem}"
-                return False
-            if depth == 0 and host is not None and not valid_for(certificate, host):
-                protocol.fault = (
-                    f"TLS: the certificate is valid for {names_of(certificate)}, and"
-                    f" not for {host}, the host in the URL"
-                )
-                return False
-        except Exception as error:
-            # OpenSSL would treat the exception as success, or lose it.
-            protocol.fault = f"TLS: the certificate could not be read ({error})"
-            return False
-        return True
-
-    return verify
-
-
 # The side that connects.
 
 
-@implementer(IOpenSSLClientConnectionCreator)
-class Dialler:
-    """
-    Creates the OpenSSL connection for each outgoing TLS connection to `host`, with the
-    currently loaded certificates.
-    """
+class DialledTLS(Secured):
+    """The client's side of a TLS connection to `host`."""
 
-    def __init__(self, material: Reloadable[Material], host: str) -> None:
-        self._material = material
+    def __init__(
+        self, wrapped: Any, context: ssl.SSLContext, clock: IReactorTime, host: str
+    ) -> None:
+        super().__init__(wrapped, context, clock, server_name(host))
         self._host = host
 
-    def clientConnectionForTLS(self, protocol: Any) -> SSL.Connection:
-        context = self._material.value.client
-        return connection_to(self._host, context, _verify(protocol, self._host))
+    def objection(self) -> str:
+        """Refuse a server whose certificate is not valid for the dialled host."""
+        certificate = self.peer_certificate()
+        if certificate is None:
+            return "TLS: the other side sent no certificate"
+        if not valid_for(certificate, self._host):
+            return (
+                f"TLS: the certificate is valid for {names_of(certificate)}, and"
+                f" not for {self._host}, the host in the URL"
+            )
+        return ""
+
+
+class Dialler(WrappingFactory[Any]):
+    """
+    Adds TLS to another factory's outgoing connections to `host`, with the currently
+    loaded certificates.
+    """
+
+    noisy = False
+
+    def __init__(
+        self,
+        material: Reloadable[Material],
+        host: str,
+        wrapped: IProtocolFactory,
+        clock: IReactorTime,
+    ) -> None:
+        super().__init__(wrapped)
+        self._material = material
+        self._host = host
+        self._clock = clock
+
+    def buildProtocol(self, addr: Any) -> Any:
+        wrapped = self.wrappedFactory.buildProtocol(addr)
+        if wrapped is None:
+            return None
+        return DialledTLS(wrapped, self._material.value.client, self._clock, self._host)
 
 
 @implementer(IStreamClientEndpoint)
 class SecuredEndpoint:
-    """A client endpoint that adds TLS to the connections of another endpoint."""
+    """A client endpoint that adds TLS to another endpoint's connections to `host`."""
 
     def __init__(
         self,
         inner: IStreamClientEndpoint,
-        creator: Dialler,
+        material: Reloadable[Material],
+        host: str,
         clock: IReactorTime,
     ) -> None:
         self._inner = inner
-        self._creator = creator
+        self._material = material
+        self._host = host
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """
         Connect with TLS; the Deferred fires with the protocol of `protocolFactory`.
         """
-        factory = SecuredFactory(self._creator, True, protocolFactory, self._clock)
+        factory = Dialler(self._material, self._host, protocolFactory, self._clock)
         connecting: Deferred[Any] = self._inner.connect(factory)
         return connecting.addCallback(lambda secured: secured.wrappedProtocol)
 
@@ -225,16 +134,29 @@ class AcceptedTLS(Secured):
     responds in plain text to a client that does not use TLS.
     """
 
-    factory: Server
-    _handshake: IDelayedCall | None = None
-    _has_received_data = False
-    _is_plain = False
+    def __init__(self, wrapped: Any, context: ssl.SSLContext, server: Server) -> None:
+        super().__init__(wrapped, context, server.clock)
+        self._server = server
+        self._handshake: IDelayedCall | None = None
+        self._has_received_data = False
+        self._is_plain = False
 
     def makeConnection(self, transport: Any) -> None:
         """Attach to `transport`, and start the time limit for the TLS handshake."""
-        clock = self.factory.clock
-        self._handshake = clock.callLater(HANDSHAKE_SECONDS, self._handshake_timed_out)
+        self._handshake = self._clock.callLater(
+            HANDSHAKE_SECONDS, self._handshake_timed_out
+        )
         super().makeConnection(transport)
+
+    def objection(self) -> str:
+        """
+        Refuse a client that resumes a session of TLS 1.2 after its certificate has
+        expired.  OpenSSL verifies nothing then, and `ssl` cannot turn off its cache.
+        """
+        certificate = self.peer_certificate() if self._tls.session_reused else None
+        if certificate is None or is_current(certificate):
+            return ""
+        return f"TLS: the certificate for {names_of(certificate)}: it has expired"
 
     def dataReceived(self, data: bytes) -> None:
         """
@@ -255,11 +177,9 @@ class AcceptedTLS(Secured):
             self._handshake.cancel()
         self._handshake = None
         if self._has_received_data and not self.established:
-            # Twisted keeps OpenSSL's error, and reports it to the wrapped protocol
-            # only.
-            why = self.fault or reasons.of_failure(self._reason or reason)
+            why = self.fault or reasons.of_failure(self.why_lost(reason))
             kind = "plain text" if self._is_plain else "handshake"
-            self.factory.warn(kind, f"handshake with {self.who} failed: {why}")
+            self._server.warn(kind, f"handshake with {self.who} failed: {why}")
         super().connectionLost(reason)
 
     @property
@@ -271,19 +191,17 @@ class AcceptedTLS(Secured):
     def _handshake_timed_out(self) -> None:
         if not self.established:
             self.fault = self.fault or f"not complete after {HANDSHAKE_SECONDS:g} s"
-            if self.factory.limit_hits is not None:
-                self.factory.limit_hits.hit(Limit.TLS_HANDSHAKE_TIME)
+            if self._server.limit_hits is not None:
+                self._server.limit_hits.hit(Limit.TLS_HANDSHAKE_TIME)
             self.abortConnection()
 
     def _refuse_plain_text(self, data: bytes) -> None:
-        self.fault = f"it sent plain text to {self.factory.what}, which requires TLS"
-        assert self.transport is not None, "bytes without a connection"
-        self.transport.write(self.factory.plain_response(data))
+        self.fault = f"it sent plain text to {self._server.what}, which requires TLS"
+        self.transport.write(self._server.plain_response(data))
         self.transport.loseConnection()
 
 
-@implementer(IOpenSSLServerConnectionCreator)
-class Server(SecuredFactory):
+class Server(WrappingFactory[Any]):
     """
     Accepts TLS connections for another factory.
 
@@ -295,7 +213,7 @@ class Server(SecuredFactory):
         clients that offer none of them are accepted.
     """
 
-    protocol: Any = AcceptedTLS
+    noisy = False
 
     def __init__(
         self,
@@ -309,7 +227,8 @@ class Server(SecuredFactory):
         protocols: Sequence[bytes] = (),
         limit_hits: LimitHits | None = None,
     ) -> None:
-        super().__init__(self, False, wrapped, clock)
+        super().__init__(wrapped)
+        self.clock = clock
         self.what = what
         self.limit_hits = limit_hits
         self.plain_response = plain_response
@@ -317,7 +236,7 @@ class Server(SecuredFactory):
         self._client_cert_auth = client_cert_auth
         self._warnings = warnings
         self._protocols = protocols
-        self._context_with_alpn: SSL.Context | None = None
+        self._configured: ssl.SSLContext | None = None
 
     def buildProtocol(self, addr: Any) -> Any:
         """
@@ -325,29 +244,19 @@ class Server(SecuredFactory):
         takes place, if the wrapped factory refuses the connection.
         """
         wrapped = self.wrappedFactory.buildProtocol(addr)
-        return None if wrapped is None else self.protocol(self, wrapped)
+        return None if wrapped is None else AcceptedTLS(wrapped, self._context(), self)
 
-    def serverConnectionForTLS(self, protocol: Any) -> SSL.Connection:
+    def _context(self) -> ssl.SSLContext:
+        """Return the currently loaded context, with the settings of this port."""
         context = self._material.value.server
-        if self._protocols and context is not self._context_with_alpn:
-            context.set_alpn_select_callback(self._select_protocol)
-            self._context_with_alpn = context
-        connection = SSL.Connection(context, None)
-        if self._client_cert_auth:
-            connection.set_verify(
-                SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
-                _verify(protocol, None),
-            )
-        return connection
-
-    def _select_protocol(self, _: SSL.Connection, offered: Sequence[bytes]) -> Any:
-        """
-        Select the most preferred application protocol that the client offers (ALPN).
-        """
-        for protocol in self._protocols:
-            if protocol in offered:
-                return protocol
-        return SSL.NO_OVERLAPPING_PROTOCOLS
+        if context is not self._configured:
+            context.verify_mode = ssl.CERT_NONE
+            if self._client_cert_auth:
+                context.verify_mode = ssl.CERT_REQUIRED
+            if self._protocols:
+                context.set_alpn_protocols([one.decode() for one in self._protocols])
+            self._configured = context
+        return context
 
     def warn(self, kind: str, text: str) -> None:
         """Log a client's TLS error.  Warnings of the same `kind` share a rate limit."""

@@ -1092,15 +1092,15 @@ MUTANTS: Final = (
     Mutant(
         "TLS: the host in a certificate is not verified",
         "tls/transport.py",
-        "            if depth == 0 and host is not None and not valid_for(certificate, host):\n",
-        "            if depth == 9 and host is not None and not valid_for(certificate, host):\n",
+        "        if not valid_for(certificate, self._host):\n",
+        "        if False:\n",
         tests="tests/tls/test_transport.py",
     ),
     Mutant(
         "TLS: client certificates are not requested",
         "tls/transport.py",
-        "        if self._client_cert_auth:\n",
-        "        if self._client_cert_auth and False:\n",
+        "            if self._client_cert_auth:\n",
+        "            if self._client_cert_auth and False:\n",
         tests="tests/tls/test_transport.py",
     ),
     Mutant(

@@ -275,7 +275,7 @@ def test_missing_packages(
 ) -> None:
     tls = put(machine, Authority(tmp_path))
     monkeypatch.setitem(sys.modules, "kvdb.tls.files", None)
-    with pytest.raises(Exception, match=r"pip install 'kvdb-raft\[tls\]'"):
+    with pytest.raises(Exception, match=r"pip install cryptography service-identity"):
         load_tls(machine.files, tls)
 
 

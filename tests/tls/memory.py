@@ -18,7 +18,7 @@ from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls.files import Material, load
 from kvdb.tls.reload import RealFiles, Reloadable
 from kvdb.tls.settings import TLSFiles
-from kvdb.tls.transport import Dialler, SecuredFactory, Server
+from kvdb.tls.transport import Dialler, Server
 from tests.support.certificates import Authority, Pair
 
 
@@ -118,7 +118,7 @@ class Listening:
 
 def dialled(found: Reloadable[Material], host: str, clock: Clock) -> End:
     """The client's end."""
-    return end(SecuredFactory(Dialler(found, host), True, recorders(), clock))
+    return end(Dialler(found, host, recorders(), clock))
 
 
 def drop(one: End) -> None:

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from OpenSSL import SSL, crypto
+from OpenSSL import crypto
 from twisted.logger import capturedLogs, formatEvent
 
-from kvdb.certificates import connection_to, shown_names, valid_for
+from kvdb.certificates import server_name, shown_names, valid_for
 from kvdb.client.tls import MAX_PEM_BYTES, TLS
 from kvdb.tls.reload import RealFiles
 from kvdb.tls.settings import TLSFiles
@@ -19,7 +19,7 @@ SCRIPT = Path(__file__).parents[2] / "scripts" / "certificates.sh"
 
 
 def read(path):
-    return crypto.load_certificate(crypto.FILETYPE_PEM, Path(path).read_bytes())
+    return x509.load_pem_x509_certificate(Path(path).read_bytes())
 
 
 @pytest.fixture
@@ -74,8 +74,8 @@ def test_other_spellings_of_a_host(ca):
         assert valid_for(certificate, host)
     for host in ("db.example..", "store.example.", "a.b.store.example."):
         assert not valid_for(certificate, host)
-    connection = connection_to("db.example.", SSL.Context(SSL.TLS_METHOD), print)
-    assert connection.get_servername() == b"db.example"
+    assert server_name("db.example.") == "db.example"
+    assert server_name("fe80::1%eth0") is None
 
 
 @pytest.mark.parametrize(
@@ -139,9 +139,10 @@ def test_the_script_satisfies_strict_verifiers(tmp_path):
     hosts = ["10.0.0.1", "fd00::a", "[fd00::b]", "db.example."]
     subprocess.run(["sh", SCRIPT, tmp_path, *hosts], check=True, capture_output=True)
     store = crypto.X509Store()
-    store.add_cert(read(tmp_path / "ca.crt"))
+    store.add_cert(crypto.X509.from_cryptography(read(tmp_path / "ca.crt")))
     store.set_flags(crypto.X509StoreFlags.X509_STRICT)
     for host in hosts:
         certificate = read(tmp_path / f"{host.strip('[]')}.crt")
-        crypto.X509StoreContext(store, certificate).verify_certificate()
+        converted = crypto.X509.from_cryptography(certificate)
+        crypto.X509StoreContext(store, converted).verify_certificate()
         assert valid_for(certificate, host.strip("[]"))

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from kvdb.http.site import ARRIVE_SECONDS, SERVER_IDLE_SECONDS
 from kvdb.rest.context import RestSettings
 from kvdb.server.security import _refuse_plain_client, _refuse_plain_peer
-from kvdb.tls.transport import TLS_CLOSE_SECONDS
+from kvdb.tls.secured import TLS_CLOSE_SECONDS
 from tests.support.certificates import Authority
 from tests.support.local_database import Conversation, Server, undated
 from tests.tls.memory import End, Listening, carry, dialled, drop, material

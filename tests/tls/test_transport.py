@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import datetime
+import ssl
 from pathlib import Path
 from typing import Any
 
 import pytest
 from attrs import evolve
-from OpenSSL import SSL
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.certificates import valid_for
 from kvdb.telemetry.limits import Limit
 from kvdb.tls import reasons
-from kvdb.tls.transport import HANDSHAKE_SECONDS, TLS_CLOSE_SECONDS, names_of
+from kvdb.tls.contexts import new_context
+from kvdb.tls.presented import observe
+from kvdb.tls.refusals import names_of
+from kvdb.tls.secured import TLS_CLOSE_SECONDS
+from kvdb.tls.transport import HANDSHAKE_SECONDS
 from tests.support.certificates import CLIENT, DAY, SERVER, Authority
 from tests.tls.memory import Listening, Recorder, carry, dialled, drop, material
 
@@ -98,7 +102,7 @@ def test_the_dialled_sides_certificate(
         "name": (
             authority.issue("db2.example.org", "10.0.0.7"),
             f"is valid for db2.example.org, 10.0.0.7, and not for {HOST}",
-            "",
+            "does not accept this side's certificate",
         ),
         "usage": (
             authority.issue(HOST, usages=(CLIENT,)),
@@ -143,10 +147,8 @@ def test_the_dialling_sides_certificate(
     listening = Listening(material(authority.issue(HOST), authority), auth=True)
     found = material(pair or authority.issue(HOST), authority)
     if pair is None:
-        bare = SSL.Context(SSL.TLS_METHOD)
-        bare.get_cert_store().add_cert(  # type: ignore[union-attr]
-            __import__("OpenSSL").crypto.X509.from_cryptography(authority.certificate)
-        )
+        bare = new_context(False, [authority.certificate])
+        observe(bare)
         found.value = evolve(found.value, client=bare)
     server, client = listening.accept(), dialled(found, HOST, Clock())
     carry(client, server)
@@ -160,14 +162,15 @@ def test_old_protocols_and_ciphers_are_refused(authority: Authority) -> None:
     for limit in ("version", "cipher"):
         listening = Listening(found)
         old = material(authority.issue(HOST), authority)
-        context = SSL.Context(SSL.TLS_METHOD)
-        context.set_max_proto_version(SSL.TLS1_2_VERSION)
+        context = old.value.client
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
         if limit == "version":
-            context.set_cipher_list(b"ALL:@SECLEVEL=0")
-            context.set_max_proto_version(SSL.TLS1_1_VERSION)
+            context.set_ciphers("ALL:@SECLEVEL=0")
+            context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+            with pytest.deprecated_call():
+                context.maximum_version = ssl.TLSVersion.TLSv1_1
         else:
-            context.set_cipher_list(b"ECDHE-ECDSA-AES128-SHA")
-        old.value = evolve(old.value, client=context)
+            context.set_ciphers("ECDHE-ECDSA-AES128-SHA")
         server, client = listening.accept(), dialled(old, HOST, Clock())
         carry(client, server)
         expected = "TLS 1.2" if limit == "version" else "no cipher in common"
@@ -179,13 +182,13 @@ def test_tls_1_2_still_works(authority: Authority) -> None:
     found = material(authority.issue(HOST), authority)
     listening = Listening(found, auth=True)
     old = material(authority.issue(HOST), authority)
-    old.value.client.set_max_proto_version(SSL.TLS1_2_VERSION)
+    old.value.client.maximum_version = ssl.TLSVersion.TLSv1_2
     server, client = listening.accept(), dialled(old, HOST, Clock())
     client[0].write(b"hello")
     carry(client, server)
     assert within(server[0]).heard == b"hello"
-    assert server[0].getHandle().get_protocol_version_name() == "TLSv1.2"
-    assert "ECDHE" in server[0].getHandle().get_cipher_name()
+    assert server[0]._tls.version() == "TLSv1.2"
+    assert "ECDHE" in server[0]._tls.cipher()[0]
 
 
 def test_plain_text_gets_a_plain_response(authority: Authority) -> None:
@@ -288,7 +291,7 @@ def test_names(authority: Authority) -> None:
         ((), "a.example.org", False),
     ):
         found = material(authority.issue(*names), authority)
-        certificate = SSL.Connection(found.value.server, None).get_certificate()
+        certificate = found.value.certificate
         assert valid_for(certificate, host) is is_valid, (names, host)
     assert names_of(certificate) == "no host"
     del listening
@@ -335,18 +338,18 @@ def test_unreadable_certificate(
 
 
 def test_unknown_reasons() -> None:
-    for entries, expected in (
-        ([("SSL routines", "", "something new")], "TLS: something new"),
-        ([], "TLS: Error"),
+    for text, expected in (
+        ("[SSL: SOMETHING_NEW] something new (_ssl.c:992)", "TLS: something new"),
+        ("", "TLS: SSLError"),
     ):
-        assert reasons.of_failure(Failure(SSL.Error(entries))) == expected
+        assert reasons.of_failure(Failure(ssl.SSLError(1, text))) == expected
     assert reasons.of_certificate(9999) == "OpenSSL's verification error 9999"
     assert reasons.of_failure(Failure(ValueError("x"))) == "x"
 
 
 def test_addresses_that_are_not_host_names(authority: Authority) -> None:
     found = material(authority.issue(HOST), authority)
-    certificate: Any = SSL.Connection(found.value.server, None).get_certificate()
+    certificate: Any = found.value.certificate
     for host in ("", ".", "a_b", "a..b", "-"):
         assert not valid_for(certificate, host)
 
