@@ -15,7 +15,7 @@ from attrs import define
 from kvdb.key_range import KeyRange
 
 _LENGTH: Final = struct.Struct(">I")
-_NO_HIGH: Final = 0xFFFFFFFF
+_NO_HIGH: Final = _LENGTH.pack(0xFFFFFFFF)
 """The value that replaces the length of a key range's end if the range has no end."""
 
 
@@ -28,8 +28,36 @@ def encode_range(keys: KeyRange) -> bytes:
     """
     Encode a key range as its first key and its exclusive end, each after its length.
     """
-    high = _LENGTH.pack(_NO_HIGH) if keys.high is None else encode_text(keys.high)
+    high = _NO_HIGH if keys.high is None else encode_text(keys.high)
     return encode_text(keys.low) + high
+
+
+def decode_text(data: bytes, at: int) -> tuple[bytes, int]:
+    """
+    Decode the byte string that `encode_text` wrote at offset `at` of `data`, and return
+    it with the offset of its end.
+
+    @raise ValueError, struct.error: the field is truncated.
+    """
+    start = at + _LENGTH.size
+    end = start + _LENGTH.unpack_from(data, at)[0]
+    if end > len(data):
+        raise ValueError("a field is truncated")
+    return data[start:end], end
+
+
+def decode_range(data: bytes, at: int) -> tuple[KeyRange, int]:
+    """
+    Decode the key range that `encode_range` wrote at offset `at` of `data`, and return
+    it with the offset of its end.
+
+    @raise ValueError, struct.error: the field is truncated.
+    """
+    low, at = decode_text(data, at)
+    if data.startswith(_NO_HIGH, at):
+        return KeyRange(low, None), at + len(_NO_HIGH)
+    high, at = decode_text(data, at)
+    return KeyRange(low, high), at
 
 
 @define(slots=True)
@@ -66,10 +94,10 @@ class FieldReader:
 
     def text(self) -> bytes:
         """Read a byte string that is preceded by its length."""
-        return self.take(self.unpack(_LENGTH)[0])
+        text, self.at = decode_text(self.data, self.at)
+        return text
 
     def keys(self) -> KeyRange:
         """Read a key range that `encode_range` wrote."""
-        low = self.text()
-        length = self.unpack(_LENGTH)[0]
-        return KeyRange(low, None if length == _NO_HIGH else self.take(length))
+        keys, self.at = decode_range(self.data, self.at)
+        return keys

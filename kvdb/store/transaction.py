@@ -10,15 +10,19 @@ Rules: all compares, also those of nested transactions, see the state before the
 transaction; all changes have one revision; no key is changed twice; the keys that one
 transaction may change and compare are bounded, as it blocks every member while it is
 applied.
+
+A transaction and its parts are not modified once they are built.  The classes are not
+frozen only because that would triple the cost of creating them, on every member.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Sequence
-from typing import Final
+import operator
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
 
-from attrs import frozen
+from attrs import define
 
 from kvdb.key_range import KeyRange
 
@@ -81,16 +85,18 @@ class Relation(enum.IntEnum):
 
     def holds(self, left: int | bytes, right: int | bytes) -> bool:
         """Whether `left` has this relation to `right`, which has the same type."""
-        if self is Relation.EQUAL:
-            return left == right
-        if self is Relation.NOT_EQUAL:
-            return left != right
-        if self is Relation.GREATER:
-            return left > right  # type: ignore[operator]
-        return left < right  # type: ignore[operator]
+        return _OPERATORS[self](left, right)
 
 
-@frozen(slots=True)
+_OPERATORS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
+    Relation.EQUAL: operator.eq,
+    Relation.GREATER: operator.gt,
+    Relation.LESS: operator.lt,
+    Relation.NOT_EQUAL: operator.ne,
+}
+
+
+@define(slots=True, unsafe_hash=True)
 class Compare:
     """
     One condition of a transaction, which must hold for every key in `keys`.
@@ -108,7 +114,7 @@ class Compare:
     operand: int | bytes
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)
 class PutKey:
     """
     The operation of a transaction that sets a key.
@@ -122,14 +128,14 @@ class PutKey:
     lease: int | None = 0
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)
 class DeleteKeys:
     """The operation of a transaction that deletes all keys in a range."""
 
     keys: KeyRange
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)
 class ReadAt:
     """
     The placeholder in a transaction for a read as of `revision`; the proposing member
@@ -140,7 +146,7 @@ class ReadAt:
     revision: int
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)
 class Transaction:
     """
     The command that evaluates compares, and then atomically executes one of two lists
@@ -172,13 +178,15 @@ class Transaction:
         Whether the transaction compares or deletes a range of keys, and so may touch
         more keys than it names.
         """
-        if not all(compare.keys.is_one_key for compare in self.compares):
-            return True
-        return any(
-            (isinstance(step, DeleteKeys) and not step.keys.is_one_key)
-            or (isinstance(step, Transaction) and step.has_ranges)
-            for step in (*self.success, *self.failure)
-        )
+        for compare in self.compares:
+            if not compare.keys.is_one_key:
+                return True
+        for step in (*self.success, *self.failure):
+            if isinstance(step, DeleteKeys) and not step.keys.is_one_key:
+                return True
+            if isinstance(step, Transaction) and step.has_ranges:
+                return True
+        return False
 
 
 Operation = PutKey | DeleteKeys | ReadAt | Transaction

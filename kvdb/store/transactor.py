@@ -8,7 +8,7 @@ fails changes nothing; the work is bounded in keys and in bytes.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from attrs import define
@@ -35,12 +35,14 @@ from kvdb.store.transaction import (
     ReadAt,
     Target,
     Transaction,
-    branches_of,
 )
 
 _MISSING: Final = RECORD.pack(0, 0, 0, 0)
 
-_Steps = Sequence[PutKey | DeleteKeys | ReadAt]
+_FIELDS: Final = {Target.CREATE: 0, Target.MOD: 1, Target.VERSION: 2, Target.LEASE: 3}
+"""The position in `RECORD` of each number that a compare can test."""
+
+_Steps = list[PutKey | DeleteKeys | ReadAt]
 _Found = list[tuple[bytes, bytes]]
 
 
@@ -74,9 +76,9 @@ def transact(
     # members must, or their states would differ.
     most = MAX_COMPARED_KEYS if version >= LONG_COMPARES else FORMER_COMPARED_KEYS
     budget = _CompareBudget(most)
+    branches: list[int] = []
     try:
-        branches = _choose_branches(keys, transaction, budget)
-        steps = list(branches_of(transaction, iter(branches)))
+        steps = _choose_steps(keys, transaction, budget, branches)
         deleted = _find_deleted(keys, steps)
     except _TooManyKeys:
         return _refused(Reason.TOO_MANY_KEYS)
@@ -98,20 +100,32 @@ def _refused(reason: Reason) -> Outcome:
 # Compares.
 
 
-def _choose_branches(
-    keys: Keyspace, transaction: Transaction, budget: _CompareBudget
-) -> list[int]:
+def _choose_steps(
+    keys: Keyspace,
+    transaction: Transaction,
+    budget: _CompareBudget,
+    branches: list[int],
+) -> _Steps:
     """
-    Evaluate a transaction's compares.  The result has 1 if they all held and otherwise
-    0, followed by the same for each transaction that is nested in the chosen branch, in
-    order.
+    Evaluate a transaction's compares, and return the operations of the chosen branch,
+    with nested transactions replaced by their chosen operations.
+
+    @param branches: receives 1 if the compares all held and otherwise 0, followed by
+        the same for each transaction that is nested in the chosen branch, in order.
     """
-    held = all(_holds(keys, compare, budget) for compare in transaction.compares)
-    branches = [int(held)]
+    held = 1
+    for compare in transaction.compares:
+        if not _holds(keys, compare, budget):
+            held = 0
+            break
+    branches.append(held)
+    steps: _Steps = []
     for operation in transaction.success if held else transaction.failure:
         if isinstance(operation, Transaction):
-            branches += _choose_branches(keys, operation, budget)
-    return branches
+            steps += _choose_steps(keys, operation, budget, branches)
+        else:
+            steps.append(operation)
+    return steps
 
 
 def _holds(keys: Keyspace, compare: Compare, budget: _CompareBudget) -> bool:
@@ -132,21 +146,14 @@ def _holds(keys: Keyspace, compare: Compare, budget: _CompareBudget) -> bool:
 
 
 def _matches(compare: Compare, record: bytes | None) -> bool:
-    target = compare.target
-    if target is Target.VALUE:
+    position = _FIELDS.get(compare.target)
+    if position is None:  # the value
         if record is None:
             return False
         return compare.relation.holds(record[RECORD.size :], compare.operand)
-    create, mod, version, lease = RECORD.unpack_from(record or _MISSING)
-    if target is Target.VERSION:
-        actual = version
-    elif target is Target.CREATE:
-        actual = create
-    elif target is Target.MOD:
-        actual = mod
-    else:
-        # Lease ids are signed for clients of etcd.
-        actual = lease - (lease >> 63 << 64)
+    actual = RECORD.unpack_from(record or _MISSING)[position]
+    if actual >> 63 and compare.target is Target.LEASE:
+        actual -= 1 << 64  # lease ids are signed for clients of etcd
     return compare.relation.holds(actual, compare.operand)
 
 
@@ -186,7 +193,8 @@ def _in_range(keys: Keyspace, wanted: KeyRange) -> Iterable[tuple[bytes, bytes]]
 
 def _find_refusal(keys: Keyspace, steps: _Steps) -> Reason | None:
     """The reason to refuse a transaction's operations; None if all can be applied."""
-    puts = sorted(step.key for step in steps if isinstance(step, PutKey))
+    puts = [step.key for step in steps if isinstance(step, PutKey)]
+    puts.sort()
     if len(puts) > MAX_CHANGED_KEYS:
         return Reason.TOO_MANY_KEYS
     if len(set(puts)) < len(puts):
