@@ -8,10 +8,8 @@ evaluated on the member's present state, without being proposed (`kvdb.etcd.txn`
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 
-from kvdb.etcd.messages import TxnRequest
 from kvdb.store.commands import Outcome, OutcomeStatus
 from kvdb.store.store_reads import StoreReads
 from kvdb.store.transaction import (
@@ -22,26 +20,6 @@ from kvdb.store.transaction import (
     Transaction,
     branches_of,
 )
-
-
-def most_records(request: TxnRequest) -> float:
-    """Return an upper bound on the number of records that a transaction returns."""
-    most = 0.0
-    for branch in (request.success, request.failure):
-        records = 0.0
-        for operation in branch:
-            match operation.WhichOneof("request"):
-                case "request_txn":
-                    records += most_records(operation.request_txn)
-                case "request_range" if not operation.request_range.count_only:
-                    read = operation.request_range
-                    limit = read.limit if read.limit > 0 else math.inf
-                    records += limit if read.range_end else 1
-                case "request_delete_range" if operation.request_delete_range.prev_kv:
-                    is_range = operation.request_delete_range.range_end
-                    records += math.inf if is_range else 1
-        most = max(most, records)
-    return most
 
 
 def predict(store: StoreReads, command: Transaction) -> Outcome | None:

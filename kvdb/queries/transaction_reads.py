@@ -13,6 +13,7 @@ from collections import deque
 
 from kvdb.key_range import KeyRange
 from kvdb.queries.changed_view import ChangedView
+from kvdb.queries.range_query import Found
 from kvdb.store.commands import Outcome, Record
 from kvdb.store.keyspace import record_after
 from kvdb.store.range_view import RangeView
@@ -24,7 +25,8 @@ from kvdb.store.transaction import PutKey, Transaction, branches_of
 class TransactionReads:
     """
     Serves the reads of an applied transaction.  The caller replays the operations in
-    order, calling `put` and `delete` for changes, and `get` or `view` for reads.
+    order, calling `put` and `delete` for changes, and `get`, `short_range` or `view`
+    for reads.
 
     @ivar before: the revision before the transaction's changes, or the newest revision
         if it changed nothing.
@@ -32,17 +34,27 @@ class TransactionReads:
     @ivar has_changed: whether the transaction has changed any key.
     @ivar counts: how many keys each deletion deleted, for the deletions that are not
         yet replayed.
+    @param is_preview: whether `outcome` is only predicted, so that the store does not
+        have the transaction's changes.
     """
 
-    def __init__(self, store: StoreReads, command: Transaction, outcome: Outcome):
+    def __init__(
+        self,
+        store: StoreReads,
+        command: Transaction,
+        outcome: Outcome,
+        is_preview: bool = False,
+    ):
         results = iter(outcome.results)
-        kinds = set(map(type, branches_of(command, results)))
+        kinds = list(map(type, branches_of(command, results)))
         self.counts = counts = deque(results)
         self.has_changed = PutKey in kinds or any(counts)
         self.revision = self.before = outcome.revision - self.has_changed
         self._store = store
+        self._is_preview = is_preview
+        self._changes_left = kinds.count(PutKey) + len(counts)
         self._puts: dict[bytes, PutKey] = {}
-        self._records: dict[bytes, bytes] = {}  # of the puts, once a view needs them
+        self._records: dict[bytes, bytes] = {}  # of the puts, once a range needs them
         self._deleted: list[KeyRange] = []
         self._views: dict[int, RangeView] = {}
 
@@ -52,6 +64,7 @@ class TransactionReads:
         the value.
         """
         self._puts[step.key] = step
+        self._changes_left -= 1
         self.revision = self.before + 1
 
     def delete(self, keys: KeyRange) -> int:
@@ -59,6 +72,7 @@ class TransactionReads:
         Record that the transaction's next operation deleted a range; return how many
         keys it deleted.
         """
+        self._changes_left -= 1
         if count := self.counts.popleft():
             self._deleted.append(keys)
             self.revision = self.before + 1
@@ -69,12 +83,44 @@ class TransactionReads:
         The record of `key` as the transaction's next operation sees it, or at an
         earlier `revision`; None if the key is absent.
         """
-        if 0 < revision < self.revision:
-            return self._store.written(key, revision)
+        if stored := self._stored_revision(revision):
+            return self._store.written(key, stored)
         if any(key in deleted for deleted in self._deleted):
             return None
         put, before = self._puts.get(key), self._store.written(key, self.before)
         return before if put is None else record_after(put, before, self.revision)
+
+    def short_range(self, keys: KeyRange, revision: int = 0) -> list[Found] | None:
+        """
+        The records of a range as the transaction's next operation sees them, or at an
+        earlier `revision`; None if the range cannot be read at once, and needs `view`.
+        """
+        if stored := self._stored_revision(revision):
+            return self._store.short_range(keys, stored)
+        found = self._store.short_range(keys, self.before)
+        if found is None:
+            return None
+        for deleted in self._deleted:
+            found = [one for one in found if one[0] not in deleted]
+        puts = {key: put for key, put in self._put_records().items() if key in keys}
+        return sorted((dict(found) | puts).items()) if puts else found
+
+    def _stored_revision(self, revision: int) -> int:
+        """
+        The revision of the store that a read at `revision` (0 for the newest) sees; 0
+        if it sees only some of the transaction's changes, which no revision does.
+        """
+        if 0 < revision < self.revision:
+            return revision
+        sees_all = not self._changes_left and not self._is_preview
+        return self.revision if sees_all or self.revision == self.before else 0
+
+    def _put_records(self) -> dict[bytes, bytes]:
+        """The encoded records of the keys that the transaction has set so far."""
+        for key in self._puts.keys() - self._records.keys():
+            if record := self.get(key):
+                self._records[key] = encode_record(record)
+        return self._records
 
     def view(self, revision: int = 0) -> ChangedView:
         """
@@ -87,10 +133,7 @@ class TransactionReads:
             self._views[at] = self._store.open_range_before(at + 1)
         if is_past:
             return ChangedView(at, self._views[at], {}, ())
-        for key in self._puts.keys() - self._records.keys():
-            if record := self.get(key):
-                self._records[key] = encode_record(record)
-        changes = dict(self._records), list(self._deleted)
+        changes = dict(self._put_records()), list(self._deleted)
         return ChangedView(self.revision, self._views[at], *changes)
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.database import OutcomeUnknown, Stopping, Unavailable
-from kvdb.etcd import range_stream, txn
+from kvdb.etcd import range_stream, txn_response
 from kvdb.etcd.calls import call_unary
 from kvdb.etcd.elections import Elections
 from kvdb.etcd.kv import KV
@@ -22,6 +22,7 @@ from kvdb.etcd.messages import (
     PutRequest,
     RangeRequest,
     TxnRequest,
+    TxnResponse,
 )
 from kvdb.etcd.range_stream import RangeStream
 from kvdb.etcd.txn import Txn
@@ -108,6 +109,12 @@ class Member:
             pass
 
 
+@pytest.fixture
+def long_ranges(monkeypatch):
+    """Every range with a key counts as long, and is read from a view."""
+    monkeypatch.setattr(store_reads, "SHORT_RANGE_KEYS", 0)
+
+
 def lock_request(number):
     """The transaction with which etcd's client library queues for a lock."""
     key = b"lock/%05d" % number
@@ -120,6 +127,7 @@ def lock_request(number):
 
 @pytest.mark.parametrize("slow_readers", [0, MAX_HELD_VIEWS])
 @pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.usefixtures("long_ranges")
 def test_a_burst_of_lock_transactions_succeeds(slow_readers, compacts):
     member = Member()
     member.add_slow_readers(slow_readers)
@@ -132,7 +140,7 @@ def test_a_burst_of_lock_transactions_succeeds(slow_readers, compacts):
     assert len(member.store.shared_views) <= slow_readers + REOPENED_FROM + 3
     member.finish()
     for count, [response] in enumerate(calls, 1):
-        found = response.responses[1].response_range
+        found = TxnResponse.FromString(response).responses[1].response_range
         assert found.count == count
         assert [one.key for one in found.kvs] == [b"lock/%05d" % BURST]
     assert len(member.store.shared_views) == slow_readers
@@ -211,6 +219,7 @@ def test_the_limit_on_reads_is_checked_before_the_commit(monkeypatch):
     assert len(member.database.outcomes) == written
 
 
+@pytest.mark.usefixtures("long_ranges")
 def test_large_reads_wait_for_memory(monkeypatch):
     monkeypatch.setattr(range_query, "MAX_LARGE_QUERIES", 2)
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 50_000)
@@ -228,11 +237,12 @@ def test_large_reads_wait_for_memory(monkeypatch):
         most_waiting = max(most_waiting, len(memory.slots.waiting))
     assert most_waiting == 8
     for [response] in calls:
-        found = response.responses[1].response_range
+        found = TxnResponse.FromString(response).responses[1].response_range
         assert len(found.kvs) == found.count == 400
     assert (memory.slots.tokens, memory.left) == (2, 0)
 
 
+@pytest.mark.usefixtures("long_ranges")
 def test_a_response_that_would_be_too_large_is_refused_before_the_commit(monkeypatch):
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 1000)
     monkeypatch.setattr(range_query, "MAX_SORTED_BYTES", 5000)
@@ -245,11 +255,13 @@ def test_a_response_that_would_be_too_large_is_refused_before_the_commit(monkeyp
     # Only the branch that is taken counts, with the changes that precede each read.
     delete = {"request_delete_range": QUEUE}
     request = TxnRequest(success=[put, delete, read], failure=[read])
-    assert member.call(member.txn, request).responses[1].response_delete_range.deleted
+    response = TxnResponse.FromString(member.call(member.txn, request))
+    assert response.responses[1].response_delete_range.deleted
 
 
+@pytest.mark.usefixtures("long_ranges")
 def test_a_response_that_grows_too_large_says_that_the_changes_were_made(monkeypatch):
-    monkeypatch.setattr(txn, "MAX_RESPONSE_BYTES", 5000)
+    monkeypatch.setattr(txn_response, "MAX_RESPONSE_BYTES", 5000)
     member = Member()
     member.fill(100)
     put, read = {"request_put": {"key": b"a"}}, {"request_range": QUEUE}

@@ -5,7 +5,7 @@ import pytest
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import check_outcome
 from kvdb.etcd.messages import RequestOp, TxnRequest
-from kvdb.etcd.txn import changed_by
+from kvdb.etcd.txn_plan import keys_set_by, plan_of
 from kvdb.rest.refusals import refused
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
 from kvdb.store.limits import APPLIED_LIMITS
@@ -30,6 +30,6 @@ def test_a_transaction_that_is_nested_too_deeply():
     for _ in range(MAX_DEPTH):
         operations = [RequestOp(request_txn=TxnRequest(success=operations))]
     with pytest.raises(EtcdError, match="nested more than 16 deep") as raised:
-        changed_by(operations)
+        keys_set_by(plan_of(TxnRequest(success=operations)).command.success)
     assert raised.value.code is Code.INVALID_ARGUMENT
     assert raised.value.limit is Limit.TRANSACTION_DEPTH

@@ -20,7 +20,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.etcd.calls import Caller, LongResponse, call_unary
-from kvdb.etcd.errors import EtcdError, error_of
+from kvdb.etcd.errors import EtcdError, duplicate_key, error_of
 from kvdb.etcd.messages import (
     METHODS,
     CompactionRequest,
@@ -36,7 +36,7 @@ from kvdb.etcd.messages import (
     TxnRequest,
 )
 from kvdb.etcd.server import make_services
-from kvdb.etcd.txn import changed_by
+from kvdb.etcd.txn_plan import keys_set_by, plan_of
 from kvdb.http.turns import Turns
 from tests.etcd.real_etcd import real_etcd
 from tests.support.local_database import LocalDatabase
@@ -162,9 +162,12 @@ def changes_twice(request: Any) -> bool:
     once a revision.
     """
     try:
-        changed_by(request.success)
-        changed_by(request.failure)
-    except EtcdError:
+        command = plan_of(request).command
+        keys_set_by(command.success)
+        keys_set_by(command.failure)
+    except EtcdError as error:
+        if error.text != duplicate_key().text:
+            return False
         text = str(request)
         return "request_txn" in text or 'range_end: "\\000"' in text
     return False

@@ -4,20 +4,31 @@ from __future__ import annotations
 
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.etcd import txn
+from kvdb.etcd import txn_response
 from kvdb.etcd.calls import Services, call_unary
 from kvdb.etcd.kv import KV
-from kvdb.etcd.messages import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvdb.etcd.messages import (
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+    TxnResponse,
+)
 from kvdb.etcd.txn import Txn
+from kvdb.http.turns import TURN_SECONDS
 from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.simulation.grpc_calls import GrpcReply
 from kvdb.simulation.model import Read, Request, Step, agrees, carry_out
 from kvdb.simulation.request_forms import GRPC
+from kvdb.store import store_reads
 from kvdb.store.commands import Record
+from kvdb.store.store import Store
 from kvdb.store.store_reads import MAX_OPEN_RANGES
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
 from tests.etcd.calling import CALLER, Api, backend_of
@@ -65,11 +76,15 @@ def answer(services: Services, request: Request) -> Any:
     service: Any = services[method]
     found: list[Any] = []
     call_unary(service, message, CALLER).addBoth(found.append)
-    return GrpcReply(0, "", found[0])
+    return GrpcReply(0, "", TxnResponse.FromString(found[0]))
 
 
+@pytest.mark.parametrize("short_keys", [0, 1, 512])
 @pytest.mark.parametrize("seed", range(10))
-def test_responses_are_those_of_the_model(seed: int) -> None:
+def test_responses_are_those_of_the_model(
+    monkeypatch: pytest.MonkeyPatch, seed: int, short_keys: int
+) -> None:
+    monkeypatch.setattr(store_reads, "SHORT_RANGE_KEYS", short_keys)
     random, clock = Random(seed), Clock()
     database = LocalDatabase(clock)
     services = Txn(KV(backend_of(database, clock))).services()
@@ -111,7 +126,50 @@ def put(key: bytes, value: bytes = b"") -> RequestOp:
     return RequestOp(request_put=PutRequest(key=key, value=value))
 
 
-def test_reads_share_one_long_read() -> None:
+def test_a_short_range_needs_no_view_and_no_turn() -> None:
+    world = World()
+    world.txn(put(b"a", b"1"))
+    with patch.object(Store, "open_range_before", side_effect=AssertionError):
+        done = world.txn(put(b"b"), get(b"a", b"z", limit=5))
+    assert done["responses"][1]["response_range"]["count"] == "2"
+    assert not world.clock.calls
+
+
+def test_short_ranges_wait_once_the_turn_is_over() -> None:
+    world = World()
+    world.txn(*[put(b"a%d" % number) for number in range(CHECKED_AFTER)])
+    read = Store.short_range
+
+    def slow_read(*arguments: Any) -> Any:
+        world.clock.rightNow += TURN_SECONDS
+        return read(*arguments)
+
+    with patch.object(Store, "short_range", autospec=True) as short_range:
+        short_range.side_effect = slow_read
+        done = world.txn(*[get(b"a", b"z")] * 10)
+    assert short_range.call_count == 2
+    counts = [one["response_range"]["count"] for one in done["responses"]]
+    assert counts == [str(CHECKED_AFTER)] * 10
+
+
+def test_errors_have_the_precedence_of_etcd() -> None:
+    world = World()
+    twice, long_key = [put(b"a"), put(b"a")], put(bytes(5000))
+    large = put(b"b", bytes(2 << 20))
+    for success, failure, error in [
+        (twice, [get(b"")] * 129, "too many operations"),
+        (twice, [get(b"")], "key is not provided"),
+        ([large, long_key, *twice], [], "duplicate key"),
+        ([large], twice, "duplicate key"),
+        ([large, long_key], twice, "5000"),
+        ([large], [], "request is too large"),
+    ]:
+        request = TxnRequest(success=success, failure=failure)
+        assert error in world.api.call("KV/Txn", request)
+
+
+def test_reads_share_one_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store_reads, "SHORT_RANGE_KEYS", 0)
     world = World()
     world.txn(put(b"a", b"1"))
     others: list[Any] = [object() for _ in range(MAX_OPEN_RANGES - 1)]
@@ -134,7 +192,7 @@ def test_reads_share_one_long_read() -> None:
 def test_all_reads_together_are_bounded(
     monkeypatch: pytest.MonkeyPatch, end: bytes
 ) -> None:
-    monkeypatch.setattr(txn, "MAX_RESPONSE_BYTES", 5_000)
+    monkeypatch.setattr(txn_response, "MAX_RESPONSE_BYTES", 5_000)
     world = World()
     world.txn(put(b"a", bytes(1_000)))
     assert len(world.txn(*[get(b"a", end)] * 5)["responses"]) == 5

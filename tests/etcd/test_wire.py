@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvdb.database import NoLeader
 from kvdb.etcd.kv import key_value
-from kvdb.etcd.messages import RangeResponse, TxnRequest
+from kvdb.etcd.messages import RangeResponse, TxnRequest, TxnResponse
 from kvdb.etcd.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.store.commands import Delete, GrantLease, Put, SetAlarm
@@ -97,7 +97,7 @@ def test_an_update_whose_compare_holds_again_by_its_response():
     assert failed.status.name == "CONDITION_FAILED"
     database.write(Delete(b"k"))
     database.held[0].callback(failed)
-    assert made.sent[0].succeeded
+    assert TxnResponse.FromString(made.sent[0]).succeeded
     assert database.store.get(b"k").value == b"new"
 
 

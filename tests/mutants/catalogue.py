@@ -229,8 +229,8 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the entry of a transaction omits the revisions that it reads",
-        "etcd/txn.py",
-        "if operation.request_range.revision:",
+        "etcd/txn_plan.py",
+        "if read.revision:",
         "if False:",
         tests="tests/upstream/test_apply.py",
     ),
@@ -1214,10 +1214,8 @@ MUTANTS: Final = (
     Mutant(
         "one compare that holds is enough",
         "store/transactor.py",
-        "    held = all(_holds(keys, compare, budget) for compare in transaction.compares)\n",
-        "    held = not transaction.compares or any(\n"
-        "        _holds(keys, compare, budget) for compare in transaction.compares\n"
-        "    )\n",
+        "        if not _holds(keys, compare, budget):\n            held = 0\n",
+        "        held = int(_holds(keys, compare, budget))\n        if held:\n",
         seed=8,
     ),
     Mutant(
@@ -1265,8 +1263,15 @@ MUTANTS: Final = (
     Mutant(
         "a read in a transaction sees later changes of it",
         "queries/transaction_reads.py",
-        "dict(self._records)",
-        "self._records",
+        "dict(self._put_records())",
+        "self._put_records()",
+        tests="tests/etcd/test_txn.py",
+    ),
+    Mutant(
+        "a short range in a transaction sees later changes of it",
+        "queries/transaction_reads.py",
+        "sees_all = not self._changes_left and not self._is_preview",
+        "sees_all = not self._is_preview",
         tests="tests/etcd/test_txn.py",
     ),
     # Leases.
@@ -1505,15 +1510,15 @@ MUTANTS: Final = (
     Mutant(
         "shortcut: the else of an update is read without permission",
         "etcd/txn.py",
-        "backend.linearize(caller, list(needs_of(request)), put.lease)",
-        "backend.linearize(caller, list(needs_of(request))[:2], put.lease)",
+        "backend.linearize(caller, plan_of(request).needs(), put.lease)",
+        "backend.linearize(caller, plan_of(request).needs()[:2], put.lease)",
         tests="tests/contract -k update",
     ),
     Mutant(
         "shortcut: an update uses a lease without permission",
         "etcd/txn.py",
-        "backend.linearize(caller, list(needs_of(request)), put.lease)",
-        "backend.linearize(caller, list(needs_of(request)))",
+        "backend.linearize(caller, plan_of(request).needs(), put.lease)",
+        "backend.linearize(caller, plan_of(request).needs())",
         tests="tests/contract -k update",
     ),
     Mutant(
