@@ -58,6 +58,7 @@ from kvdb.node.forwarded_proposals import ForwardedProposals
 from kvdb.node.log_bound import LogBound
 from kvdb.node.log_writer import LogWriter
 from kvdb.node.outbox import Outbox
+from kvdb.node.overdue_reads import OverdueReads
 from kvdb.node.proposals import Proposals
 from kvdb.node.raft_logger import NodeRaftLogger
 from kvdb.node.reads import Reads
@@ -202,6 +203,7 @@ class Pump:
     leader_changes: int = 0
     _last_leader: int = NO_NODE
     _admission: WriteAdmission = field(init=False)
+    _overdue_reads: OverdueReads = field(init=False)
     _observers: Sequence[PumpObserver] = field(init=False)
     _on_applied: Sequence[Callable[[int, int], None]] = field(init=False)
     _advancing: bool = False
@@ -251,6 +253,7 @@ class Pump:
             check_capability=self.check,
         )
         self.raw_node = RawNode(self._config(), self.replica)
+        self._overdue_reads = OverdueReads(self.clock, self.raw_node, self.wake)
 
     def _config(self) -> Config:
         return Config(
@@ -267,6 +270,7 @@ class Pump:
             max_inflight_bytes=MAX_INFLIGHT_BYTES,
             check_quorum=True,
             pre_vote=True,
+            minimal_read_quorum=True,
             step_down_on_removal=True,
             logger=self.core_log,
         )
@@ -310,6 +314,7 @@ class Pump:
             self._turn_call.cancel()
             self._turn_call = None
         self.batching.stop()
+        self._overdue_reads.stop()
         self.writer.stop()
         self.outbox.close()
         self.refuse_waiting(why)
@@ -774,6 +779,8 @@ class Pump:
                 self.writer.submit(message, ready.must_sync)
             else:
                 self.applier.submit(message)
+        if self.raw_node.raft.read_only.pending and self.running:
+            self._overdue_reads.watch()
         for state in ready.read_states:
             self.reads.confirm(state)
         if ready.read_states and self.reads.can_ask:

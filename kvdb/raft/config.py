@@ -63,6 +63,8 @@ class Config:
     @ivar check_quorum: a leader that does not hear from a quorum steps down, and
         members that hear from a leader ignore vote requests.
     @ivar pre_vote: hold a pre-vote before raising the term (thesis, section 9.6).
+    @ivar minimal_read_quorum: confirm a read with as few messages as a quorum needs,
+        see `kvdb.raft.read_index`.  Otherwise each read sends every member a heartbeat.
     @ivar disable_conf_change_validation: accept any membership change; the application
         has its own rules.
     @ivar step_down_on_removal: a leader that is no longer a voter steps down.
@@ -83,6 +85,7 @@ class Config:
     check_quorum: bool = False
     pre_vote: bool = False
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
+    minimal_read_quorum: bool = False
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False
     step_down_on_removal: bool = False

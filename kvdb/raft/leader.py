@@ -22,12 +22,12 @@ from kvdb.raft.progress import Progress, ProgressState
 from kvdb.raft.raft import Raft
 from kvdb.raft.read_index import (
     answer_confirmed_reads,
+    beat,
     handle_read_index,
     release_postponed_reads,
 )
 from kvdb.raft.replication import (
     broadcast_append,
-    broadcast_heartbeat,
     maybe_commit,
     send_append,
     send_timeout_now,
@@ -55,7 +55,7 @@ def step_leader(raft: Raft, message: Message) -> None:
 
 
 def _beat(raft: Raft, message: Message) -> None:
-    broadcast_heartbeat(raft, raft.read_only.heartbeat_context())
+    beat(raft)
 
 
 def _check_quorum(raft: Raft, message: Message) -> None:

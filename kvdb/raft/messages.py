@@ -173,7 +173,8 @@ class Message:
 
     @ivar to: the receiver's id.
     @ivar from_: the sender's id.
-    @ivar log_term: the term of the entry at `index`.
+    @ivar log_term: the term of the entry at `index`.  In a READ_INDEX request, the term
+        in which `from_` sent it, or 0.
     @ivar commit: the sender's commit index.
     @ivar vote: only to the append thread: part of the hard state to write.
     @ivar reject_hint: where the receiver's log may match the sender's.

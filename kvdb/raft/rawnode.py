@@ -44,6 +44,7 @@ from kvdb.raft.messages import (
 )
 from kvdb.raft.progress import ProgressState
 from kvdb.raft.raft import Raft
+from kvdb.raft.read_index import check_overdue_reads
 from kvdb.raft.status import ProgressStatus, Status
 from kvdb.raft.step import new_raft, step, tick
 from kvdb.raft.storage import LogReader
@@ -166,9 +167,24 @@ class RawNode:
     def read_index(self, context: bytes) -> None:
         """
         Request a read barrier.  Once the leader has confirmed it, a `Ready` contains a
-        `ReadState` with `context`.
+        `ReadState` with `context`.  That state is valid only for reads that began
+        before this call, so later reads must use another context.
         """
-        step(self.raft, Message(MessageType.READ_INDEX, context=context))
+        raft = self.raft
+        request = Message(MessageType.READ_INDEX, context=context)
+        if raft.config.minimal_read_quorum:
+            # Not in `term`: a member that forwards the request clears that field, and a
+            # leader of a later term would discard the request instead of answering it.
+            request.log_term = raft.term
+        step(raft, request)
+
+    def check_overdue_reads(self) -> None:
+        """
+        On a leader, ask all members to confirm the reads that the few members asked so
+        far have kept waiting since the previous call.  Without calls of this method,
+        such reads wait for the next regular heartbeat.
+        """
+        check_overdue_reads(self.raft)
 
     def transfer_leadership(self, to: int) -> None:
         """

@@ -105,16 +105,23 @@ def broadcast_heartbeat(raft: Raft, context: bytes) -> None:
 
     @param context: what the members echo to confirm the pending reads, or empty.
     """
-    for node, progress in raft.tracker.progress.items():
-        if node == raft.id:
-            continue
-        # Never more than the member is known to have: a follower commits up to this
-        # index (paper, section 5.3), and its log may end in entries of another leader.
-        commit = min(progress.match, raft.log.committed)
-        raft.send(
-            Message(MessageType.HEARTBEAT, to=node, commit=commit, context=context)
-        )
-        progress.sent_commit = commit
+    for node in raft.tracker.progress:
+        if node != raft.id:
+            send_heartbeat(raft, node, context)
+
+
+def send_heartbeat(raft: Raft, to: int, context: bytes) -> None:
+    """
+    Send a heartbeat to the member `to`.
+
+    @param context: what the member echoes to confirm the pending reads, or empty.
+    """
+    progress = raft.tracker.progress[to]
+    # Never more than the member is known to have: a follower commits up to this
+    # index (paper, section 5.3), and its log may end in entries of another leader.
+    commit = min(progress.match, raft.log.committed)
+    raft.send(Message(MessageType.HEARTBEAT, to=to, commit=commit, context=context))
+    progress.sent_commit = commit
 
 
 def maybe_commit(raft: Raft) -> bool:

@@ -74,6 +74,16 @@ class Configuration:
         """
         return self.incoming | self.outgoing
 
+    def is_quorum(self, members: set[int]) -> bool:
+        """
+        Whether `members` include a majority of the voters: in a joint configuration, of
+        both the old and the new ones.  Learners and non-members do not count.
+        """
+        incoming, outgoing = self.incoming, self.outgoing
+        return 2 * len(members & incoming) > len(incoming) and (
+            not outgoing or 2 * len(members & outgoing) > len(outgoing)
+        )
+
     def conf_state(self) -> ConfState:
         """Convert this configuration to the form stored in snapshots and on disk."""
         return ConfState(

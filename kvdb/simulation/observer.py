@@ -16,7 +16,10 @@ The invariants (paper: Ongaro and Ousterhout 2014):
 * the term, commit index and applied index of a running member never decrease, nor
   does the term across a restart;
 * acknowledged entries, terms and votes survive a crash, and the log of a crashed
-  member can be opened.
+  member can be opened;
+* a leader answers a member's request for the read index only if no later term had a
+  leader when the request was sent, and with an index that covers all entries committed
+  by then (docs/internals/reads.md).
 
 It also adds what is applied first to the chronicle, and notes since when each member
 has known the last renewal of each lease, when entries are committed, and what each
@@ -114,6 +117,8 @@ class Observer:
     @ivar disturbed_at: the virtual time of the last start or election.
     @ivar _most_applied: for each member, the highest index that it has ever applied,
         and how often it had lost power when it last applied that index.
+    @ivar _read_requests: by the context of each request for the read index, the highest
+        term that had a leader and the highest committed index when it was first sent.
     """
 
     counts: Counter[str]
@@ -132,6 +137,7 @@ class Observer:
     _states: dict[int, tuple[Any, ...]] = field(factory=dict)
     _most_applied: dict[int, tuple[int, int]] = field(factory=dict)
     _compacted: int = 0
+    _read_requests: dict[bytes, tuple[int, int]] = field(factory=dict)
 
     # After each event.
 
@@ -223,6 +229,21 @@ class Observer:
                 # entries were replaced.
                 if message.term == seen.term:
                     seen.acknowledged = max(seen.acknowledged, message.index)
+            elif message.type is MessageType.READ_INDEX:
+                newest = max(self._leaders, default=0), self._last_committed
+                self._read_requests.setdefault(message.context, newest)
+            elif message.type is MessageType.READ_INDEX_RESP:
+                self._check_read_index(message)
+
+    def _check_read_index(self, response: Message) -> None:
+        term, committed = self._read_requests.get(response.context, (0, 0))
+        if response.term < term or response.index < committed:
+            raise Violation(
+                f"member {response.from_}, as leader of term {response.term}, gives"
+                f" member {response.to} the read index {response.index}, but the"
+                f" request was sent when term {term} had a leader and index"
+                f" {committed} was committed"
+            )
 
     def forget(self, machine: Machine) -> None:
         """The data of `machine` are lost: drop its state."""

@@ -187,8 +187,8 @@ MUTANTS: Final = (
     Mutant(
         "a heartbeat commits entries that the follower may lack",
         "raft/replication.py",
-        "        commit = min(progress.match, raft.log.committed)\n",
-        "        commit = raft.log.committed\n",
+        "    commit = min(progress.match, raft.log.committed)\n",
+        "    commit = raft.log.committed\n",
         seed=2,
     ),
     Mutant(
@@ -238,7 +238,7 @@ MUTANTS: Final = (
     Mutant(
         "a read without confirmation by a quorum",
         "raft/read_index.py",
-        "    if alone or raft.read_only.option",
+        "    if is_confirmed or raft.read_only.option",
         "    if True or raft.read_only.option",
         seed=37,
     ),
@@ -252,8 +252,8 @@ MUTANTS: Final = (
     Mutant(
         "one response confirms a read",
         "raft/readonly.py",
-        "self.pending[0].number <= confirmed:",
-        "self.pending[0].number <= max(confirmed, min(self._echoed.values())):",
+        "if not configuration.is_quorum(oldest.witnesses.union(echoes)):",
+        "if not echoes:",
         tests="tests/raft",
     ),
     Mutant(
@@ -301,8 +301,8 @@ MUTANTS: Final = (
     Mutant(
         "a removed leader takes itself for the only voter",
         "raft/read_index.py",
-        " and raft.id in raft.tracker.configuration.incoming",
-        "",
+        "    if is_confirmed or raft",
+        "    if is_confirmed or raft.tracker.is_singleton or raft",
         tests="tests/raft/test_read_index.py",
     ),
     Mutant(
@@ -311,6 +311,96 @@ MUTANTS: Final = (
         "    answer_confirmed_reads(raft)\n",
         "",
         tests="tests/raft/test_read_index.py",
+    ),
+    Mutant(
+        "a learner counts toward the quorum of a read",
+        "raft/tracker.py",
+        "len(members & incoming)",
+        "len(members & (incoming | self.learners))",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "a removed member counts toward the quorum of a read",
+        "raft/tracker.py",
+        "len(members & incoming)",
+        "len(members - self.learners)",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "half of the voters are the quorum of a read",
+        "raft/tracker.py",
+        "> len(incoming) and",
+        ">= len(incoming) and",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "the quorum of a read ignores the outgoing voters",
+        "raft/tracker.py",
+        "not outgoing or 2",
+        "True or 2",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "a request of an earlier term counts toward the quorum of a read",
+        "raft/read_index.py",
+        "message.log_term == raft.term",
+        "0 < message.log_term <= raft.term",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "a request without a term counts toward the quorum of a read",
+        "raft/read_index.py",
+        "message.log_term == raft.term",
+        "message.log_term in (0, raft.term)",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "any follower and the leader are the quorum of a read",
+        "raft/read_index.py",
+        "raft.tracker.configuration.is_quorum(witnesses)",
+        "len(witnesses) > 1 or raft.tracker.configuration.is_quorum(witnesses)",
+        seed=37,
+    ),
+    Mutant(
+        "earlier requests count toward the quorum of a read",
+        "raft/read_index.py",
+        "    witnesses = {raft.id}\n",
+        "    earlier = (request.witnesses for request in raft.read_only.pending)\n"
+        "    witnesses = {raft.id}.union(*earlier)\n",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "a later request counts toward the quorum of a read",
+        "raft/read_index.py",
+        "        witnesses.add(message.from_)\n",
+        "        witnesses.add(message.from_)\n"
+        "        for request in raft.read_only.pending:\n"
+        "            request.witnesses.add(message.from_)\n"
+        "        answer_confirmed_reads(raft)\n",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "the members that were asked count toward the quorum of a read",
+        "raft/read_index.py",
+        "                    send_heartbeat(raft, voter, context)\n",
+        "                    send_heartbeat(raft, voter, context)\n"
+        "                witnesses |= quorum\n"
+        "                answer_confirmed_reads(raft)\n",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "a forwarding member renews the term for the quorum of a read",
+        "raft/follower.py",
+        "    message.term = 0\n",
+        "    message.term, message.log_term = 0, raft.term\n",
+        tests="tests/raft/test_read_quorum.py",
+    ),
+    Mutant(
+        "the quorum of a read waits a tick for a silent follower",
+        "node/pump.py",
+        "self._overdue_reads.watch()",
+        "pass",
+        tests="tests/node/test_overdue_reads.py",
     ),
     Mutant(
         "a follower repeats the context of a read",
