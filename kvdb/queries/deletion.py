@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Final
 
 from attrs import frozen
-from twisted.internet.defer import inlineCallbacks
+from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
 from kvdb.database import Database, NoSpace
@@ -74,10 +74,9 @@ class Deletion:
     parts: int = 1
 
 
-@inlineCallbacks
 def delete_range(
     database: Database, keys: KeyRange, turns: Turns, idempotency_key: bytes = b""
-) -> Steps[Deletion]:
+) -> Deferred[Deletion]:
     """
     Delete all keys in a range: atomically if possible, or in several commands, each
     with its own revision, if the range has too many keys.
@@ -87,14 +86,16 @@ def delete_range(
         that are left.
     @raise DeletionRefused: the idempotency key was used for another request.
     """
+
+    def finish(outcome: Outcome) -> Deletion | Deferred[Deletion]:
+        if outcome.status is OutcomeStatus.DONE:
+            return Deletion(outcome.revision, outcome.results[-1])
+        if outcome.reason is not Reason.TOO_MANY_KEYS:
+            raise DeletionRefused(outcome)
+        return _delete_in_parts(database, keys, turns)
+
     command = Transaction(success=[DeleteKeys(keys)], idempotency_key=idempotency_key)
-    outcome: Outcome = yield database.write(command)
-    if outcome.status is OutcomeStatus.DONE:
-        return Deletion(outcome.revision, outcome.results[-1])
-    if outcome.reason is not Reason.TOO_MANY_KEYS:
-        raise DeletionRefused(outcome)
-    result: Deletion = yield _delete_in_parts(database, keys, turns)
-    return result
+    return database.write(command).addCallback(finish)
 
 
 @inlineCallbacks

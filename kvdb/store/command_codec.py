@@ -21,7 +21,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from attrs import frozen
+from attrs import define, frozen
 
 from kvdb.store.account_change import (
     ChangeAccounts,
@@ -74,7 +74,8 @@ class UnknownCommand(Exception):
     """A log entry is malformed, or has a command that this release cannot apply."""
 
 
-@frozen(slots=True)
+# The class is not frozen, because that would triple the cost of creating it.
+@define(slots=True, unsafe_hash=True)
 class Envelope:
     """
     The header of an encoded command: which proposal it is, and when it was proposed.
@@ -94,6 +95,7 @@ class Envelope:
 
 _PUT: Final = int(CommandType.PUT)
 _DELETE: Final = int(CommandType.DELETE)
+_TRANSACTION: Final = int(CommandType.TRANSACTION)
 _LENGTH: Final = struct.Struct(">I")
 _ENVELOPE: Final = struct.Struct(">QQQ")
 # Envelope, operation, condition kind, its revision, lease, lengths of idempotency
@@ -269,9 +271,9 @@ def decode_command(data: bytes) -> tuple[Envelope, Command]:
 def _decode(data: bytes) -> tuple[Envelope, Command]:
     session, sequence, time_ms = _ENVELOPE.unpack_from(data)
     operation = data[_ENVELOPE.size]
-    if operation in (CommandType.PUT, CommandType.DELETE):
+    if operation in (_PUT, _DELETE):
         return _decode_write(data)
-    if operation == CommandType.TRANSACTION:
+    if operation == _TRANSACTION:
         return _decode_transaction(data)
     body = data[_ENVELOPE.size + 1 :]
     envelope = Envelope(session, sequence, time_ms, body)
