@@ -4,12 +4,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
@@ -28,12 +27,11 @@ from kvdb.etcd.messages import (
     PutResponse,
     RangeRequest,
 )
-from kvdb.etcd.wire import encode_counts, encode_kvs
+from kvdb.etcd.wire import encode_counts, encode_kvs, kv_encoder
 from kvdb.http.turns import Steps
 from kvdb.key_range import one_key
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
-from kvdb.queries.page_counts import PageCounts
 from kvdb.queries.range_query import (
     Found,
     NoMemory,
@@ -46,21 +44,10 @@ from kvdb.queries.range_query import (
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
 from kvdb.store.limits import APPLIED_LIMITS
+from kvdb.store.range_part import PART_KEYS
 from kvdb.store.record_codec import RECORD, encode_record
 from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
 from kvdb.telemetry.limits import Limit
-
-FEW: Final = 512
-"""
-The number of records that a range read handles without pausing for other requests; they
-take about a millisecond.
-"""
-
-FEW_BYTES: Final = 1 << 20
-"""
-Bytes of values up to which a range is read all at once, without pausing for other
-requests.
-"""
 
 MAX_LONG_BYTES: Final = (1 << 32) - (1 << 10)
 """
@@ -200,26 +187,11 @@ def put_key(request: PutRequest) -> PutKey:
     )
 
 
-def measure(keys_only: bool, found: Sequence[Found]) -> int:
-    """
-    Return the bytes that the records `found` take in a serialized `RangeResponse`.
-    """
-    return len(encode_kvs(found, keys_only))
-
-
 @define(slots=True, eq=False)
 class KV:
-    """
-    The methods of etcd's service `KV` that read, write, delete and compact keys.
-
-    @ivar _last_range: the header and query of the last short range read, and its
-        response.  The response is cached because clients that poll, or that react to
-        the same watch event, send identical requests.
-    """
+    """The methods of etcd's service `KV` that read, write, delete and compact keys."""
 
     backend: Backend
-    _last_range: tuple[object, bytes] = (None, b"")
-    _page_counts: PageCounts = field(factory=PageCounts)
 
     def services(self) -> Services:
         """
@@ -268,24 +240,6 @@ class KV:
             return header + _COUNT_OF_ONE
         return header + encode_kvs([(key, record)], request.keys_only) + _COUNT_OF_ONE
 
-    def _read_range(self, _: None, request: RangeRequest) -> Any:
-        store, query = self.backend.database.store, query_of(request)
-        revision = self.check_revision(request.revision)
-        header = self.backend.encoded_header(store.revision)
-        # This is the fast path for a short range in key order at the newest revision.
-        # The header in the cache's key holds the revision, so any write invalidates it.
-        if query.is_plain and not revision:
-            cache_key = header, query, request.keys_only
-            if self._last_range[0] == cache_key:
-                return self._last_range[1]
-            found = store.few(query.keys, FEW, FEW_BYTES)
-            if found is not None:
-                kvs = encode_kvs(found[: query.limit or None], request.keys_only)
-                counts = encode_counts(len(found), 0 < query.limit < len(found))
-                self._last_range = cache_key, header + kvs + counts
-                return self._last_range[1]
-        return self.run(request, store.open_range(revision), header)
-
     def check_revision(self, revision: int) -> int | None:
         """
         Return the revision at which a request reads, or None for the newest.
@@ -299,41 +253,36 @@ class KV:
         return revision
 
     @inlineCallbacks
-    def run(
-        self, request: RangeRequest, view: Any, header: bytes
-    ) -> Steps[UnaryResponse]:
+    def _read_range(self, _: None, request: RangeRequest) -> Steps[UnaryResponse]:
         """
-        Read the range of `request` from `view`, and build the response, pausing
-        regularly so that other requests can run.
+        Read the range of `request` and build the response, pausing regularly so that
+        other requests can run.
         """
-        turns, query = self.backend.turns, query_of(request)
-        # Each page of a list reports how many keys remain.  Without the count from the
-        # previous page, every page would scan the rest of the range.
-        count = self._page_counts.get(query, view.revision)
-        sized = partial(measure, request.keys_only)
+        backend, query = self.backend, query_of(request)
+        store, turns = backend.database.store, backend.turns
+        header = backend.encoded_header(store.revision)
+        view = store.open_range(self.check_revision(request.revision))
+        encode = kv_encoder(request.keys_only)
         try:
-            result = yield run_query(
-                query, view, turns, sized, self.backend.sorting, count
-            )
+            result = yield run_query(query, view, turns, encode, backend.sorting)
         except NoMemory as error:
             raise exhausted(error.limit, str(error)) from error
         except TooLarge as error:
             raise too_large(error.limit, str(error)) from error
-        self._page_counts.add(query, result)
-        encode = partial(encode_kvs, keys_only=request.keys_only)
         counts = encode_counts(result.count, result.more)
         if long := result.long:
             if long.size > MAX_LONG_BYTES:
                 long.close()
                 detail = "the response would not fit the 4 GiB of a gRPC message"
                 raise too_large(Limit.RESPONSE_SIZE, detail)
-            pieces = chain([header + counts], map(encode, long.pieces()))
+            pieces = chain([header + counts], long.pieces())
             return LongResponse(len(header + counts) + long.size, pieces, long.close)
-        parts = [header]
-        for start in range(0, len(result.records), FEW):
+        parts = [header, *result.serialized]
+        for start in range(0, len(result.records), PART_KEYS):
             yield turns.turn()
-            parts.append(encode(result.records[start : start + FEW]))
-        return b"".join([*parts, counts])
+            parts += encode(result.records[start : start + PART_KEYS])
+        parts.append(counts)
+        return b"".join(parts)
 
     # Put.
 

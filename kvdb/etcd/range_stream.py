@@ -7,7 +7,6 @@ only one chunk is in memory, whatever the size of the range.
 
 from __future__ import annotations
 
-from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
@@ -19,8 +18,10 @@ from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import KV, check_range, query_of
 from kvdb.etcd.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from kvdb.etcd.paced import Messages, PacedCall
-from kvdb.etcd.wire import encode_kvs, first_field
-from kvdb.queries.range_query import next_slice
+from kvdb.etcd.wire import first_field, kv_encoder
+from kvdb.key_range import KeyRange
+from kvdb.store.errors import Unavailable
+from kvdb.store.range_view import RangeView
 
 CHUNK_KEYS: Final = 256
 """The limit on the number of records in one response of `RangeStream`."""
@@ -34,7 +35,8 @@ SLOW_SECONDS: Final = 5.0
 """
 Seconds after which a `RangeStream` call counts as a slow reader.  Each such call keeps
 an old revision of the store readable, so the member limits how many slow readers may do
-that (see `RangeView.hold`).
+that (see `RangeView.hold`).  The others continue for as long as their revision is not
+compacted.
 """
 
 
@@ -58,9 +60,8 @@ class RangeStream:
     def _allow(self, caller: Caller, request: RangeRequest) -> Any:
         check_range(request)
         query, backend = query_of(request), self.kv.backend
-        is_sorted = query.order is not None or query.descending
-        if is_sorted or query.has_filter:
-            what = "custom sort orders" if is_sorted else "revision filters"
+        if query.is_sorted or query.has_filter:
+            what = "custom sort orders" if query.is_sorted else "revision filters"
             raise EtcdError(Code.UNIMPLEMENTED, f"RangeStream does not support {what}")
         if request.serializable:
             return backend.allow_stale(caller, [reads(query.keys)])
@@ -68,22 +69,37 @@ class RangeStream:
 
     def _chunks(self, request: RangeRequest) -> Messages:
         query, backend = query_of(request), self.kv.backend
-        revision = self.kv.check_revision(request.revision)
+        store, encode = backend.database.store, kv_encoder(request.keys_only)
         last = RangeResponse(header=backend.header())
-        with closing(backend.database.store.open_range(revision)) as view:
-            scan = view.scan(query.keys)
-            slow_at = backend.clock.seconds() + SLOW_SECONDS
-            while found := next_slice(scan, CHUNK_KEYS, CHUNK_RECORD_BYTES):
-                wanted = query.limit - last.count if query.limit else len(found)
-                last.count += len(found)
-                chunk = None
-                if wanted > 0 and not query.count_only:
-                    if backend.clock.seconds() >= slow_at:
-                        view.hold()
-                    chunk = first_field(encode_kvs(found[:wanted], request.keys_only))
+        view = store.open_range(self.kv.check_revision(request.revision))
+        slow_at = backend.clock.seconds() + SLOW_SECONDS
+        try:
+            count = yield from view.count(query.keys)
+            left = 0 if query.count_only else min(count, query.limit or count)
+            last.count, last.more = count, not query.count_only and left < count
+            rest: KeyRange | None = query.keys
+            while left and rest is not None:
+                if not view.is_open:
+                    view = store.open_range(view.revision)
+                part = view.read(rest, min(left, CHUNK_KEYS), CHUNK_RECORD_BYTES)
+                left, rest = left - part.count, part.rest
+                chunk = b"".join(part.serialize(encode))
                 # Free the records before yielding: thousands of streams may be waiting
-                # for a turn, and each would keep its slice in memory.
-                del found
-                yield chunk
-        last.more = not query.count_only and 0 < query.limit < last.count
+                # for a turn, and each would keep its part in memory.
+                del part
+                is_slow = backend.clock.seconds() >= slow_at
+                if not left or (is_slow and not _try_to_hold(view)):
+                    view.close()
+                yield first_field(chunk) if chunk else None
+        finally:
+            view.close()
         yield RangeStreamResponse(range_response=last)
+
+
+def _try_to_hold(view: RangeView) -> bool:
+    """Keep `view` open for a slow reader, and return False if there are too many."""
+    try:
+        view.hold()
+    except Unavailable:
+        return False
+    return True

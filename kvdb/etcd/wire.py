@@ -7,10 +7,11 @@ Rule: the bytes are exactly those that protobuf would produce (tests/etcd/test_w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvdb.queries.range_query import Found
+from kvdb.store.block_cache import Encoder
 from kvdb.store.record_codec import RECORD
 
 MAX_VARINTS: Final = 1 << 14
@@ -51,8 +52,21 @@ _LOW_BITS: Final = 0x3FFF
 _LOW_BYTES: Final = _EncodingCache(lambda number: varint(number | 1 << 14)[:2])
 
 
-def encode_kvs(found: Sequence[Found], keys_only: bool = False) -> bytes:
+def encode_kvs(found: Iterable[Found], keys_only: bool = False) -> bytes:
     """Serialize the records `found` as a `RangeResponse` that has only `kvs`."""
+    return b"".join(_encode_each(found, keys_only))
+
+
+def kv_encoder(keys_only: bool) -> Encoder:
+    """The function that serializes each record as one of a `RangeResponse`'s `kvs`."""
+    return _encode_each_key if keys_only else _encode_each
+
+
+def _encode_each_key(found: Iterable[Found]) -> list[bytes]:
+    return _encode_each(found, keys_only=True)
+
+
+def _encode_each(found: Iterable[Found], keys_only: bool = False) -> list[bytes]:
     parts: list[bytes] = []
     # The loop runs for every record, and local names are faster than global ones.
     whole, low, mask, unpack, start = (
@@ -84,8 +98,8 @@ def encode_kvs(found: Sequence[Found], keys_only: bool = False) -> bytes:
                 b"\x30" + whole[lease] if lease else b"",
             )
         )
-        parts += (b"\x12", whole[len(one)], one)
-    return b"".join(parts)
+        parts.append(b"\x12" + whole[len(one)] + one)
+    return parts
 
 
 def encode_counts(count: int, more: bool) -> bytes:

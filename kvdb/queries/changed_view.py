@@ -4,13 +4,13 @@ The keys as an operation in the middle of a transaction sees them.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from attrs import frozen
 
-from kvdb.key_range import KeyRange
-from kvdb.queries.range_query import Found
-from kvdb.store.range_view import RangeView
+from kvdb.key_range import KeyRange, merged, one_key
+from kvdb.store.range_part import RangePart
+from kvdb.store.range_view import Counting, RangeView
 
 
 @frozen(slots=True, eq=False)
@@ -25,24 +25,35 @@ class ChangedView:
     puts: dict[bytes, bytes]
     deleted: Sequence[KeyRange]
 
-    def scan(self, keys: KeyRange) -> Iterator[Found]:
-        """
-        Yield the keys in a range with their records, in key order, with the
-        transaction's changes applied.
-        """
+    def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
+        """Like `RangeView.read`, with the transaction's changes applied."""
+        part = self.view.read(keys, most, max_bytes)
         if not self.puts and not self.deleted:
-            yield from self.view.scan(keys)
-            return
-        put = sorted(key for key in self.puts if key in keys)
-        following = 0
-        for key, record in self.view.scan(keys):
-            while following < len(put) and put[following] <= key:
-                yield put[following], self.puts[put[following]]
-                following += 1
-            if key not in self.puts and not any(key in one for one in self.deleted):
-                yield key, record
-        for key in put[following:]:
-            yield key, self.puts[key]
+            return part
+        covered = keys if part.rest is None else KeyRange(keys.low, part.rest.low)
+        records = {key: one for key, one in part.found() if not self._is_deleted(key)}
+        records |= {key: one for key, one in self.puts.items() if key in covered}
+        changed = RangePart.of(sorted(records.items()), keys, most, max_bytes)
+        changed.rest = changed.rest or part.rest
+        return changed
+
+    def count(self, keys: KeyRange) -> Counting:
+        """Like `RangeView.count`, with the transaction's changes applied."""
+        put = [key for key in self.puts if key in keys]
+        count = len(put) + (yield from self.view.count(keys))
+        for hidden in merged([*self.deleted, *map(one_key, put)]):
+            ends = [high for high in (hidden.high, keys.high) if high is not None]
+            overlap = KeyRange(max(hidden.low, keys.low), min(ends, default=None))
+            count -= yield from self.view.count(overlap)
+            yield
+        return count
+
+    def start_of_last(self, keys: KeyRange, count: int) -> bytes:
+        """Like `RangeView.start_of_last`, which is only an estimate."""
+        return self.view.start_of_last(keys, count)
+
+    def _is_deleted(self, key: bytes) -> bool:
+        return any(key in one for one in self.deleted)
 
     def close(self) -> None:
         """

@@ -3,13 +3,15 @@ Reads of ranges, with the options of etcd v3's `KV.Range`.
 
 ::
 
-    RangeQuery --run--> a view of the store --slices--> RangeResult: few records, or
-                                                        LongRange: read a second time
-                                                        while the client receives it
+    RangeQuery --run--> a view of the store --parts--> RangeResult: few records, or
+                                                       LongRange: read a second time
+                                                       while the client receives it
 
 Rules:
 
 * A query sees one revision.
+* It reads no further than its result needs.  The index of keys counts the rest of the
+  range (`kvdb.store.key_index`).
 * A turn of the reactor reads for about a millisecond (`kvdb.http.turns`), whatever the
   size of the range.
 * At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in key order is read
@@ -21,8 +23,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -30,6 +31,10 @@ from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallba
 
 from kvdb.http.turns import Steps, Turns
 from kvdb.key_range import KeyRange
+from kvdb.queries.changed_view import ChangedView
+from kvdb.store import range_part
+from kvdb.store.block_cache import Encoder
+from kvdb.store.range_part import RangePart, parts_of
 from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD
 from kvdb.store.transaction import Target
@@ -74,18 +79,6 @@ CHECKED_AFTER: Final = 32
 """
 The number of records that a scan reads before it checks whether it must pause to let
 other requests run.
-"""
-
-CHECKED_BYTES: Final = 256 << 10
-"""
-The bytes of records after which a scan checks whether it must pause to let other
-requests run, even if it has read fewer than `CHECKED_AFTER` records.
-"""
-
-MEASURED_TOGETHER: Final = 128
-"""
-The number of records whose serialized size is computed in one step, when a range result
-is too long to hold in memory but its total size is needed before it is sent.
 """
 
 RANGE_PIECE_BYTES: Final = 16 << 10
@@ -153,6 +146,13 @@ class Slot:
             self.is_taken = True
             yield turns.turn()
 
+    def take_if_free(self) -> bool:
+        """Take a permit if that needs no wait.  Return whether the request has one."""
+        if not self.is_taken and self._memory.slots.tokens:
+            self._memory.slots.acquire()
+            self.is_taken = True
+        return self.is_taken
+
     def release(self) -> None:
         """
         Release the request's permit to hold a large range result, if it has one, so
@@ -200,13 +200,9 @@ class RangeQuery:
         )
 
     @property
-    def is_plain(self) -> bool:
-        """
-        Whether the query returns simply the first records of its range in key order: it
-        does not sort, filter or only count.
-        """
-        is_sorted = self.order is not None or self.descending
-        return not (is_sorted or self.has_filter or self.count_only)
+    def is_sorted(self) -> bool:
+        """Whether the records must be sorted, because the store has another order."""
+        return self.order is not None or bool(self.descending)
 
     def selects(self, record: bytes) -> bool:
         """
@@ -240,35 +236,30 @@ class LongRange:
     A range result that is too long to hold in memory, and is read from the store again
     while it is sent.
 
-    @ivar size: the size of the records in the response, as computed by the `measure`
-        given to `run_query`.
+    @ivar size: the bytes of the serialized records.
     """
 
     size: int
     _query: RangeQuery
     _view: RangeView
+    _encode: Encoder
 
-    def pieces(self) -> Iterator[Sequence[Found]]:
+    def pieces(self) -> Iterator[bytes]:
         """
-        Yield the result's records in pieces of about `RANGE_PIECE_BYTES`, and then
-        close the view of the store from which they are read.
+        Yield the result's serialized records in pieces of about `RANGE_PIECE_BYTES`,
+        and then close the view of the store from which they are read.
         """
-        query = self._query
-        found: Iterator[Found] = self._view.scan(query.keys)
-        if query.has_filter:
-            found = (one for one in found if query.selects(one[1]))
-        if query.limit:
-            found = islice(found, query.limit)
-        piece: list[Found] = []
-        size = 0
-        for one in found:
-            piece.append(one)
-            size += len(one[0]) + len(one[1])
-            if size >= RANGE_PIECE_BYTES:
+        query, left = self._query, self.size
+        limit = 0 if query.has_filter else query.limit
+        for part in parts_of(self._view.read, query.keys, limit, RANGE_PIECE_BYTES):
+            # With a filter, only the size shows where the limit ends the result.
+            piece = b"".join(_serialize(query, part, self._encode))[:left]
+            del part  # the client may take long to read
+            left -= len(piece)
+            if piece:
                 yield piece
-                piece, size = [], 0
-        if piece:
-            yield piece
+            if not left:
+                break
         self.close()
 
     def close(self) -> None:
@@ -284,37 +275,93 @@ class RangeResult:
     @ivar count: the number of keys in the range, regardless of the query's limit and
         filters.
     @ivar more: whether the limit left out records.
-    @ivar records: the records found; None if they are too many to hold in memory.  They
-        are then read from the `LongRange` in `long`, which the caller must close.
-    @ivar last_key: the key of the result's last record; empty if the result has none.
+    @ivar records: the records found, unless the query has serialized them.
+    @ivar serialized: the records found, if the query has serialized them.
+    @ivar long: the result, if it is too long to hold in memory.  The caller must close
+        it.
     """
 
     revision: int
     count: int
     more: bool
-    records: Sequence[Found] | None
+    records: Sequence[Found] = ()
+    serialized: Sequence[bytes] = ()
     long: LongRange | None = None
-    last_key: bytes = b""
+
+
+def _selected(query: RangeQuery, found: list[Found]) -> list[Found]:
+    """The records among `found` that pass the query's filters."""
+    if not query.has_filter:
+        return found
+    return [one for one in found if query.selects(one[1])]
+
+
+def _serialize(query: RangeQuery, part: RangePart, encode: Encoder) -> list[bytes]:
+    """Serialize the records of `part` that pass the query's filters."""
+    if query.has_filter:
+        return encode(_selected(query, part.found()))
+    return part.serialize(encode)
+
+
+@define(slots=True, eq=False)
+class _Serializer:
+    """
+    Accumulates the serialized records of one range query in key order.  Beyond
+    `MAX_KEPT_BYTES`, it only adds up their size.
+
+    @ivar selected: the number of records that have passed the query's filters.
+    """
+
+    query: RangeQuery
+    encode: Encoder
+    kept: list[bytes] = field(factory=list)
+    selected: int = 0
+    kept_bytes: int = 0
+    size: int = 0
+    is_long: bool = False
+    sorts_all = False
+
+    def add(self, part: RangePart) -> None:
+        """Add the next part of the range to the result."""
+        serialized, limit = _serialize(self.query, part, self.encode), self.query.limit
+        before = self.selected
+        self.selected += len(serialized)
+        if limit:
+            del serialized[limit - before :]
+        self.size += sum(map(len, serialized))
+        if not self.is_long:
+            self.kept += serialized
+            self.kept_bytes = self.size + len(self.kept) * OVERHEAD_BYTES
+        if self.kept_bytes > MAX_KEPT_BYTES:
+            self.is_long, self.kept, self.kept_bytes = True, [], 0
+
+    def close(self) -> None:
+        """Do nothing, because a result in key order needs no `SortMemory`."""
+
+    def finish(self, view: RangeView | ChangedView, count: int) -> RangeResult:
+        more = 0 < self.query.limit < self.selected
+        if not self.is_long:
+            return RangeResult(view.revision, count, more, serialized=self.kept)
+        assert isinstance(view, RangeView), "a transaction's result is never streamed"
+        view.hold()
+        long = LongRange(self.size, self.query, view, self.encode)
+        return RangeResult(view.revision, count, more, long=long)
 
 
 @define(slots=True, eq=False)
 class _Collector:
     """
-    Accumulates the records of one range query, within the limits on memory.
+    Accumulates and sorts the records of one range query, within the limits on memory.
 
-    @param measure: returns the size of records in the response.
+    @ivar selected: the number of records that have passed the query's filters.
     """
 
     query: RangeQuery
-    measure: Callable[[Sequence[Found]], int] | None
     memory: SortMemory
     taken: int = 0  # of `memory`
     kept: list[Found] = field(factory=list)
     selected: int = 0
     kept_bytes: int = 0
-    measured: int = 0
-    last_measured: bytes = b""  # its key
-    is_long: bool = False
 
     @property
     def sorts_all(self) -> bool:
@@ -324,9 +371,14 @@ class _Collector:
             query.order is not None and query.has_filter
         )
 
-    def add(self, found: list[Found]) -> None:
-        """Add the next records that passed the query's filters to the result."""
+    def add(self, part: RangePart) -> None:
+        """Add the next part of the range to the result."""
+        self.add_found(part.found())
+
+    def add_found(self, found: list[Found]) -> None:
+        """Add the next records of the range to the result."""
         query = self.query
+        found = _selected(query, found)
         before = self.selected
         self.selected += len(found)
         if query.limit and not self.sorts_all:
@@ -343,20 +395,13 @@ class _Collector:
             self.kept_bytes = sum(
                 len(key) + len(record) + OVERHEAD_BYTES for key, record in self.kept
             )
-        if not self.is_long and self.kept_bytes > MAX_KEPT_BYTES:
-            self._overflow()
-
-    def _overflow(self) -> None:
-        query = self.query
-        if self.sorts_all or query.order is not None or self.measure is None:
+        if self.kept_bytes > MAX_KEPT_BYTES:
             if self.kept_bytes > MAX_SORTED_BYTES:
                 raise TooLarge(
                     f"a range that is sorted, or read in a transaction, has"
                     f" more than {MAX_SORTED_BYTES >> 20} MiB"
                 )
             self._reserve(self.kept_bytes - MAX_KEPT_BYTES - self.taken)
-            return
-        self.is_long = True
 
     def _reserve(self, more: int) -> None:
         if more > self.memory.left:
@@ -370,91 +415,74 @@ class _Collector:
         """Return the bytes that this query reserved to the shared `SortMemory`."""
         self._reserve(-self.taken)
 
-    @property
-    def has_backlog(self) -> bool:
-        """
-        Whether the result is too long to hold in memory, and enough records have
-        accumulated that `measure_some` should add up their serialized size and drop
-        them.
-        """
-        return self.is_long and (
-            len(self.kept) >= MEASURED_TOGETHER or self.kept_bytes > MAX_KEPT_BYTES
-        )
-
-    def measure_some(self) -> None:
-        """
-        Add the serialized size of the oldest collected records to `measured`, and drop
-        those records.  A result that is too long to hold in memory is only measured
-        now, and is read again when it is sent.
-        """
-        assert self.measure is not None, "a long result without a measure"
-        some = self.kept[:MEASURED_TOGETHER]
-        del self.kept[:MEASURED_TOGETHER]
-        self.measured += self.measure(some)
-        if some:
-            self.last_measured = some[-1][0]
-        self.kept_bytes -= sum([len(key) + len(record) for key, record in some])
-        self.kept_bytes -= len(some) * OVERHEAD_BYTES
-
     def _sort(self) -> None:
         self.kept.sort(key=self.query.rank, reverse=bool(self.query.descending))
 
-    def finish(self, view: RangeView, count: int) -> RangeResult:
+    def finish(self, view: RangeView | ChangedView, count: int) -> RangeResult:
+        return self.result(view.revision, count)
+
+    def result(self, revision: int, count: int) -> RangeResult:
         query = self.query
-        if query.count_only:
-            return RangeResult(view.revision, count, False, [])
         more = bool(query.limit) and self.selected > query.limit
-        if self.is_long:
-            self.measure_some()
-            view.hold()
-            long = LongRange(self.measured, query, view)
-            return RangeResult(
-                view.revision, count, more, None, long, self.last_measured
-            )
         if self.sorts_all or query.order is not None:
             self._sort()
             if query.limit:
                 del self.kept[query.limit :]
-        last_key = self.kept[-1][0] if self.kept else b""
-        return RangeResult(view.revision, count, more, self.kept, None, last_key)
+        return RangeResult(revision, count, more, self.kept)
 
 
 def select(query: RangeQuery, found: list[Found], revision: int) -> RangeResult:
     """Run a query on `found`, which holds all records of its range at `revision`."""
-    if query.count_only:
-        return RangeResult(revision, len(found), False, [])
-    collector = _Collector(query, None, SortMemory())
-    collector.add([one for one in found if query.selects(one[1])])
-    more = 0 < query.limit < collector.selected
-    if collector.sorts_all or query.order is not None:
-        collector.kept.sort(key=query.rank, reverse=bool(query.descending))
-    return RangeResult(
-        revision, len(found), more, collector.kept[: query.limit or None]
-    )
+    collector = _Collector(query, SortMemory())
+    if not query.count_only:
+        collector.add_found(found)
+    return collector.result(revision, len(found))
 
 
-def next_slice(scan: Iterator[Found], most: int, max_bytes: int) -> list[Found]:
+def count_keys(
+    view: RangeView | ChangedView, keys: KeyRange, turns: Turns
+) -> Steps[int]:
     """
-    Take up to `most` records from `scan`, stopping early once they exceed `max_bytes`.
+    Count the keys in a range, pausing regularly so that other requests can run.  An
+    `inlineCallbacks` generator calls this function with `yield from`.
     """
-    found: list[Found] = []
-    size = 0
-    for one in scan:
-        found.append(one)
-        size += len(one[1])
-        if len(found) >= most or size > max_bytes:
-            break
-    return found
+    counting = view.count(keys)
+    while True:
+        try:
+            next(counting)
+        except StopIteration as end:
+            count: int = end.value
+            return count
+        if turns.is_over():
+            yield turns.turn()
+
+
+def last_keys(
+    view: RangeView | ChangedView, keys: KeyRange, count: int, turns: Turns
+) -> Steps[KeyRange]:
+    """
+    Find an end of the range `keys` that has not many more than `count` keys, but no
+    fewer, unless it is the whole range.  An `inlineCallbacks` generator calls this
+    function with `yield from`.
+    """
+    # The estimates are useless for keys that the index has not counted.
+    total = yield from count_keys(view, keys, turns)
+    wanted = count
+    while wanted < total:
+        end = KeyRange(view.start_of_last(keys, wanted), keys.high)
+        if (yield from count_keys(view, end, turns)) >= count:
+            return end
+        wanted *= 4
+    return keys
 
 
 @inlineCallbacks
 def run_query(
     query: RangeQuery,
-    view: RangeView,
+    view: RangeView | ChangedView,
     turns: Turns,
-    measure: Callable[[Sequence[Found]], int] | None = None,
+    encode: Encoder | None = None,
     memory: SortMemory | None = None,
-    known_count: int | None = None,
     slot: Slot | None = None,
 ) -> Steps[RangeResult]:
     """
@@ -462,49 +490,51 @@ def run_query(
 
     @param view: the state to read.  It is closed at the end, unless the result is a
         `LongRange`.
-    @param measure: returns the size of records in the response.  None means that the
-        caller cannot stream a long result, so `TooLarge` is raised for one.
+    @param encode: serializes the records of a result in key order.  None means that the
+        caller wants records and cannot stream them, so `TooLarge` is raised for a long
+        result.
     @param memory: the budget that this query shares with other queries.
-    @param known_count: the number of keys in the range, which saves reading them all.
     @param slot: the permit to hold a large result, if several queries of one request
         share it; the caller then releases it.
     @raise Unavailable: the result is long, and there are too many slow readers.
     """
+    shared = memory or SortMemory()
 
-    def begin_scan() -> Iterator[Found]:
-        scan = view.scan(query.keys)
-        if known_count and query.limit and query.is_plain:
-            return islice(scan, min(query.limit + 1, known_count))
-        return scan
+    def new_collector() -> _Collector | _Serializer:
+        if encode is None or query.is_sorted:
+            return _Collector(query, shared)
+        return _Serializer(query, encode)
 
-    memory = memory or SortMemory()
-    own_slot = Slot(memory)
+    own_slot = Slot(shared)
     slot = slot or own_slot
-    collector = _Collector(query, measure, memory)
+    collector = new_collector()
     result = None
     try:
-        count, scan = 0, begin_scan()
-        while found := next_slice(scan, CHECKED_AFTER, CHECKED_BYTES):
-            count += len(found)
-            if not query.count_only:
-                if query.has_filter:
-                    found = [one for one in found if query.selects(one[1])]
-                collector.add(found)
-            del found  # thousands of queries may be waiting for a turn
-            if collector.kept_bytes > SMALL_RANGE_BYTES and not slot.is_taken:
-                if not memory.slots.tokens:
-                    # Start again afterwards, so that waiting takes no memory.
-                    collector.close()
-                    collector = _Collector(query, measure, memory)
-                    count, scan = 0, begin_scan()
+        keys, skipped = query.keys, 0
+        is_by_key = query.order is None and not query.has_filter
+        if is_by_key and query.descending and query.limit and not query.count_only:
+            keys = yield from last_keys(view, keys, query.limit + 1, turns)
+            before = KeyRange(query.keys.low, keys.low)
+            skipped = yield from count_keys(view, before, turns)
+        count = skipped
+        rest: KeyRange | None = keys
+        while rest is not None and (most := _wanted(query, collector)):
+            has_room = slot.is_taken or shared.slots.tokens
+            max_bytes = range_part.PART_BYTES if has_room else SMALL_RANGE_BYTES
+            part = view.read(rest, most, max_bytes)
+            count, rest = count + part.count, part.rest
+            collector.add(part)
+            del part  # thousands of queries may be waiting for a turn
+            if collector.kept_bytes > SMALL_RANGE_BYTES and not slot.take_if_free():
+                # Start again afterwards, so that waiting takes no memory.
+                collector.close()
+                collector, count, rest = new_collector(), skipped, keys
                 yield slot.take(turns)
-            while collector.has_backlog:
-                collector.measure_some()
-                if turns.is_over():
-                    yield turns.turn()
             if turns.is_over():
                 yield turns.turn()
-        result = collector.finish(view, known_count or count)
+        if rest is not None:
+            count += yield from count_keys(view, rest, turns)
+        result = collector.finish(view, count)
         return result
     finally:
         collector.close()
@@ -513,9 +543,22 @@ def run_query(
         own_slot.release()
 
 
+def _wanted(query: RangeQuery, collector: _Collector | _Serializer) -> int:
+    """How many records a query should read next; 0 if its result is complete."""
+    if query.count_only:
+        return 0
+    if not query.limit or collector.sorts_all:
+        return range_part.PART_KEYS
+    # One record beyond the limit shows whether there are more.
+    missing = max(0, query.limit + 1 - collector.selected)
+    if missing and query.has_filter:
+        return range_part.PART_KEYS
+    return min(missing, range_part.PART_KEYS)
+
+
 @inlineCallbacks
 def run_query_patiently(
-    query: RangeQuery, view: RangeView, turns: Turns, memory: SortMemory, slot: Slot
+    query: RangeQuery, view: ChangedView, turns: Turns, memory: SortMemory, slot: Slot
 ) -> Steps[RangeResult]:
     """
     Run a range query that must not fail for lack of shared memory, because its
@@ -523,7 +566,7 @@ def run_query_patiently(
     `memory`, the query runs again outside that budget; only one query at a time may do
     so.
 
-    @param view: a view that can still be read after `close`, such as a `ChangedView`.
+    @param view: the state to read, which a query does not close.
     @raise TooLarge: the result has more than `MAX_SORTED_BYTES`.
     """
     result: RangeResult

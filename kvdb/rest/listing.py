@@ -9,7 +9,7 @@ or exhaust its memory.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import field, frozen
@@ -23,7 +23,7 @@ from kvdb.json_fields import text_field
 from kvdb.key_range import KeyRange, with_prefix
 from kvdb.queries.deletion import Deletion, DeletionRefused, delete_range
 from kvdb.queries.folded_keys import FoldedPrefix, count_folded, scan_folded
-from kvdb.queries.range_query import CHECKED_AFTER, RangeQuery, run_query
+from kvdb.queries.range_query import count_keys, last_keys
 from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import record_fields
 from kvdb.rest.parsing import (
@@ -36,6 +36,7 @@ from kvdb.rest.parsing import (
 )
 from kvdb.rest.refusals import refused
 from kvdb.store.commands import Record
+from kvdb.store.range_part import RangePart, Reader, parts_of
 from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD, decode_record
 
@@ -52,6 +53,10 @@ MAX_READ_BYTES: Final = 4 << 20
 """The most bytes that are read from the store for one page of a list of keys with the
 query parameter `keys_only` or `delimiter`.  Such a page omits values, but the store
 still reads them."""
+
+_PART_BYTES: Final = 128 << 10
+"""The bytes of keys and records that a list reads at once.  The last part may be read
+beyond the end of the page, so parts are much smaller than a page."""
 
 _PAGE_PARAMETERS: Final = ("start", "limit", "keys_only", "reverse", "delimiter")
 """The query parameters of `GET /_/kv` that shape a page of keys, and so cannot be
@@ -107,10 +112,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     view = _open(context, revision)
     try:
         if count_only:
-            result = yield run_query(
-                RangeQuery(wanted, count_only=True), view, context.turns
-            )
-            fields = {"revision": view.revision, "count": result.count}
+            count = yield from count_keys(view, wanted, context.turns)
+            fields = {"revision": view.revision, "count": count}
             return json_response(200, fields)
         if delimiter:
             folding = len(prefix), delimiter
@@ -130,6 +133,13 @@ def _open(context: Context, revision: int | None) -> RangeView:
         raise Problem(400, str(error)) from error
 
 
+def _records(
+    read: Reader, wanted: KeyRange, limit: int = 0
+) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yield the keys in the range `wanted` with their records, a part at a time."""
+    return map(RangePart.found, parts_of(read, wanted, limit, _PART_BYTES))
+
+
 def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -> _Page:
     """
     Read a page of the keys in the range `wanted` with their current values, in one go
@@ -138,11 +148,13 @@ def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -
     most = MAX_READ_BYTES if keys_only else MAX_PAGE_BYTES
     page: list[tuple[bytes, Record]] = []
     size = 0
-    for key, record in context.database.store.range(wanted, limit + 1):
-        size += len(key) + len(record.value)
-        if len(page) == limit or (page and size > most):
-            return _Page(page, key)
-        page.append((key, record))
+    for found in _records(context.database.store.read, wanted, limit + 1):
+        for key, raw in found:
+            record = decode_record(raw)
+            size += len(key) + len(record.value)
+            if len(page) == limit or (page and size > most):
+                return _Page(page, key)
+            page.append((key, record))
     return _Page(page, None)
 
 
@@ -156,12 +168,13 @@ def _read_first(
     """
     page: list[tuple[bytes, Record]] = []
     size = 0
-    for key, raw in view.scan(wanted):
-        kept = raw[: RECORD.size] if keys_only else raw
-        size += len(key) + len(kept)
-        if len(page) == limit or (page and size > MAX_PAGE_BYTES):
-            return _Page(page, key)
-        page.append((key, decode_record(kept)))
+    for found in _records(view.read, wanted, limit + 1):
+        for key, raw in found:
+            kept = raw[: RECORD.size] if keys_only else raw
+            size += len(key) + len(kept)
+            if len(page) == limit or (page and size > MAX_PAGE_BYTES):
+                return _Page(page, key)
+            page.append((key, decode_record(kept)))
         if context.turns.is_over():
             yield context.turns.turn()
     return _Page(page, None)
@@ -173,20 +186,23 @@ def _read_last(
 ) -> Steps[_Page]:
     """
     Read a page of the last keys in the range `wanted`, in descending order, from
-    `view`, the store as of one revision.  The whole range is read, because `view` only
-    scans forwards.  A long read pauses so that the reactor can run other work.
+    `view`, the store as of one revision.  `view` only reads forwards, so the read
+    starts a little before the page.  A long read pauses so that the reactor can run
+    other work.
     """
     page: deque[tuple[bytes, bytes]] = deque()
     size = 0
     following = None
-    for count, (key, raw) in enumerate(view.scan(wanted), 1):
-        kept = raw[: RECORD.size] if keys_only else raw
-        page.append((key, kept))
-        size += len(key) + len(kept)
-        while len(page) > limit or (len(page) > 1 and size > MAX_PAGE_BYTES):
-            following, dropped = page.popleft()
-            size -= len(following) + len(dropped)
-        if not count % CHECKED_AFTER and context.turns.is_over():
+    end = yield from last_keys(view, wanted, limit + 1, context.turns)
+    for part in _records(view.read, end):
+        for key, raw in part:
+            kept = raw[: RECORD.size] if keys_only else raw
+            page.append((key, kept))
+            size += len(key) + len(kept)
+            while len(page) > limit or (len(page) > 1 and size > MAX_PAGE_BYTES):
+                following, dropped = page.popleft()
+                size -= len(following) + len(dropped)
+        if context.turns.is_over():
             yield context.turns.turn()
     found = [(key, decode_record(kept)) for key, kept in reversed(page)]
     return _Page(found, following)

@@ -21,7 +21,7 @@ from kvdb.store.commands import Outcome, OutcomeStatus, Record
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.history import History
-from kvdb.store.key_count import KeyCount
+from kvdb.store.key_index import KeyIndex, bounds_of
 from kvdb.store.leases import LeaseTable
 from kvdb.store.record_codec import RECORD
 from kvdb.store.rolling_hash import RollingHash
@@ -34,24 +34,23 @@ class Keyspace:
     Reads and changes current keys, and with each change updates the history, the keys
     attached to leases, and the hash of the applied state.
 
+    @ivar index: the index for ranges, which is told of every change.
     @ivar revision: the revision of the newest change.
     @ivar recent: a cache of current records.
     @ivar rolling_hash: hashes of the applied changes, which members compare to detect
         divergence.
     @ivar compared: the number of keys that the compares of transactions have read since
         `Store.apply` last reset the counter.
-    @ivar count: the count of the store's keys for metrics, which may still be in
-        progress.
     """
 
     batch: WriteBatch
     history: History
     leases: LeaseTable
     rolling_hash: RollingHash
+    index: KeyIndex
     revision: int = 0
     recent: RecordCache = field(factory=RecordCache)
     compared: int = 0
-    count: KeyCount = field(factory=KeyCount)
 
     def read_ahead(self, record_keys: Iterable[bytes]) -> None:
         """
@@ -104,13 +103,12 @@ class Keyspace:
         name = b"k" + key
         if current is None:
             create, previous, version, before = revision, 0, 0, 0
-            if name < self.count.reached:
-                self.count.keys += 1
         else:
             create, previous, version, before = RECORD.unpack_from(current)
         record = RECORD.pack(create, revision, version + 1, lease) + value
         self.batch.changes[name] = record
         self.recent.put(name, record)
+        self.index.note_change(revision, key, previous, current, record)
         self.rolling_hash.fold(record)
         if lease or before:
             self.leases.move(self.batch, key, before, lease)
@@ -133,8 +131,7 @@ class Keyspace:
         name = b"k" + key
         self.batch.changes[name] = None
         self.recent.discard(name)
-        if name < self.count.reached:
-            self.count.keys -= 1
+        self.index.note_change(self.revision, key, previous, current, None)
         if lease:
             self.leases.move(self.batch, key, lease, 0)
         self.history.note_delete(
@@ -154,11 +151,3 @@ def record_after(put: PutKey, before: Record | None, revision: int) -> Record:
         lease = before.lease if lease is None else lease
     assert value is not None and lease is not None, "kept from a missing key"
     return Record(value, create, revision, version, lease)
-
-
-def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:
-    """
-    Translate a range of clients' keys into the range of keys under which the storage
-    engine keeps their current records: the first key, and the exclusive end.
-    """
-    return b"k" + keys.low, b"l" if keys.high is None else b"k" + keys.high

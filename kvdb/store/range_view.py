@@ -2,9 +2,12 @@
 A view of all keys as of one revision, which is read in slices while the store continues
 to change.
 
-A key's record at a revision is its current one, unless that record is newer than the
-revision.  Otherwise it is the newest replaced record at or before the revision.
-Current and replaced records are both sorted by key, so a scan merges the two.
+Records and counts come from the index of keys (`kvdb.store.key_index`) for as long as
+that reaches back to the revision, and from a view of the engine afterwards.
+
+In the engine, a key's record at a revision is its current one, unless that record is
+newer than the revision.  Otherwise it is the newest replaced record at or before the
+revision.  Current and replaced records are both sorted by key, so a scan merges them.
 
 Rules: what is written after the view was opened is not in it; a view holds files of the
 engine, and must be closed.
@@ -13,15 +16,16 @@ engine, and must be closed.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Callable, Generator, Iterator
+from typing import Final, TypeAlias
 
 from attrs import define
 
 from kvdb.key_range import KeyRange
 from kvdb.store.engine.base import View
 from kvdb.store.history import history_key, unescape_key
-from kvdb.store.keyspace import bounds_of
+from kvdb.store.key_index import KeyIndex, bounds_of
+from kvdb.store.range_part import RangePart, parts_of
 from kvdb.store.record_codec import RECORD
 from kvdb.store.shared_views import Scan, SharedView, SharedViews
 
@@ -34,6 +38,15 @@ When a range is read at a past revision, the number of unneeded past records of 
 that the scan steps over one at a time before it seeks past them instead.
 """
 
+SCANNED_BLOCKS: Final = 4
+"""
+The most blocks of keys that one read from a view of the engine covers.  Without that
+bound, a read could search the history of the whole range for the next past record.
+"""
+
+Counting: TypeAlias = Generator[None, None, int]
+"""A generator that yields wherever its caller may pause, and returns a key count."""
+
 
 @define(slots=True, eq=False, repr=False)
 class RangeView:
@@ -45,15 +58,60 @@ class RangeView:
     """
 
     revision: int
+    _index: KeyIndex
     _shared: SharedView
     _views: SharedViews
     closed: Callable[[RangeView], None] = lambda _: None
-    _is_open: bool = True
+    is_open: bool = True
+
+    def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
+        """
+        Read the first records of a range: up to `most`, and none after `max_bytes` have
+        been read.
+        """
+        index = self._index
+        if index.reaches(self.revision):
+            return index.read(keys, most, max_bytes, self.revision)
+        end = index.blocks.end(index.blocks.find(keys.low) + SCANNED_BLOCKS - 1)
+        if end is None or end not in keys:
+            return RangePart.of(self.scan(keys), keys, most, max_bytes)
+        part = RangePart.of(self.scan(KeyRange(keys.low, end)), keys, most, max_bytes)
+        part.rest = part.rest or KeyRange(end, keys.high)
+        return part
+
+    def count(self, keys: KeyRange) -> Counting:
+        """Count the keys in a range, in steps that each take a short time."""
+        index = self._index
+        while index.reaches(self.revision):
+            if index.count_slice(keys):
+                return index.count(keys, self.revision)
+            yield
+        past = index.past(keys, self.revision)
+        while not past.undo_slice(index.events):
+            yield
+        while not past.blocks.count_slice(keys, self.scan):
+            yield
+        whole, edges = past.blocks.divide(keys)
+        count = past.blocks.count(whole)
+        for edge in edges:
+            for part in parts_of(self.read, edge):
+                count += part.count
+                del part  # thousands of readers may be waiting for a turn
+                yield
+        return count
+
+    def start_of_last(self, keys: KeyRange, count: int) -> bytes:
+        """
+        Estimate a key of the range `keys` after which at least `count` of its keys
+        follow; the range's start if there seems to be none.
+        """
+        return self._index.blocks.start_of_last(keys, count)
 
     def scan(self, keys: KeyRange) -> Iterator[tuple[bytes, bytes]]:
         """
         Yield the keys in a range with their encoded records (`RECORD`, then the value),
-        in order.
+        in order, from the view of the engine.  Unlike `read`, a scan reads no further
+        than its caller asks.
         """
         shared = self._shared
         while True:
@@ -90,9 +148,9 @@ class RangeView:
         Close this view of the store, so that the storage engine can delete the files
         that it kept for the view.  A second call does nothing.
         """
-        if not self._is_open:
+        if not self.is_open:
             return
-        self._is_open = False
+        self.is_open = False
         self._views.release(self._shared)
         self.closed(self)
 

@@ -81,6 +81,7 @@ from kvdb.store.etcd_snapshot import EtcdSnapshot
 from kvdb.store.founding import FIRST_REVISION, adopt_restored_data, record_founders
 from kvdb.store.history import History
 from kvdb.store.idempotency import IdempotencyTable, fingerprint, fingerprint_of_change
+from kvdb.store.key_index import KeyIndex
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
 from kvdb.store.member_ids import MemberIdForm
@@ -221,8 +222,9 @@ class Store(StoreReads):
         self.leases = LeaseTable.load(engine)
         self.alarms = AlarmTable.load(engine)
         self.accounts = AccountTable.load(engine)
+        keys = KeyIndex(self._batch, self._history, revision)
         self._keys = Keyspace(
-            self._batch, self._history, self.leases, self.rolling_hash, revision
+            self._batch, self._history, self.leases, self.rolling_hash, keys, revision
         )
         self._durable_index = self._flush_index = self.applied_index
         self.flushing = False
@@ -270,6 +272,8 @@ class Store(StoreReads):
         assert self.applied_index == 0, "bootstrap of a store that is not empty"
         self._keys.revision = FIRST_REVISION
         self._start_cluster(cluster_id, members)
+        # Counting costs nothing now, and writes keep the index complete from here on.
+        self.count_keys()
 
     def begin_anew(
         self, cluster_id: int, members: Sequence[Member], revision: int
@@ -411,6 +415,7 @@ class Store(StoreReads):
             self._history.written,
         )
         self._batch.write()
+        self._keys.index.end_batch()
 
     def _apply_command(
         self, command: Command, envelope: Envelope, entry: Entry
@@ -703,6 +708,7 @@ class Store(StoreReads):
         self._read_state(staged)  # fails if a later release wrote it
         self.engines.switch(staged)
         receiver.hand_over()
+        self._keys.index.close()
         self._load(staged)
         self.accounts_changed()
 

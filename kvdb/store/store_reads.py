@@ -14,17 +14,19 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.key_range import KeyRange
+from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.store.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
 from kvdb.store.commands import Outcome, Record
-from kvdb.store.engine.base import Engine, EngineDamaged, Pair
+from kvdb.store.engine.base import Engine, EngineDamaged, EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
 from kvdb.store.history import History, KeyChange
-from kvdb.store.keyspace import Keyspace, bounds_of
+from kvdb.store.key_index import Usage
+from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
 from kvdb.store.members import MemberTable
+from kvdb.store.range_part import PART_BYTES, PART_KEYS, RangePart
 from kvdb.store.range_view import RangeView
 from kvdb.store.record_codec import RECORD, Event, decode_record
 from kvdb.store.releases import STORE_FORMATS
@@ -40,11 +42,8 @@ point-in-time views of the storage engine (`kvdb.store.shared_views`), so each n
 little memory.
 """
 
-SHORT_RANGE_KEYS: Final = 512
-"""The most keys of a range that is read at once, which takes about a millisecond."""
-
-SHORT_RANGE_BYTES: Final = 1 << 20
-"""The most bytes of keys and values of a range that is read at once."""
+SHORT_RANGE_KEYS: Final = PART_KEYS
+"""The most keys of a range that is read without a view, at once."""
 
 
 @define(slots=True, eq=False, kw_only=True)
@@ -173,29 +172,38 @@ class StoreReads:
         """
         return self._history.time_of(self._batch, revision)
 
+    def usage(self, keys: KeyRange) -> Usage | None:
+        """
+        The exact number of keys in a range, and the bytes of those keys and their
+        values; None while the index is still counting them, as it may be after a start
+        or a snapshot.  Each call counts a few thousand more keys, so that no call
+        blocks the event loop for long.
+        """
+        index = self._keys.index
+        return index.usage(keys) if index.count_slice(keys) else None
+
     def count_keys(self) -> int | None:
         """
-        The number of keys in the store; None while they are still being counted.  Each
-        call counts a few thousand more keys, so that no call blocks the event loop for
-        long.
+        The number of keys in the store; None while they are still being counted.  Like
+        `usage`, each call counts a few thousand more keys.
         """
-        count = self._keys.count
+        index = self._keys.index
         try:
-            count.count_slice(self.engine)
+            return index.count(ALL_KEYS) if index.count_slice(ALL_KEYS) else None
         except EngineDamaged:
             return None  # the member's health reports it
-        return count.keys if count.is_complete else None
 
     def continue_count(self) -> None:
         """
-        Count a few thousand more of the store's keys, if `count_keys` has started a
-        count or the store is new.  Counting is done in steps so as not to block the
-        event loop.
+        Count a few thousand more of the keys that the index has not counted, if any
+        count has been asked for.  Until then, a large store is not read needlessly.
         """
-        # A new store is counted at once, while that costs nothing.
-        is_wanted = self._keys.count.has_begun or self.revision <= 1
-        if is_wanted and not self.engine.damage.reason:
-            self.count_keys()
+        index = self._keys.index
+        if index.is_wanted and not self.engine.damage.reason:
+            try:
+                index.count_slice(ALL_KEYS)
+            except EngineError:
+                return  # a request that needs these keys will report the error
 
     def _check_revision(self, revision: int) -> None:
         if revision > self.revision:
@@ -246,18 +254,12 @@ class StoreReads:
                 return
             yield key, decode_record(data)
 
-    def few(self, keys: KeyRange, most: int, max_bytes: int) -> list[Pair] | None:
+    def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
         """
-        The keys of a small range with their encoded records; None if the range has more
-        than `most` keys or more than `max_bytes` of records.
+        Read the first current records of a range through the index: up to `most`, and
+        none after `max_bytes` have been read.
         """
-        found = []
-        for name, record in islice(self.engine.scan(*bounds_of(keys)), most + 1):
-            found.append((name[1:], record))
-            max_bytes -= len(record)
-            if max_bytes < 0:
-                return None
-        return found if len(found) <= most else None
+        return self._keys.index.read(keys, most, max_bytes)
 
     def short_range(
         self, keys: KeyRange, revision: int | None = None
@@ -267,9 +269,12 @@ class StoreReads:
         `revision`, without a check for compaction.  None means that the range cannot be
         read at once, and needs `open_range`.
         """
-        if revision is not None and revision != self.revision:
+        index = self._keys.index
+        if revision is not None and not index.reaches(revision):
             return None
-        return self.few(keys, SHORT_RANGE_KEYS, SHORT_RANGE_BYTES)
+        part = index.read(keys, SHORT_RANGE_KEYS + 1, PART_BYTES, revision)
+        is_short = part.rest is None and part.count <= SHORT_RANGE_KEYS
+        return part.found() if is_short else None
 
     def open_range(self, revision: int | None = None) -> RangeView:
         """
@@ -309,7 +314,9 @@ class StoreReads:
         """
         views, read = self.shared_views, revision - 1
         shared = views.acquire(self.engine, self.revision, self._history.swept, read)
-        view = RangeView(read, shared, views, self.open_ranges.discard)
+        view = RangeView(
+            read, self._keys.index, shared, views, self.open_ranges.discard
+        )
         self.open_ranges.add(view)
         return view
 

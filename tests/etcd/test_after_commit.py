@@ -21,6 +21,7 @@ from kvdb.etcd.messages import (
     LockRequest,
     PutRequest,
     RangeRequest,
+    RangeStreamResponse,
     TxnRequest,
     TxnResponse,
 )
@@ -165,16 +166,34 @@ def test_short_reads_succeed_while_slow_readers_hold_all_views(monkeypatch):
 
 def test_slow_readers_are_limited(monkeypatch):
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 1000)
-    monkeypatch.setattr(range_stream, "SLOW_SECONDS", 0)
     member = Member()
     member.add_slow_readers()
     member.fill(40)
     request = RangeRequest(**QUEUE, revision=member.store.revision)
     assert isinstance(member.call(member.kv.range, request), Unavailable)
-    stream = member.stream(request)
-    member.finish()
-    assert f"{MAX_HELD_VIEWS} long reads are in progress" in stream.error.text
     assert len(member.store.open_ranges) == MAX_HELD_VIEWS
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+def test_a_further_slow_stream_continues_without_a_view(monkeypatch, compacts):
+    monkeypatch.setattr(range_stream, "SLOW_SECONDS", 0)
+    monkeypatch.setattr(range_stream, "CHUNK_KEYS", 3)
+    member = Member()
+    member.add_slow_readers()
+    member.fill(40)
+    stream = member.stream(RangeRequest(**QUEUE))
+    while not stream.sent:
+        member.turn()
+    assert len(member.store.open_ranges) == MAX_HELD_VIEWS
+    member.fill(50, b"later")
+    if compacts:
+        member.discard_history()
+    member.finish()
+    if compacts:
+        assert "compacted" in stream.error.text
+    else:
+        merged = RangeStreamResponse.FromString(b"".join(stream.sent[:-1]))
+        assert [one.value for one in merged.range_response.kvs] == [b""] * 40
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -190,7 +209,7 @@ def test_readers_that_share_views_each_see_their_revision(seed, monkeypatch):
             member.discard_history()
         elif action < 0.33:
             view = store.open_range()
-            expected = store.few(ALL_KEYS, 100, 1 << 20)
+            expected = [(name[1:], one) for name, one in store.engine.scan(b"k", b"l")]
             readers.append((view, view.scan(ALL_KEYS), iter(expected)))
         elif readers:
             view, scan, expected = reader = random.choice(readers)
@@ -222,6 +241,7 @@ def test_the_limit_on_reads_is_checked_before_the_commit(monkeypatch):
 @pytest.mark.usefixtures("long_ranges")
 def test_large_reads_wait_for_memory(monkeypatch):
     monkeypatch.setattr(range_query, "MAX_LARGE_QUERIES", 2)
+    monkeypatch.setattr("kvdb.store.range_part.PART_KEYS", 32)
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 50_000)
     member = Member()
     member.fill(400, bytes(200))

@@ -11,10 +11,11 @@ from twisted.internet.task import Clock
 
 from kvdb.etcd import kv
 from kvdb.etcd.calls import call_unary
-from kvdb.etcd.kv import FEW, KV
+from kvdb.etcd.kv import KV
 from kvdb.etcd.messages import RangeRequest
 from kvdb.queries import range_query
 from kvdb.store.commands import Put
+from kvdb.store.range_part import PART_KEYS
 from kvdb.store.shared_views import MAX_HELD_VIEWS
 from tests.etcd.calling import CALLER, Api, backend_of
 from tests.support.local_database import LocalDatabase, Reply, Server
@@ -25,7 +26,7 @@ ALL = RangeRequest(key=b"\0", range_end=b"\0")
 @pytest.fixture
 def database() -> LocalDatabase:
     made = LocalDatabase()
-    for number in range(FEW + 1):
+    for number in range(PART_KEYS + 1):
         made.write(Put(b"%d" % number, b""))
     return made
 

@@ -4,15 +4,12 @@ import random
 
 import pytest
 
-from kvdb.etcd import kv
 from kvdb.etcd.calls import LongResponse
-from kvdb.etcd.messages import RangeResponse
-from kvdb.key_range import KeyRange
+from kvdb.etcd.messages import RangeResponse, RangeStreamResponse
 from kvdb.queries import range_query
-from kvdb.queries.page_counts import MAX_BOUNDS_BYTES, MAX_PAGE_COUNTS, PageCounts
-from kvdb.queries.range_query import RangeQuery, RangeResult
+from kvdb.store import block_cache, key_blocks, key_index, range_part
 from kvdb.store.commands import Compact, Delete, Put
-from kvdb.store.range_view import RangeView
+from kvdb.store.engine.memory import MemoryView
 from tests.etcd.test_as_in_etcd import ALL, call, with_keys
 
 
@@ -23,21 +20,35 @@ def page(member, **request):
     return response
 
 
+def streamed_page(member, **request):
+    merged = RangeStreamResponse()
+    for chunk in call(member, "RangeStream", {**ALL, **request}).sent:
+        merged.MergeFrom(chunk)
+    return merged.range_response
+
+
 def after(response):
     return response.kvs[-1].key + b"\0"
 
 
-@pytest.mark.parametrize("kept_bytes", [1000, range_query.MAX_KEPT_BYTES])
-def test_the_rest_is_not_read_for_each_page(monkeypatch, kept_bytes):
-    member, read, scan = with_keys(3000), [], RangeView.scan
+@pytest.mark.parametrize("recent_changes", [1, key_index.RECENT_CHANGES])
+@pytest.mark.parametrize(
+    ("page", "kept_bytes"),
+    [(page, 1000), (page, range_query.MAX_KEPT_BYTES), (streamed_page, 1000)],
+)
+def test_the_rest_is_not_read_for_each_page(
+    monkeypatch, page, kept_bytes, recent_changes
+):
+    monkeypatch.setattr(key_index, "RECENT_CHANGES", recent_changes)
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", kept_bytes)
+    member, read, scan = with_keys(3000), [], MemoryView.scan
 
-    def counted(view, keys):
-        for found in scan(view, keys):
+    def counted(view, low, high):
+        for found in scan(view, low, high):
             read.append(found)
             yield found
 
-    monkeypatch.setattr(RangeView, "scan", counted)
-    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", kept_bytes)
+    monkeypatch.setattr(MemoryView, "scan", counted)
     pages = [page(member, limit=100)]
     revision = pages[0].header.revision
     while pages[-1].more:
@@ -49,8 +60,11 @@ def test_the_rest_is_not_read_for_each_page(monkeypatch, kept_bytes):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pages_are_the_same_without_remembered_counts(monkeypatch, seed):
-    monkeypatch.setattr(kv, "FEW", 1)
+def test_pages_are_those_of_the_whole_range(monkeypatch, seed):
+    monkeypatch.setattr(key_blocks, "BLOCK_KEYS", 4)
+    monkeypatch.setattr(key_index, "RECENT_CHANGES", 15)
+    monkeypatch.setattr(block_cache, "MAX_HOT_BYTES", 30_000)
+    monkeypatch.setattr(range_part, "PART_KEYS", 7)
     member, source, start = with_keys(150), random.Random(seed), b"\0"
     options = {
         "revision": 140,
@@ -61,19 +75,19 @@ def test_pages_are_the_same_without_remembered_counts(monkeypatch, seed):
         "count_only": True,
         "keys_only": True,
     }
-    for _ in range(200):
+    for _ in range(100):
         if source.random() < 0.1:
             key = b"%05d" % source.randrange(170)
             member.database.write(source.choice([Put(key, b"w"), Delete(key)]))
         request = {name: x for name, x in options.items() if source.random() < 0.15}
-        request |= {
-            "key": start,
-            "limit": source.choice([0, 1, 5, 31, 32, 33, 2**63 - 1]),
-        }
-        response = page(member, **request)
-        with monkeypatch.context() as plain:
-            plain.setattr(PageCounts, "get", lambda *_: None)
-            assert response == page(member, **request)
+        request["key"] = start
+        limit = source.choice([0, 1, 5, 31, 32, 33, 2**63 - 1])
+        response, whole = page(member, **request, limit=limit), page(member, **request)
+        assert response.count == whole.count
+        assert response.more == (0 < limit < len(whole.kvs))
+        # Like etcd, a limited range sorts only its first keys unless it has an order.
+        if "sort_order" in request or "sort_target" not in request:
+            assert response.kvs[:] == whole.kvs[: limit or None]
         start = after(response) if response.more else b"\0"
 
 
@@ -83,19 +97,3 @@ def test_a_page_of_a_compacted_revision():
     member.database.write(Compact(95))
     request = {**ALL, "key": after(first), "limit": 10, "revision": 90}
     assert "compacted" in str(call(member, "Range", request).error)
-
-
-def test_the_bounds_of_what_is_remembered():
-    counts = PageCounts()
-
-    def add(revision, high=None):
-        result = RangeResult(revision, 9, True, [], last_key=b"a")
-        counts.add(RangeQuery(KeyRange(b"", high), 1), result)
-
-    def get(revision, high=None):
-        return counts.get(RangeQuery(KeyRange(b"a\0", high), 1), revision)
-
-    for revision in range(MAX_PAGE_COUNTS + 1):
-        add(revision)
-    add(1, long := b"z" * MAX_BOUNDS_BYTES)
-    assert [get(0), get(1), get(1, long)] == [None, 8, None]

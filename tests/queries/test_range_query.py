@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -17,7 +16,6 @@ from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.queries import range_query
 from kvdb.queries.deletion import KEYS_IN_PART, delete_range
 from kvdb.queries.range_query import (
-    Found,
     NoMemory,
     RangeQuery,
     RangeResult,
@@ -25,6 +23,7 @@ from kvdb.queries.range_query import (
     TooLarge,
     run_query,
 )
+from kvdb.store import range_part
 from kvdb.store.commands import Put
 from kvdb.store.record_codec import RECORD
 from kvdb.store.transaction import MAX_CHANGED_KEYS, Target
@@ -52,14 +51,18 @@ def finish(clock: Clock, done: Deferred[Any]) -> tuple[Any, int]:
 
 
 def run(
-    database: LocalDatabase, query: RangeQuery, measure: Any = None
+    database: LocalDatabase, query: RangeQuery, encode: Any = None
 ) -> tuple[RangeResult, int]:
     clock = SlowClock()
     view = database.store.open_range()
-    result, turns = finish(clock, run_query(query, view, Turns(clock), measure))
+    result, turns = finish(clock, run_query(query, view, Turns(clock), encode))
     if not isinstance(result, RangeResult):
         result.raiseException()
     return result, turns
+
+
+def encode(found: Any) -> list[bytes]:
+    return [key + record for key, record in found]
 
 
 def fill(database: LocalDatabase, count: int, size: int = 10) -> None:
@@ -131,9 +134,9 @@ def test_limits_around_the_number_of_keys(limit, order):
 
 def test_a_long_range_takes_many_turns() -> None:
     database = LocalDatabase()
-    fill(database, 1000)
-    result, turns = run(database, RangeQuery(ALL_KEYS, count_only=True))
-    assert result.count == 1000
+    fill(database, 2000)
+    result, turns = run(database, RangeQuery(ALL_KEYS, least_mod=9999))
+    assert result.count == 2000
     assert turns > 1
     assert not database.store.open_ranges
 
@@ -141,24 +144,16 @@ def test_a_long_range_takes_many_turns() -> None:
 def test_a_long_result_is_read_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 20_000)
     monkeypatch.setattr(range_query, "RANGE_PIECE_BYTES", 5_000)
-    most = 0
     database = LocalDatabase()
     fill(database, 500, 100)
-
-    def measure(found: Any) -> int:
-        nonlocal most
-        most = max(most, len(found))
-        return sum(len(key) + len(record) for key, record in found)
-
-    result, _ = run(database, RangeQuery(ALL_KEYS, limit=450), measure)
-    assert result.records is None and result.long is not None and result.more
-    assert 50 < most <= range_query.MEASURED_TOGETHER  # however many were kept before
+    expected = encode(database.store.short_range(ALL_KEYS))[:450]
+    result, _ = run(database, RangeQuery(ALL_KEYS, limit=450), encode)
+    assert not result.serialized and result.long is not None and result.more
     fill(database, 500, 3)  # what is written meanwhile is not seen
     pieces = list(result.long.pieces())
-    found: list[Found] = [one for piece in pieces for one in piece]
     assert len(pieces) > 5
-    assert [key for key, _ in found] == [b"/%06d" % number for number in range(450)]
-    assert result.long.size == measure(found)
+    assert b"".join(pieces) == b"".join(expected)
+    assert result.long.size == sum(map(len, expected))
     assert not database.store.open_ranges
 
 
@@ -207,18 +202,19 @@ def test_deletions_in_parts() -> None:
 
 def test_long_values_are_not_collected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 20_000)
-    monkeypatch.setattr(range_query, "CHECKED_BYTES", 10_000)
+    monkeypatch.setattr(range_part, "PART_BYTES", 10_000)
     database = LocalDatabase()
     fill(database, 200, 5_000)
     measured: list[int] = []
 
-    def measure(found: Sequence[Found]) -> int:
-        measured.append(sum(len(record) for _, record in found))
-        return measured[-1]
+    def measure(found: Any) -> list[bytes]:
+        encoded = encode(found)
+        measured.append(sum(map(len, encoded)))
+        return encoded
 
     result, _ = run(database, RangeQuery(ALL_KEYS), measure)
     assert result.long is not None
-    assert result.long.size == sum(measured) == 200 * (5_000 + RECORD.size)
+    assert result.long.size == sum(measured) == 200 * (7 + 5_000 + RECORD.size)
     assert max(measured) < 40_000
     result.long.close()
 

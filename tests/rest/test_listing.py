@@ -123,14 +123,15 @@ class ListingTests(SynchronousTestCase):
         self.patch(listing, "MAX_READ_BYTES", 1000)
         self.put(*[b"/%02d" % number for number in range(20)], value=b"x" * 400)
         read: list[bytes] = []
-        plain = Store.range
+        plain = Store.read
 
-        def counted(store: Store, *bounds: Any) -> Iterator[Any]:
-            for key, record in plain(store, *bounds):
-                read.append(key)
-                yield key, record
+        def counted(store: Store, *bounds: Any) -> Any:
+            part = plain(store, *bounds)
+            read.extend(key for key, _ in part.found())
+            return part
 
-        self.patch(Store, "range", counted)
+        self.patch(Store, "read", counted)
+        self.patch(listing, "_PART_BYTES", 1)
         page = self.page("?keys_only=true")
         self.assertEqual([e["key"] for e in page["keys"]], ["/00", "/01"])
         self.assertEqual(page["next"], "/02")
