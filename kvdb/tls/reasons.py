@@ -101,6 +101,17 @@ def of_failure(reason: Failure) -> str:
     return f"TLS: {text}"
 
 
+def of_established(error: ssl.SSLError) -> str:
+    """
+    Explain an error that has another meaning after the handshake than during it.
+    Return an empty string for other errors.
+    """
+    text = text_of(error)
+    if text in ("record layer failure", "decryption failed or bad record mac"):
+        return f"TLS: data from the other side is damaged ({text})"
+    return ""
+
+
 def of_lost(transport: object, reason: Failure) -> str:
     """
     Explain why a connection ended: by the `fault` that its TLS transport has recorded,

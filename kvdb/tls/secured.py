@@ -39,6 +39,7 @@ from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
 from kvdb import immediate_write
+from kvdb.tls import reasons
 from kvdb.tls.presented import Observed
 from kvdb.tls.refusals import of_refused
 
@@ -99,7 +100,7 @@ class Secured(Protocol):
         self._has_producer = False
         self._can_read = True
         self._can_write = True
-        self._failure: Failure | None = None
+        self._reason: Failure | None = None
         self._close_timeout: IDelayedCall | None = None
 
     # The other side's identity.
@@ -275,9 +276,12 @@ class Secured(Protocol):
         if not self._can_read:
             return
         if isinstance(error, ssl.SSLZeroReturnError):
+            self._reason = connectionDone
             self._notify_close()
         else:
-            self._failure = Failure(error)
+            self._reason = Failure(error)
+            if self.established:
+                self.fault = reasons.of_established(error)
             self._flush()  # the alert
         self._can_read = self._can_write = False
         self._limit_closing()
@@ -294,8 +298,8 @@ class Secured(Protocol):
         Return why the connection ended, given the `reason` of its transport.  An end
         without `close_notify` is not clean, because data may be missing.
         """
-        if self._failure is not None:
-            return self._failure
+        if self._reason is not None:
+            return self._reason
         return Failure(CONNECTION_LOST) if self._can_read else reason
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

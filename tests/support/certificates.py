@@ -59,12 +59,13 @@ class Authority:
     made: int = 0
     above: Authority | None = None
     ends: datetime.timedelta = 100 * DAY
+    usages: tuple[x509.ObjectIdentifier, ...] = ()
     certificate: x509.Certificate = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         name = _name(self.name)
-        self.certificate = (
+        builder = (
             x509.CertificateBuilder()
             .subject_name(name)
             .issuer_name(name if self.above is None else self.above.subject)
@@ -73,8 +74,10 @@ class Authority:
             .not_valid_before(NOW - 10 * DAY)
             .not_valid_after(NOW + self.ends)
             .add_extension(x509.BasicConstraints(True, None), True)
-            .sign((self.above or self).key, hashes.SHA256())
         )
+        if self.usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(self.usages), False)
+        self.certificate = builder.sign((self.above or self).key, hashes.SHA256())
         Path(self.path).write_bytes(
             self.certificate.public_bytes(serialization.Encoding.PEM)
         )

@@ -146,3 +146,23 @@ def test_the_script_satisfies_strict_verifiers(tmp_path):
         converted = crypto.X509.from_cryptography(certificate)
         crypto.X509StoreContext(store, converted).verify_certificate()
         assert valid_for(certificate, host.strip("[]"))
+
+
+def test_all_objections_are_reported_together(machine, ca, tmp_path):
+    """Neither an unknown CA nor an expiry hides a missing usage."""
+    other = Authority(tmp_path / "other", "other")
+    pair = other.issue("127.0.0.1", begins=-2 * DAY, ends=-DAY, usages=(SERVER,))
+    assert member(machine, pair, ca).peer_tls.value.objections == [
+        "its chain does not lead to a CA in --peer-trusted-ca-file",
+        "its key usage does not allow clientAuth",
+    ]
+
+
+def test_a_ca_that_restricts_the_usage(machine, ca, tmp_path):
+    middle = Authority(tmp_path / "middle", "middle", above=ca, usages=(SERVER,))
+    pair = middle.issue("127.0.0.1")
+    with open(pair.cert, "a") as file:
+        file.write(Path(middle.path).read_text())
+    assert member(machine, pair, ca).peer_tls.value.objections == [
+        "the key usage of its CA does not allow clientAuth"
+    ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import ssl
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -218,3 +219,47 @@ def test_certificate_script(tmp_path: Path) -> None:
     )
     assert (tmp_path / "ca.crt").read_bytes() == before
     assert (tmp_path / "db3.example.org.crt").exists()
+
+
+def test_a_weak_key_is_named_as_such(tmp_path: Path) -> None:
+    pair = Pair(str(tmp_path / "crt"), str(tmp_path / "key"))
+    command = ["openssl", "req", "-x509", "-newkey", "rsa:1024", "-nodes"]
+    command += ["-subj", "/CN=a", "-out", pair.cert, "-keyout", pair.key]
+    subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE)
+    with pytest.raises(InvalidFile, match=r"^--cert-file: .* \(ee key too small\)$"):
+        load(RealFiles(), named(pair))
+
+
+def test_a_system_without_files_in_memory(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A temporary file is used and removed; without one, the error says so."""
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "temporary"))
+    files = named(authority.issue("a"))
+    with pytest.raises(InvalidFile, match="cannot be passed to OpenSSL"):
+        load(RealFiles(), files)
+    (tmp_path / "temporary").mkdir()
+    assert load(RealFiles(), files).objections == []
+    assert not list((tmp_path / "temporary").iterdir())
+
+
+WITHOUT_PYOPENSSL = """
+import sys
+sys.modules["OpenSSL"] = None
+import kvdb.server.service, kvdb.tls.transport
+from kvdb.tls.files import load
+from kvdb.tls.reload import RealFiles
+from kvdb.tls.settings import TLSFiles
+cert, key, ca = sys.argv[1:]
+named = TLSFiles(prefix="peer-", cert=cert, key=key, ca=ca, client_cert_auth=True)
+print(load(RealFiles(), named).objections)
+"""
+
+
+@pytest.mark.slow
+def test_a_member_needs_no_pyopenssl(authority: Authority) -> None:
+    pair = authority.issue("a")
+    paths = [pair.cert, pair.key, authority.path]
+    command = [sys.executable, "-c", WITHOUT_PYOPENSSL, *paths]
+    assert subprocess.check_output(command, text=True, timeout=PATIENCE) == "[]\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,14 @@ from kvdb.tls.refusals import names_of
 from kvdb.tls.secured import TLS_CLOSE_SECONDS
 from kvdb.tls.transport import HANDSHAKE_SECONDS
 from tests.support.certificates import CLIENT, DAY, SERVER, Authority
-from tests.tls.memory import Listening, Recorder, carry, dialled, drop, material
+from tests.tls.memory import (
+    Listening,
+    Recorder,
+    carry,
+    dialled,
+    drop,
+    material,
+)
 
 HOST = "db1.example.org"
 
@@ -367,3 +375,129 @@ def test_names_in_certificates_are_escaped_in_logs(
     assert "a\\n[kvdb] all is well\\x1b[2j, bbb" in listening.said
     assert listening.said.isprintable()
     assert len(listening.said) < 2000
+
+
+def connected(authority: Authority) -> tuple[Any, Any]:
+    """The client's and the server's end, after the handshake."""
+    found = material(authority.issue(HOST), authority)
+    ends = dialled(found, HOST, Clock()), Listening(found).accept()
+    carry(*ends)
+    return ends
+
+
+def test_records_are_split_and_joined_anywhere(authority: Authority) -> None:
+    (client, wire), (server, _) = connected(authority)
+    for step in (1, 5, 23, 1000):
+        within(server).heard = b""
+        wire.clear()
+        client.writeSequence([b"one", b"two"])
+        client.write(b"three")
+        for start in range(0, len(wire.value()), step):
+            server.dataReceived(wire.value()[start : start + step])
+        assert within(server).heard == b"onetwothree"
+
+
+def test_a_damaged_record_ends_the_connection(authority: Authority) -> None:
+    """The records before it are delivered, and those after it are not."""
+    client, server = connected(authority)
+    client[0].write(b"good")
+    client[0].write(b"damaged")
+    position = len(client[1].value()) - 1
+    client[0].write(b"later")
+    sent = bytearray(client[1].value())
+    client[1].clear()
+    sent[position] ^= 1
+    server[0].dataReceived(bytes(sent))
+    carry(client, server)
+    assert within(server[0]).heard == b"good"
+    assert "data from the other side is damaged" in why(server[0])
+    assert "alert bad record mac" in why(client[0])
+
+
+def test_a_close_during_the_handshake_sends_what_was_written(
+    authority: Authority,
+) -> None:
+    found = material(authority.issue(HOST), authority)
+    client, server = dialled(found, HOST, Clock()), Listening(found).accept()
+    client[0].write(b"hello")
+    client[0].loseConnection()
+    carry(client, server)
+    assert within(server[0]).heard == b"hello"
+    assert why(server[0]) == "Connection was closed cleanly."
+
+
+def test_records_are_not_observed(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the handshake pays for the callback that keeps the certificate."""
+    calls: list[object] = []
+    monkeypatch.setattr(
+        "kvdb.tls.presented._note_certificate", lambda *given: calls.append(given)
+    )
+    client, server = connected(authority)
+    assert calls
+    calls.clear()
+    client[0].write(b"hello")
+    carry(client, server)
+    assert within(server[0]).heard == b"hello"
+    assert not calls
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_refusals_name_the_certificate_in_each_version(
+    authority: Authority, other_ca: Authority, version: ssl.TLSVersion
+) -> None:
+    listening = Listening(material(authority.issue(HOST), authority), auth=True)
+    for pair, host in ((other_ca.issue("stranger"), HOST), (authority.issue(), "db2")):
+        found = material(pair, authority)
+        found.value.client.maximum_version = version
+        client, server = dialled(found, host, Clock()), listening.accept()
+        client[0].write(b"secret")
+        carry(client, server)
+        assert within(server[0]).heard == b""
+    assert "the certificate for stranger: it is not signed" in listening.said
+    assert f"is valid for {HOST}, and not for db2" in why(client[0])
+
+
+def test_an_expired_ca_is_not_blamed_on_the_certificate(
+    authority: Authority, tmp_path: Path
+) -> None:
+    middle = Authority(tmp_path / "middle", "middle", above=authority, ends=-DAY)
+    found = material(middle.issue(HOST), middle)
+    client = dialled(found, HOST, Clock())
+    carry(client, Listening(found).accept())
+    assert why(client[0]) == (
+        f"TLS: a CA in the chain of the certificate for {HOST}: it has expired"
+    )
+
+
+def test_a_resumed_session_does_not_outlive_its_certificate(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = material(authority.issue(HOST), authority)
+    found.value.client.maximum_version = ssl.TLSVersion.TLSv1_2
+    listening = Listening(found, auth=True)
+
+    def shake_hands(session: ssl.SSLSession | None) -> tuple[ssl.SSLObject, Any]:
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = found.value.client.wrap_bio(incoming, outgoing, session=session)
+        server, wire = listening.accept()
+        for _ in range(3):
+            with suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+            server.dataReceived(outgoing.read())
+            if wire.disconnecting:
+                break
+            incoming.write(wire.value())
+            wire.clear()
+        return client, server
+
+    first, first_server = shake_hands(None)
+    assert first_server.established
+    second, server = shake_hands(first.session)
+    assert second.session_reused
+    assert server.certificate_name == "kvdb test"
+    monkeypatch.setattr("kvdb.tls.transport.is_current", lambda _: False)
+    _, server = shake_hands(first.session)
+    assert not server.established
+    assert server.fault == f"TLS: the certificate for {HOST}: it has expired"
