@@ -370,14 +370,14 @@ def test_negotiation_over_tls(
     authority = Authority(tmp_path)
     found = material(authority.issue("n"), authority)
     if offered:
-        found.value.client.set_alpn_protos(offered)
+        found.value.client.set_alpn_protocols([one.decode() for one in offered])
     server = Server(Service(Asking))
     listening = Listening(
         found, auth=True, wrapped=server.site, protocols=(b"h2", b"http/1.1")
     )
     client, accepted = dialled(found, "n", Clock()), listening.accept()
     carry(client, accepted)
-    assert client[0].getHandle().get_alpn_proto_negotiated() == selected
+    assert (client[0]._tls.selected_alpn_protocol() or "").encode() == selected
     frames = Client(server)
     frames.call(b"message")
     client[0].write(frames.h2.data_to_send())
