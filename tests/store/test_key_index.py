@@ -239,6 +239,22 @@ def test_the_blocks_of_deleted_keys_are_merged():
     assert store._keys.index.blocks.counts == [0]
 
 
+def test_a_cached_block_gains_the_keys_of_a_block_that_is_merged_into_it():
+    store = new_store()
+    fill(store, range(300))
+    do(store, Transaction(success=[DeleteKeys(KeyRange(b"000050", b"000128"))]))
+    for _ in range(2):
+        store.short_range(ALL_KEYS)
+    assert len(store._keys.index.cache.hot) == 2
+    do(store, Transaction(success=[DeleteKeys(KeyRange(b"000130", None))]))
+    assert store._keys.index.blocks.counts == [52]
+    assert [int(key) for key, _ in store.short_range(ALL_KEYS)] == [
+        *range(50),
+        128,
+        129,
+    ]
+
+
 def test_an_old_revision_is_counted_from_the_changes_since(scanned, monkeypatch):
     monkeypatch.setattr(key_index, "RECENT_CHANGES", 10)
     store = new_store()
