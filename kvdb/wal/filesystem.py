@@ -26,7 +26,7 @@ import fcntl
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from attrs import define, frozen
 from twisted.internet.defer import Deferred
@@ -208,6 +208,21 @@ def _disk_full(path: str, error: OSError) -> DiskFull:
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
+ZEROS_AHEAD_BYTES: Final = 128 << 10
+"""
+How many zeros follow a short write into space that was allocated but never written.
+
+File systems such as ext4 and XFS record which allocated blocks hold data.  The first
+write to a block changes that record, so its sync must also write metadata, which takes
+up to three times as long.  With the zeros, one sync does so for many later writes.
+"""
+
+SHORT_WRITE_BYTES: Final = 16 << 10
+"""
+The longest write that is followed by `ZEROS_AHEAD_BYTES`.  For longer writes, writing
+every block twice would cost more than the metadata does.
+"""
+
 
 def read_at(fd: int, offset: int, length: int) -> bytes:
     """Read up to `length` bytes of an open file; fewer at its end."""
@@ -224,13 +239,20 @@ def read_at(fd: int, offset: int, length: int) -> bytes:
 
 @define(slots=True, eq=False)
 class RealFile:
-    """A `File` backed by a file descriptor of the operating system."""
+    """
+    A `File` backed by a file descriptor of the operating system.
+
+    @ivar _unwritten_start, _unwritten_end: the part of the file that `allocate` has
+        added, and that no write has reached yet.
+    """
 
     path: str
     _fd: int
     _thread: SyncThread
     _in_flight: int = 0
     _closing: bool = False
+    _unwritten_start: int = 0
+    _unwritten_end: int = 0
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -239,6 +261,11 @@ class RealFile:
         return read_at(self._fd, offset, length)
 
     def write(self, offset: int, data: bytes) -> None:
+        end = offset + len(data)
+        if end > self._unwritten_start:
+            if len(data) <= SHORT_WRITE_BYTES and end < self._unwritten_end:
+                data += bytes(min(ZEROS_AHEAD_BYTES, self._unwritten_end - end))
+            self._unwritten_start = offset + len(data)
         try:
             written = os.pwrite(self._fd, data, offset)
             while written < len(data):
@@ -249,18 +276,21 @@ class RealFile:
             raise
 
     def allocate(self, length: int) -> None:
+        before = self.size()
         try:
             os.posix_fallocate(self._fd, 0, length)
         except OSError as error:
             if error.errno in _NO_SPACE:
                 raise _disk_full(self.path, error) from error
             raise
+        self._unwritten_start, self._unwritten_end = before, length
 
     def allocate_later(self, length: int) -> Deferred[None]:
         return self._run_in_thread(lambda: self.allocate(length))
 
     def truncate(self, length: int) -> None:
         os.ftruncate(self._fd, length)
+        self._unwritten_end = 0
 
     def sync(self) -> None:
         try:
