@@ -4,7 +4,8 @@ Messages on their way to the other members.
 An append without entries only carries the commit index.  It can be delayed: under load
 the next append carries the same, which saves a third of all frames and their responses.
 The response to it repeats the one before, and is left out; a second repetition is sent,
-as the leader may then have missed the first.
+as the leader may then have missed the first.  Consecutive appends are merged, and so are
+consecutive acknowledgements, since each message costs its receiver a step of Raft.
 
 Rules: messages to a member are given to the transport in order.  A delayed message
 waits for `LATE_SECONDS` at most, and is not delayed for a member whose own clients wait
@@ -17,9 +18,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from kvdb.raft.log import entries_size
 from kvdb.raft.messages import Message, MessageType
 
 LATE_SECONDS: Final = 0.001
@@ -29,6 +31,10 @@ in the hope that the next append makes it unnecessary."""
 EAGER_SECONDS: Final = 1.0
 """For this many seconds after a follower has forwarded a proposal, the leader sends it
 commit indexes without delay, because the follower's clients wait for them."""
+
+MAX_MERGED_BYTES: Final = 256 << 10
+"""The most bytes of entries in an append that is merged from several.  For longer ones,
+the cost of a message no longer matters beside that of its entries."""
 
 
 class MessageTransport(Protocol):
@@ -66,6 +72,8 @@ class Outbox:
         Send Raft messages to the member `to`, in order.  An append without entries may
         be delayed, and a repeated acknowledgement may be omitted.
         """
+        if len(messages) > 1:
+            messages = merged(messages)
         first, is_alone = messages[0], len(messages) == 1
         if is_alone and first.type is MessageType.APP_RESP and not first.reject:
             before, self._acknowledged = self._acknowledged, (first.term, first.index)
@@ -122,6 +130,39 @@ class Outbox:
         if self._flushing is not None:
             self._flushing.cancel()
             self._flushing = None
+
+
+def merged(messages: Sequence[Message]) -> list[Message]:
+    """
+    Return messages for one member that have the same effect as `messages`, but are
+    fewer: consecutive appends become one, and so do consecutive acknowledgements.
+    """
+    result = [messages[0]]
+    for message in messages[1:]:
+        last = result[-1]
+        if message.type is not last.type or message.term != last.term:
+            result.append(message)
+        elif message.type is MessageType.APP and _continues(message, last):
+            entries = [*last.entries, *message.entries]
+            result[-1] = evolve(last, entries=entries, commit=message.commit)
+        elif (
+            message.type is MessageType.APP_RESP
+            and not (message.reject or last.reject)
+            and message.index >= last.index
+        ):
+            result[-1] = message
+        else:
+            result.append(message)
+    return result
+
+
+def _continues(append: Message, before: Message) -> bool:
+    """Whether `append` begins where `before` ends, and both fit into one message."""
+    return (
+        append.index == before.index + len(before.entries)
+        and entries_size(before.entries) + entries_size(append.entries)
+        <= MAX_MERGED_BYTES
+    )
 
 
 def _supersedes(message: Message, late: Message) -> bool:

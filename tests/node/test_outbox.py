@@ -8,7 +8,13 @@ from unittest.mock import Mock
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.node.outbox import EAGER_SECONDS, LATE_SECONDS, Outbox
+from kvdb.node.outbox import (
+    EAGER_SECONDS,
+    LATE_SECONDS,
+    MAX_MERGED_BYTES,
+    Outbox,
+    merged,
+)
 from kvdb.raft.messages import Entry, Message, MessageType
 
 
@@ -107,3 +113,37 @@ def test_an_acknowledgement_is_repeated_only_if_it_may_be_lost():
     assert is_sent(6, reject=True) and is_sent(6, term=2)
     outbox.reconnected()
     assert is_sent(6, term=2)
+
+
+def acknowledgement(index, term=2, reject=False):
+    return Message(MessageType.APP_RESP, 1, 2, term, index=index, reject=reject)
+
+
+def test_consecutive_appends_are_sent_as_one():
+    first, second = append(5, index=9), append(6, index=10)
+    first.log_term = 1
+    [one] = merged([first, second, news(7, index=11)])
+    assert (one.index, one.log_term, one.commit) == (9, 1, 7)
+    assert [entry.index for entry in one.entries] == [10, 11]
+    assert len(first.entries) == 1
+
+
+def test_only_the_last_of_consecutive_acknowledgements_is_sent():
+    assert merged([acknowledgement(5), acknowledgement(6)]) == [acknowledgement(6)]
+
+
+def test_messages_that_one_cannot_replace_are_not_merged():
+    long = append(5, index=10)
+    long.entries = [Entry(2, 11, data=bytes(MAX_MERGED_BYTES))]
+    for messages in (
+        [append(5, index=9), append(5, index=11)],
+        [append(5, index=9), append(5, index=9)],
+        [append(5, index=9), append(5, index=10, term=3)],
+        [append(5, index=9), HEARTBEAT, append(5, index=10)],
+        [append(5, index=9), long],
+        [acknowledgement(6), acknowledgement(5)],
+        [acknowledgement(5, reject=True), acknowledgement(6)],
+        [acknowledgement(5), acknowledgement(6, reject=True)],
+        [acknowledgement(5), acknowledgement(6, term=3)],
+    ):
+        assert merged(messages) == messages
