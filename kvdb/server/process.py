@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from kvdb.client.resolver import Resolver
 from kvdb.server.entry import terminate
+from kvdb.server.reactor import global_reactor
 
 SWITCH_SECONDS: Final = 0.0005
 """
@@ -29,11 +30,7 @@ COLLECT_AFTER: Final = (10_000, 20, 50)
 
 def set_up_process() -> Any:
     """Prepare this process to run one member, and return the global reactor."""
-    # The import installs the default reactor, so it must wait until the runner has
-    # installed the one that the user chose.
-    from twisted.internet import reactor as global_reactor
-
-    reactor: Any = global_reactor
+    reactor = global_reactor()
     sys.setswitchinterval(SWITCH_SECONDS)
     # Objects that exist now are permanent, and most later ones are freed by reference
     # counting: let the collector skip the former, and run rarely.
