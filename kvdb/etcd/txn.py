@@ -21,17 +21,16 @@ from functools import partial
 from typing import Any
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, Pending, Services
 from kvdb.etcd.kv import KV, check_outcome
 from kvdb.etcd.messages import ResponseHeader, TxnRequest, TxnResponse
 from kvdb.etcd.txn_plan import Plan, keys_set_by, plan_of
-from kvdb.etcd.txn_preview import predict
-from kvdb.etcd.txn_response import always_fits, respond
+from kvdb.etcd.txn_preview import always_fits, check_response_size
+from kvdb.etcd.txn_response import respond
 from kvdb.etcd.update import update_of
-from kvdb.http.turns import Steps
 from kvdb.queries.lease_rights import leases_of
 from kvdb.store.commands import Outcome
 from kvdb.store.transaction import Transaction
@@ -120,18 +119,18 @@ class Txn:
         if not plan.has_changes:
             read = partial(self._read, plan)
             return backend.read(caller, plan.needs, read, plan.is_serializable)
-        # A response that cannot exceed the limit needs no preview, which would cost a
-        # read barrier.
+        # A response that cannot exceed the limit needs no check of its size, which
+        # would cost a read barrier.
         fits = always_fits(backend, plan)
         if fits and backend.permissions.is_open:
             return self._write(plan)
-        # A preview, like the check of permissions, must see every earlier write.
+        # The checks of the size and of permissions must see every earlier write.
         if backend.permissions.is_open:
             checked = backend.barrier()
         else:
             checked = backend.linearize(caller, plan.needs(), *leases_of(plan.command))
         if not fits:
-            checked.addCallback(lambda _: self._check_response_size(plan))
+            checked.addCallback(lambda _: check_response_size(backend, plan))
         return checked.addCallback(lambda _: self._write(plan).as_deferred())
 
     def _read(self, plan: Plan, _: object) -> bytes | Deferred[bytes]:
@@ -144,18 +143,3 @@ class Txn:
             partial(backend.database.write_for, plan.command),
             partial(respond, backend, plan),
         )
-
-    @inlineCallbacks
-    def _check_response_size(self, plan: Plan) -> Steps[None]:
-        """
-        Check that a transaction's response will not be too large, by evaluating the
-        transaction on the current state before it is proposed.
-
-        @raise EtcdError: the response would exceed `MAX_RESPONSE_BYTES`.
-        """
-        backend = self.kv.backend
-        yield backend.turns.turn()
-        backend.database.store.admit_range()
-        outcome = predict(backend.database.store, plan.command)
-        if outcome is not None:
-            yield respond(backend, plan, outcome, is_preview=True)

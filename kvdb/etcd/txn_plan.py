@@ -99,6 +99,13 @@ class Plan:
             isinstance(step, RangeRequest) and step.serializable for step in steps
         )
 
+    def all_steps(self) -> Iterator[Step]:
+        """Yield the steps of both branches, with those of nested transactions."""
+        for step in self.success + self.failure:
+            yield step
+            if isinstance(step, Plan):
+                yield from step.all_steps()
+
     def needs(self) -> list[Need]:
         """The permissions that the transaction requires, in all of its branches."""
         needs = [reads(compare.keys) for compare in self.command.compares]

@@ -53,11 +53,6 @@ of its last read.
 """
 
 
-def always_fits(backend: Backend, plan: Plan) -> bool:
-    """Whether a response stays within the limit, whatever the store contains."""
-    return plan.most_records * backend.max_request_bytes <= MAX_RESPONSE_BYTES
-
-
 def respond(
     backend: Backend, plan: Plan, outcome: Outcome, is_preview: bool = False
 ) -> bytes | Deferred[bytes]:

@@ -159,17 +159,21 @@ ETCD: Final = (
          txn(ABSENT, [put(lease=LEASE)], [get({"key": b"/b/1"}, serializable=True)]),
          f"{UPDATES} read:/b/ {USES_LEASE}", "Put evaluate"),
 
-    # With a range of any size, the response is predicted before the proposal.
+    # With a range of any size, the index bounds the response before the proposal.
     Path("txn that takes its then", WRITE, "KV/Txn",
          txn(EXISTS, [put(key=b"/c/1"), get(OTHERS)],
              [put(key=b"/d/1", lease=LEASE), get({"key": b"/e/1"})]),
          f"read:/a/ read:/b/ write:/c/ write:/d/ read:/e/ {USES_LEASE}",
-         "evaluate Transaction"),
+         "Transaction"),
     Path("txn that takes its else", WRITE, "KV/Txn",
          txn({**ABSENT, **ALL}, [put(key=b"/c/1", prev_kv=True, lease=LEASE)],
              [delete(OTHERS, prev_kv=True)]),
          f"read:/a/ read:/b/ write:/b/ read:/c/ write:/c/ {USES_LEASE}",
-         "evaluate Transaction"),
+         "Transaction"),
+    # The index has no sizes of past revisions, so this transaction is previewed.
+    Path("previewed txn", WRITE, "KV/Txn",
+         txn(EXISTS, [put(key=b"/c/1"), get(OTHERS, revision=2)]),
+         "read:/a/ read:/b/ write:/c/", "evaluate Transaction"),
     Path("nested txn", WRITE, "KV/Txn",
          txn(EXISTS, [], [{"request_txn": txn({**EXISTS, **OTHERS},
              [get({"key": b"/c/1"})], [put(key=b"/d/1", lease=LEASE)])}]),

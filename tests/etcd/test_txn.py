@@ -205,6 +205,16 @@ def test_all_reads_together_are_bounded(
     assert not world.database.store.open_ranges
 
 
+def test_the_keys_that_it_sets_count_towards_a_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(txn_response, "MAX_RESPONSE_BYTES", 5_000)
+    world = World()
+    refused = world.txn(put(b"a", bytes(3_000)), *[get(b"a", b"z")] * 3)
+    assert refused.endswith("the response would exceed 5000 bytes")
+    assert world.database.store.get(b"a") is None
+
+
 def test_nested_operations_are_bounded() -> None:
     world = World()
     inner = RequestOp(request_txn=TxnRequest(success=[get(b"a")] * 60))
