@@ -31,9 +31,10 @@ MAX_HELD_REQUEST_BYTES: Final = 64 << 20
 messages or bodies that have partly arrived, and data for paused streams.  Long messages
 count against a separate limit (`kvdb.http.body_quota`)."""
 
-ACKNOWLEDGE_SECONDS: Final = 0.005
+ACKNOWLEDGE_SECONDS: Final = 0.1
 """How long the reply to an HTTP/2 PING may be delayed, so that it can share one write
-with other output of its connection."""
+with other output of its connection.  Go's gRPC clients often send a PING together with
+a request, so the delay must be well above the time that a write takes under load."""
 
 
 class Connection(Protocol):

@@ -106,7 +106,7 @@ def test_the_acknowledgement_of_a_ping_waits_for_other_output() -> None:
     acknowledgement = PingFrame(0, b"12345678", flags=["ACK"]).serialize()
     client.h2.ping(b"12345678")
     client.send(client.h2.data_to_send())
-    server.clock.advance(0)
+    server.clock.advance(0.03)  # as long as a write may take under load
     assert not made
     handler.respond_whole()
     server.clock.advance(0)
