@@ -4,8 +4,8 @@ Messages on their way to the other members.
 An append without entries only carries the commit index.  It can be delayed: under load
 the next append carries the same, which saves a third of all frames and their responses.
 The response to it repeats the one before, and is left out; a second repetition is sent,
-as the leader may then have missed the first.  Consecutive appends are merged, and so are
-consecutive acknowledgements, since each message costs its receiver a step of Raft.
+as the leader may then have missed the first.  Consecutive appends are merged, and so
+are consecutive acknowledgements, since each message costs its receiver a step of Raft.
 
 Rules: messages to a member are given to the transport in order.  A delayed message
 waits for `LATE_SECONDS` at most, and is not delayed for a member whose own clients wait
