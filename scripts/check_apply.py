@@ -48,6 +48,7 @@ STABLE: Final = frozenset(
         "enum",
         "hashlib",
         "itertools",
+        "operator",
         "struct",
         "typing",
     ]
