@@ -37,9 +37,12 @@ def test_due_calls_run_in_order_and_their_own_calls_in_the_next_turn(reactor):
 
 def test_a_due_call_can_be_cancelled_or_postponed(reactor):
     ran = []
-    doomed = []
-    reactor.callLater(0, lambda: doomed[0].cancel())
-    doomed.append(reactor.callLater(0, ran.append, "cancelled"))
+
+    def cancel_the_next():
+        following.cancel()
+
+    reactor.callLater(0, cancel_the_next)
+    following = reactor.callLater(0, ran.append, "cancelled")
     reactor.callLater(0, ran.append, "postponed").reset(1)
     reactor.runUntilCurrent()
     assert ran == []
