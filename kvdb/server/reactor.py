@@ -64,8 +64,9 @@ def global_reactor() -> Any:
     """
     # The import installs the default reactor, so it must wait until the runner has
     # installed the one that the user chose.
-    from twisted.internet import reactor
+    from twisted.internet import reactor as installed
 
+    reactor: Any = installed
     # Importing Klein installs the default reactor, too early for this module to install
     # its own.  `MemberReactor` adds no state, so changing the class is enough.
     if type(reactor) is EPollReactor:
