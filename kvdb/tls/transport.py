@@ -36,8 +36,10 @@ from kvdb.certificates import server_name, valid_for
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls import reasons
+from kvdb.tls.contexts import new_context
 from kvdb.tls.files import Material
-from kvdb.tls.refusals import is_current, names_of
+from kvdb.tls.presented import observe
+from kvdb.tls.refusals import names_of
 from kvdb.tls.reload import Reloadable
 from kvdb.tls.secured import Secured
 
@@ -132,10 +134,21 @@ class AcceptedTLS(Secured):
     """
     The server's side of a TLS connection.  It limits the time of the handshake, and
     responds in plain text to a client that does not use TLS.
+
+    @param initial: the context that decides whether a certificate is required, and in
+        which OpenSSL caches the session.
+    @param context: the context with the certificates, the CAs and the ALPN protocols.
     """
 
-    def __init__(self, wrapped: Any, context: ssl.SSLContext, server: Server) -> None:
-        super().__init__(wrapped, context, server.clock)
+    def __init__(
+        self,
+        wrapped: Any,
+        initial: ssl.SSLContext,
+        context: ssl.SSLContext,
+        server: Server,
+    ) -> None:
+        super().__init__(wrapped, initial, server.clock)
+        self._tls.context = context
         self._server = server
         self._handshake: IDelayedCall | None = None
         self._has_received_data = False
@@ -147,16 +160,6 @@ class AcceptedTLS(Secured):
             HANDSHAKE_SECONDS, self._handshake_timed_out
         )
         super().makeConnection(transport)
-
-    def objection(self) -> str:
-        """
-        Refuse a client that resumes a session of TLS 1.2 after its certificate has
-        expired.  OpenSSL verifies nothing then, and `ssl` cannot turn off its cache.
-        """
-        certificate = self.peer_certificate() if self._tls.session_reused else None
-        if certificate is None or is_current(certificate):
-            return ""
-        return f"TLS: the certificate for {names_of(certificate)}: it has expired"
 
     def dataReceived(self, data: bytes) -> None:
         """
@@ -237,6 +240,7 @@ class Server(WrappingFactory[Any]):
         self._warnings = warnings
         self._protocols = protocols
         self._configured: ssl.SSLContext | None = None
+        self._initial: ssl.SSLContext | None = None
 
     def buildProtocol(self, addr: Any) -> Any:
         """
@@ -244,19 +248,35 @@ class Server(WrappingFactory[Any]):
         takes place, if the wrapped factory refuses the connection.
         """
         wrapped = self.wrappedFactory.buildProtocol(addr)
-        return None if wrapped is None else AcceptedTLS(wrapped, self._context(), self)
+        if wrapped is None:
+            return None
+        context = self._context()
+        return AcceptedTLS(wrapped, self._initial_context(), context, self)
 
     def _context(self) -> ssl.SSLContext:
         """Return the currently loaded context, with the settings of this port."""
         context = self._material.value.server
         if context is not self._configured:
-            context.verify_mode = ssl.CERT_NONE
-            if self._client_cert_auth:
-                context.verify_mode = ssl.CERT_REQUIRED
+            self._initial = None  # handshakes with the former CAs may still fill it
             if self._protocols:
                 context.set_alpn_protocols([one.decode() for one in self._protocols])
             self._configured = context
         return context
+
+    def _initial_context(self) -> ssl.SSLContext:
+        """
+        Return a context without cached sessions, from which to create a connection.
+
+        OpenSSL verifies no certificate when it resumes a session of TLS 1.2, and `ssl`
+        cannot turn the cache off.  But a connection uses the cache of the context that
+        created it, so that context is replaced once it contains a session.
+        """
+        if self._initial is None or self._initial.session_stats()["number"]:
+            self._initial = new_context(True, ())
+            observe(self._initial)
+            if self._client_cert_auth:
+                self._initial.verify_mode = ssl.CERT_REQUIRED
+        return self._initial
 
     def warn(self, kind: str, text: str) -> None:
         """Log a client's TLS error.  Warnings of the same `kind` share a rate limit."""

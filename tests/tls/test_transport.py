@@ -471,9 +471,10 @@ def test_an_expired_ca_is_not_blamed_on_the_certificate(
     )
 
 
-def test_a_resumed_session_does_not_outlive_its_certificate(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
+def test_a_client_that_offers_an_earlier_session_is_verified_again(
+    authority: Authority,
 ) -> None:
+    """A resumed session would be accepted after a CA in its chain has expired."""
     found = material(authority.issue(HOST), authority)
     found.value.client.maximum_version = ssl.TLSVersion.TLSv1_2
     listening = Listening(found, auth=True)
@@ -495,9 +496,6 @@ def test_a_resumed_session_does_not_outlive_its_certificate(
     first, first_server = shake_hands(None)
     assert first_server.established
     second, server = shake_hands(first.session)
-    assert second.session_reused
+    assert server.established
+    assert not second.session_reused
     assert server.certificate_name == "kvdb test"
-    monkeypatch.setattr("kvdb.tls.transport.is_current", lambda _: False)
-    _, server = shake_hands(first.session)
-    assert not server.established
-    assert server.fault == f"TLS: the certificate for {HOST}: it has expired"
