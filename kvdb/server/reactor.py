@@ -56,6 +56,8 @@ class MemberReactor(EPollReactor):
                 call.func(*call.args, **call.kw)
             except BaseException:
                 log.failure("while handling a timed call")
+        if self._justStopped:
+            super().runUntilCurrent()  # it begins the shutdown
 
 
 def global_reactor() -> Any:

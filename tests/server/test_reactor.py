@@ -4,6 +4,7 @@ import socket
 import time
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import capturedLogs
 
@@ -49,6 +50,17 @@ def test_a_due_call_can_be_cancelled_or_postponed(reactor):
     reactor.now += 1
     reactor.runUntilCurrent()
     assert (ran, reactor.getDelayedCalls()) == (["postponed"], [])
+
+
+def test_a_due_call_that_stops_the_reactor_begins_the_shutdown(reactor):
+    """The next poll may wait forever, so the shutdown cannot wait for it."""
+    ran = []
+    reactor.addSystemEventTrigger("before", "shutdown", lambda: ran.append(1) or never)
+    never = Deferred()
+    reactor._stopped = False  # as while it runs
+    reactor.callLater(0, reactor.stop)
+    reactor.runUntilCurrent()
+    assert ran == [1]
 
 
 def test_calls_from_threads_run(reactor):
