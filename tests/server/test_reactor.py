@@ -46,7 +46,7 @@ def test_a_due_call_can_be_cancelled_or_postponed(reactor):
     following = reactor.callLater(0, ran.append, "cancelled")
     reactor.callLater(0, ran.append, "postponed").reset(1)
     reactor.runUntilCurrent()
-    assert ran == []
+    assert (ran, reactor.timeout()) == ([], pytest.approx(1))
     reactor.now += 1
     reactor.runUntilCurrent()
     assert (ran, reactor.getDelayedCalls()) == (["postponed"], [])
@@ -70,6 +70,7 @@ def test_calls_from_threads_run(reactor):
     assert ran == ["thread"]
 
 
+@pytest.mark.logs_errors
 def test_a_failing_call_is_logged_and_the_others_run(reactor):
     ran = []
     reactor.callLater(0, lambda: 1 / 0)
