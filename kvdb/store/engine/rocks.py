@@ -48,6 +48,7 @@ from rocksdict import (
     WriteOptions,
 )
 
+from kvdb.key_range import KeyRange
 from kvdb.store.engine.base import (
     FULL_BACKLOG,
     MAX_RESERVE_BYTES,
@@ -172,12 +173,19 @@ def _bounded_iterator(db: Rdict, high: bytes) -> Any:
 
 
 def _scan(
-    path: str, damage: Damage, iterator: Any, low: bytes, high: bytes
+    path: str, damage: Damage, iterator: Any, low: bytes | None, high: bytes
 ) -> Iterator[Pair]:
-    iterator.seek(low)
+    """Yield the pairs before `high`, from `low` or else from the present position."""
+    if low is not None:
+        iterator.seek(low)
     while (key := iterator.key()) is not None and key < high:
         yield key, iterator.value()
         iterator.next()
+    _check_end(path, damage, iterator)
+
+
+def _check_end(path: str, damage: Damage, iterator: Any) -> None:
+    """Raise `EngineError` if `iterator` has stopped because a read failed."""
     try:
         iterator.status()  # a bad block ends the iteration, like the end
     except Exception as error:
@@ -192,14 +200,28 @@ class RocksView:
     The view is a RocksDB iterator, which sees the content at its creation. A snapshot
     of rocksdict, the Python binding, would not do: it preserves old content for reads
     of single keys, but not for iteration.
+
+    @ivar _empty: the keys that the last seek passed without finding any.  The iterator
+        has no upper bound, so a seek steps over all deleted keys up to the next key
+        that exists.  A range that is read in parts would repeat that for each part.
     """
 
     _path: str
     _iterator: Any
     _damage: Damage = field(factory=Damage)
+    _empty: KeyRange = field(init=False, default=KeyRange(b"", b""))
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
-        return _scan(self._path, self._damage, self._iterator, low, high)
+        iterator, empty = self._iterator, self._empty
+        if low in empty:
+            if empty.high is None or high <= empty.high:
+                return iter(())
+            return _scan(self._path, self._damage, iterator, empty.high, high)
+        iterator.seek(low)
+        if (found := iterator.key()) is None:
+            _check_end(self._path, self._damage, iterator)
+        self._empty = KeyRange(low, found)
+        return _scan(self._path, self._damage, iterator, None, high)
 
     def close(self) -> None:
         self._iterator = None
