@@ -202,8 +202,9 @@ class Work(SynchronousTestCase):
         for number in range(500):
             self.cluster.leader().write(Put(b"/page/%03d" % number, bytes(64)))
         self.cluster.run(0.5)
-        page(499)  # fills the tables of numbers
-        self.assertLess((page(500) - page(100)) / 400, 9)
+        self.assertLess(page(500) / 500, 20)  # also fills the tables of numbers
+        self.assertLess(page(500) / 500, 11.2)  # fills the cache of blocks
+        self.assertLess(page(500) / 500, 1.05)
 
     def test_requests_leave_nothing_to_the_garbage_collector(self) -> None:
         # Which takes a fifth of the time of gRPC's writes if they are in a cycle.
