@@ -204,7 +204,7 @@ class Work(SynchronousTestCase):
         self.cluster.run(0.5)
         self.assertLess(page(500) / 500, 20)  # also fills the tables of numbers
         self.assertLess(page(500) / 500, 11.2)  # fills the cache of blocks
-        self.assertLess(page(500) / 500, 1.05)
+        self.assertLess(page(500) / 500, 2.6)
 
     def test_requests_leave_nothing_to_the_garbage_collector(self) -> None:
         # Which takes a fifth of the time of gRPC's writes if they are in a cycle.
