@@ -8,8 +8,8 @@ The apply thread: applies committed entries to the store, in order, a slice per 
 
 Rules:
 
-* a turn applies `APPLY_SLICE_BYTES`, after network and disk events: no
-  response to an append, and no heartbeat, waits for a long apply;
+* a turn applies `APPLY_SLICE_BYTES` or `APPLY_SLICE_CHANGES`, after network and disk
+  events: no response to an append, and no heartbeat, waits for a long apply;
 * a membership change is durable before the next entry is acted upon
   (`LogWriter.remember`);
 * clients get their responses once an entry is applied, those of a slice together.
@@ -31,9 +31,14 @@ from kvdb.raft.messages import Entry, EntryType, Message
 from kvdb.store.store import Settled, Store
 from kvdb.telemetry.histogram import Histogram
 
-APPLY_SLICE_BYTES: Final = 16 << 10
+APPLY_SLICE_BYTES: Final = 128 << 10
 """The bytes of entries after which the applier ends its reactor turn, so that network
 events are not delayed.  A turn applies at least one entry, whatever its size."""
+
+APPLY_SLICE_CHANGES: Final = 512
+"""The number of commands and of changed or compared engine records after which the
+applier ends its reactor turn.  With short values, this number determines how long a
+turn takes, not the bytes."""
 
 
 @define(slots=True, eq=False)
@@ -72,7 +77,7 @@ class Applier:
         self.queue.append(message)
 
     def apply_slice(self) -> None:
-        """Apply the next queued entries to the store, up to `APPLY_SLICE_BYTES`."""
+        """Apply as many queued entries to the store as one reactor turn allows."""
         message = self.queue[0]
         entries = message.entries
         # Skip entries that an installed snapshot already covers.
@@ -130,7 +135,7 @@ class Applier:
         if not entries:
             return 0
         begun = self.clock.seconds()
-        settled = self.store.apply(entries)
+        settled = self.store.apply(entries, APPLY_SLICE_CHANGES)
         self.latency.observe(self.clock.seconds() - begun)
         settle = self.proposals.settle
         for listener in self.listeners:

@@ -30,7 +30,7 @@ GATHER_SECONDS: Final = 0.005
 Normally they wait until an earlier batch commits, but waiting for a slower commit gains
 nothing."""
 
-GATHER_BYTES: Final = 8 << 10
+GATHER_BYTES: Final = 128 << 10
 """The total size of the proposals held back to form a larger batch at which the leader
 stops waiting and proposes them."""
 

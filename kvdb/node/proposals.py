@@ -86,7 +86,12 @@ MAX_BATCH_BYTES: Final = 1 << 20
 GATHERED_ENTRY_BYTES: Final = 8 << 10
 """The most bytes of commands that share one log entry; a single command may be larger.
 This is enough to make the overhead of an entry small, and little enough that applying
-the entry blocks the reactor only briefly."""
+the entry blocks the reactor only briefly.  Bytes of values count less; see
+`VALUE_DISCOUNT`."""
+
+VALUE_DISCOUNT: Final = 8
+"""How many bytes of a value count as one towards `GATHERED_ENTRY_BYTES`.  Applying a
+command only copies its values, whereas its other bytes stand for operations."""
 
 HINT: Final = (
     "It may still be applied.  Retry with the same Idempotency-Key, or read back."
@@ -103,6 +108,7 @@ class _Proposal:
     @ivar renew: if not None, a function that validates the proposal and encodes `data`
         again each time it is about to be handed to a leader.
     @ivar is_long: whether the command may be slow to apply, and so gets its own entry.
+    @ivar value_bytes: how many bytes of `data` count less towards the size of an entry.
     @ivar term: the term whose leader accepted the proposal; `_QUEUED` if none has yet;
         or `_UNKNOWN` if the outcome can no longer be determined.
     @ivar window: 0 unless the proposal was forwarded to the leader.  A follower limits
@@ -116,6 +122,7 @@ class _Proposal:
     kind: EntryType
     renew: Callable[[], bytes] | None
     is_long: bool = False
+    value_bytes: int = 0
     term: int = _QUEUED
     window: int = 0
 
@@ -184,6 +191,7 @@ class Proposals:
         renew: Callable[[], bytes] | None = None,
         *,
         is_long: bool = False,
+        value_bytes: int = 0,
     ) -> None:
         """
         Queue a proposal.
@@ -197,11 +205,12 @@ class Proposals:
             `DatabaseError` that the caller gets instead.
         @param is_long: whether the command may take as long to apply as thousands of
             ordinary ones.
+        @param value_bytes: how many bytes of `data` are values, which apply quickly.
         """
         if not self._timed_sequence:
             self._timed_sequence, self._timed_since = sequence, now
         self._queue[sequence] = _Proposal(
-            caller, now + self.timeout, data, kind, renew, is_long
+            caller, now + self.timeout, data, kind, renew, is_long, value_bytes
         )
         self.queued_bytes += len(data)
 
@@ -283,6 +292,7 @@ class Proposals:
             if alone:  # a membership change
                 entries.append(Entry(0, 0, one.kind, one.data))
                 break
+            length -= one.value_bytes - one.value_bytes // VALUE_DISCOUNT
             if one.is_long:
                 length = max(length, GATHERED_ENTRY_BYTES)
             if commands and size + length > GATHERED_ENTRY_BYTES:

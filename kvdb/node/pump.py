@@ -85,7 +85,7 @@ from kvdb.raft.rawnode import RawNode
 from kvdb.raft.status import Status
 from kvdb.raft.step import Config
 from kvdb.store.command_codec import encode_command
-from kvdb.store.commands import Command, Outcome, Put, may_be_long
+from kvdb.store.commands import Command, Outcome, Put, may_be_long, value_bytes
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
 from kvdb.telemetry.limits import Limit
@@ -465,14 +465,18 @@ class Pump:
             return
         time_ms = time_ms_of(self.time_of_day())
         data = encode_command(self.session, sequence, time_ms, command)
-        if len(data) > NEVER_TOO_LONG:  # for speed, short commands skip the check
+        values = 0
+        if len(data) > NEVER_TOO_LONG:  # for speed, short commands skip this
+            values = value_bytes(command)
             excess = excess_of(command, data)
             if excess is not None:
                 caller.errback(TooLong(excess, limit=Limit.COMMAND_SIZE))
                 return
         now = self.clock.seconds()
         is_long = type(command) is not Put and may_be_long(command)
-        self.proposals.submit(now, sequence, data, caller, is_long=is_long)
+        self.proposals.submit(
+            now, sequence, data, caller, is_long=is_long, value_bytes=values
+        )
         self.wake()
 
     def write(self, command: Command) -> Deferred[Outcome]:
@@ -648,7 +652,7 @@ class Pump:
     def _advance(self) -> None:
         """
         Process the output of the Raft core, and apply as many committed entries as fit
-        in one reactor turn (`APPLY_SLICE_BYTES`).
+        in one reactor turn (see `kvdb.node.applier`).
         """
         raw_node, applier = self.raw_node, self.applier
         self._advancing = True

@@ -19,7 +19,7 @@ from typing import Final
 from attrs import define, frozen
 
 from kvdb.store.account_change import ChangeAccounts
-from kvdb.store.transaction import Transaction
+from kvdb.store.transaction import PutKey, Transaction
 
 NO_REVISION: Final = 0
 """The revision that is reported for a key that does not exist."""
@@ -241,6 +241,16 @@ def may_be_long(command: Command) -> bool:
     if isinstance(command, Transaction):
         return command.has_ranges
     return isinstance(command, EndLease)
+
+
+def value_bytes(command: Command) -> int:
+    """The total length of the values in a command, apart from nested transactions."""
+    if isinstance(command, Put):
+        return len(command.value)
+    if isinstance(command, Transaction):
+        steps = (*command.success, *command.failure)
+        return sum([len(one.value or b"") for one in steps if isinstance(one, PutKey)])
+    return 0
 
 
 @frozen(slots=True)

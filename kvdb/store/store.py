@@ -120,8 +120,8 @@ __all__ = [
 
 MAX_CHANGES_AT_ONCE: Final = 4096
 """
-The number of engine records changed or compared after which `Store.apply` returns at
-the end of an entry, so that one call does not block the reactor for long.
+The number of commands and of changed or compared engine records after which
+`Store.apply` by default returns at the end of an entry, so that one call stays short.
 """
 
 _OUTCOME: Final = struct.Struct(">BQ")
@@ -324,13 +324,15 @@ class Store(StoreReads):
 
     # Applying.
 
-    def apply(self, entries: Sequence[Entry]) -> list[Settled]:
+    def apply(
+        self, entries: Sequence[Entry], most_changes: int = MAX_CHANGES_AT_ONCE
+    ) -> list[Settled]:
         """
         Apply committed entries in order, and return the outcome of each command.
 
-        The method returns early, at the end of an entry, once more than
-        `MAX_CHANGES_AT_ONCE` records were changed or compared.  The caller reads
-        `applied_index` to learn which entries remain.
+        The method returns early, at the end of an entry, once the commands and the
+        records that they changed or compared are more than `most_changes`.  The caller
+        reads `applied_index` to learn which entries remain.
 
         @raise UnknownCommand: a later release wrote an entry.
         """
@@ -344,7 +346,7 @@ class Store(StoreReads):
         alarms = self.alarms.active
         keys.compared = 0
         for entry in entries:
-            if len(changes) + keys.compared > MAX_CHANGES_AT_ONCE:
+            if len(settled) + len(changes) + keys.compared > most_changes:
                 break
             index += 1
             assert entry.index == index, f"entry {entry.index} applied as {index}"

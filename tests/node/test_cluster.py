@@ -126,19 +126,47 @@ class WritesAndReads(SynchronousTestCase):
         sizes: list[int] = []
         apply = Store.apply
 
-        def noted(store: Store, entries: Sequence[Entry]) -> list[Settled]:
+        def noted(store: Store, entries: Sequence[Entry], most: int) -> list[Settled]:
             sizes.append(sum(entry.size for entry in entries))
-            return apply(store, entries)
+            return apply(store, entries, most)
 
         self.patch(Store, "apply", noted)
         cluster = Cluster(3)
         leader = cluster.leader()
-        writes = [leader.write(Put(b"k", bytes(1000))) for _ in range(500)]
+        writes = [leader.write(Put(b"k", bytes(4000))) for _ in range(500)]
         for write in writes:
             cluster.result(write)
-        most = applier.APPLY_SLICE_BYTES + 2 * proposals.GATHERED_ENTRY_BYTES
+        entry = proposals.VALUE_DISCOUNT * proposals.GATHERED_ENTRY_BYTES
+        most = applier.APPLY_SLICE_BYTES + entry
         self.assertGreater(sum(sizes), 10 * most)
         self.assertLess(max(sizes), most)
+
+    def test_many_short_commands_do_not_share_a_turn(self) -> None:
+        counts: list[int] = []
+        apply = Store.apply
+
+        def noted(store: Store, entries: Sequence[Entry], most: int) -> list[Settled]:
+            settled = apply(store, entries, most)
+            counts.append(len(settled))
+            return settled
+
+        self.patch(Store, "apply", noted)
+        cluster = Cluster(3)
+        leader = cluster.leader()
+        for write in [leader.write(Put(b"k%d" % n, b"")) for n in range(2000)]:
+            cluster.result(write)
+        self.assertGreaterEqual(sum(counts), 2000)
+        self.assertLess(max(counts), applier.APPLY_SLICE_CHANGES)
+
+    def test_commands_with_long_values_share_entries(self) -> None:
+        cluster = Cluster(3)
+        leader = cluster.leader()
+        cluster.run(0.5)
+        before, value = leader.store.applied_index, bytes(6000)
+        commands = [Put(b"k", value), Transaction(success=[PutKey(b"k", value, 0)])] * 4
+        for write in [leader.write(command) for command in commands]:
+            cluster.result(write)
+        self.assertEqual(leader.store.applied_index - before, 1)
 
     def test_deletions_of_many_keys_do_not_share_a_turn(self) -> None:
         sizes: list[int] = []
@@ -762,12 +790,12 @@ class Faults(SynchronousTestCase):
         disk = cluster.machines[own].disk
         applied: list[int] = []
 
-        def apply(store: Store, entries: Sequence[Entry]) -> list[Settled]:
+        def apply(store: Store, entries: Sequence[Entry], most: int) -> list[Settled]:
             if store is behind.replica.store:
                 if not applied:
                     cluster.clock.callLater(0, fill_the_disk)
                 applied.append(entries[-1].index)
-            return original(store, entries)
+            return original(store, entries, most)
 
         def fill_the_disk() -> None:
             disk.tells_space = False  # or the snapshot would be refused
