@@ -165,8 +165,12 @@ def test_an_interrupted_call_is_cancelled() -> None:
     class Interrupted(BaseException):
         pass
 
+    handled = threading.Event()
+
     def interrupt(*_: object) -> None:
-        raise Interrupted
+        if not handled.is_set():
+            handled.set()
+            raise Interrupted
 
     async def work() -> None:
         waiting: Deferred[None] = Deferred(lambda _: story.append("cancelled"))
@@ -175,7 +179,11 @@ def test_an_interrupted_call_is_cancelled() -> None:
 
     def press() -> None:
         begun.wait(PATIENCE)
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR2)
+        # Python handles a signal that arrives just before a thread blocks on a lock
+        # only when the next one wakes the thread.
+        while not handled.is_set():
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR2)
+            handled.wait(0.1)
 
     before = signal.signal(signal.SIGUSR2, interrupt)
     pressing = threading.Thread(target=press)
