@@ -78,7 +78,6 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
             *("failover", "memory"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
-        "seconds": 2,
         "repetitions": 3,
     },
     "all": {"suites": SUITES, "systems": tuple(SYSTEMS)},
