@@ -1065,8 +1065,8 @@ MUTANTS: Final = (
     Mutant(
         "the record cache is kept after a snapshot",
         "store/store.py",
-        "self.rolling_hash, revision\n",
-        "self.rolling_hash, revision,\n"
+        "self.rolling_hash, keys, revision\n",
+        "self.rolling_hash, keys, revision,\n"
         '            *([self._keys.recent] if hasattr(self, "_keys") else []),\n',
         seed=5,
     ),
