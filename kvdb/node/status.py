@@ -10,7 +10,7 @@ from attrs import evolve
 
 from kvdb import __version__
 from kvdb.database import MemberStatus, NodeStatus
-from kvdb.health import from_bits
+from kvdb.health import Condition, from_bits
 from kvdb.node.explanations import NOT_ADDED
 from kvdb.node.pump import Pump
 from kvdb.node.reports import Reports, own_role
@@ -116,7 +116,9 @@ def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
     """
     yield from reports.alarms
     yield from pump.health.alarms()
-    if pump.full is None and (low := pump.disk.low_space()) is not None:
+    # A write may find the disk full before the next tick reports that as a condition.
+    is_full = pump.health.conditions.keys() & {Condition.NO_SPACE, Condition.DISK_FULL}
+    if not is_full and (low := pump.disk.low_space()) is not None:
         yield low
     if pump.store.alarms.active:
         yield (

@@ -49,3 +49,15 @@ class LittleSpace(SynchronousTestCase):
         node = cluster.leader()
         cluster.machines[1].disk.space = 1 << 20
         self.assertEqual(list(node.status().alarms), [])
+
+    def test_an_alarm_remains_while_the_disk_becomes_full(self) -> None:
+        cluster = Cluster(1, low_space_bytes=100 << 20)
+        node = cluster.leader()
+        cluster.machines[1].disk.space = 1 << 10
+        node.pump.disk.check()  # as a write does, before the next tick
+        self.assertIsNotNone(node.pump.full)
+        [alarm] = node.status().alarms
+        self.assertIn("left on the disk", alarm)
+        cluster.run(1)
+        [alarm] = node.status().alarms
+        self.assertIn("no space on the disk", alarm)
