@@ -203,7 +203,7 @@ MUTANTS: Final = (
         "raft/raft.py",
         "        if kind in _AFTER_APPEND:\n",
         "        if kind in _AFTER_APPEND and message.to == self.id:\n",
-        seed=5,
+        seed=2,
     ),
     Mutant(
         "an older snapshot replaces a newer log",
