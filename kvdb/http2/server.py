@@ -162,6 +162,7 @@ class HTTP2Server(Generic[C]):
     _in_batch: bool = False
     _end_of_turn: IDelayedCall | None = None
     _acknowledging: dict[Connection, None] = field(factory=dict)
+    _acknowledge_call: IDelayedCall | None = None
     _warnings: RateLimitedLog = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -191,6 +192,11 @@ class HTTP2Server(Generic[C]):
         self._open.pop(connection, None)
         self.turns.forget(connection)
         self.unsent.release(connection)
+        self._acknowledging.pop(connection, None)
+        if not self._acknowledging and self._acknowledge_call is not None:
+            # Otherwise a timer would outlive a server whose connections are all closed.
+            self._acknowledge_call.cancel()
+            self._acknowledge_call = None
 
     # Output: this is a `kvdb.database.BatchListener`.
 
@@ -225,11 +231,14 @@ class HTTP2Server(Generic[C]):
         """
         Make `connection` send its delayed PING reply within `ACKNOWLEDGE_SECONDS`.
         """
-        if not self._acknowledging:
-            self.clock.callLater(ACKNOWLEDGE_SECONDS, self._acknowledge)
+        if self._acknowledge_call is None:
+            self._acknowledge_call = self.clock.callLater(
+                ACKNOWLEDGE_SECONDS, self._acknowledge
+            )
         self._acknowledging[connection] = None
 
     def _acknowledge(self) -> None:
+        self._acknowledge_call = None
         waiting, self._acknowledging = self._acknowledging, {}
         for connection in waiting:
             connection.acknowledge()

@@ -118,6 +118,19 @@ def test_the_acknowledgement_of_a_ping_waits_for_other_output() -> None:
     assert made == [response, acknowledgement]
 
 
+def test_no_timer_waits_to_acknowledge_the_ping_of_a_closed_connection() -> None:
+    server, client, _ = hold(1)
+    server.clock.advance(0)
+    before = set(server.clock.getDelayedCalls())
+    client.h2.ping(b"12345678")
+    client.send(client.h2.data_to_send())
+    server.clock.advance(0)
+    assert set(server.clock.getDelayedCalls()) - before
+    client.hang_up()
+    server.clock.advance(0)
+    assert not set(server.clock.getDelayedCalls()) - before
+
+
 def test_calls_after_the_end_have_no_effect() -> None:
     server, client, handlers = hold(3)
     ended, reset, _ = handlers
