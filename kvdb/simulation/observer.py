@@ -42,7 +42,7 @@ from attrs import define, field
 from kvdb.node.lease_expiry import GRACE_SECONDS
 from kvdb.node.node import Node
 from kvdb.raft.messages import Entry, EntryType, Message, MessageType, Role
-from kvdb.simulation.chronicle import Chronicle
+from kvdb.simulation.chronicle import NO_MOMENT, Chronicle, Moment
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import BIT_FLIPPED, DATA, Machine
@@ -114,7 +114,7 @@ class Observer:
     @ivar trace: called with each line of the trace.
     @ivar change_is_pending: returns whether a membership change is in progress.
     @ivar starts: the starts of each member, in order.
-    @ivar disturbed_at: the virtual time of the last start or election.
+    @ivar disturbed_at: the moment of the last start or election.
     @ivar _most_applied: for each member, the highest index that it has ever applied,
         and how often it had lost power when it last applied that index.
     @ivar _read_requests: by the context of each request for the read index, the highest
@@ -127,7 +127,7 @@ class Observer:
     chronicle: Chronicle
     outages: Outages
     starts: dict[int, list[Start]] = field(factory=dict)
-    disturbed_at: float = 0.0
+    disturbed_at: Moment = NO_MOMENT
     _seen: dict[int, _Seen] = field(factory=dict)
     _leaders: dict[int, tuple[int, int]] = field(factory=dict)
     _entries: dict[Place, tuple[int, EntryType, int]] = field(factory=dict)
@@ -268,7 +268,7 @@ class Observer:
             self._register(machine.node_id, log, index)
         self._check_committed(machine.node_id, seen, first, seen.committed)
         self._seen[machine.node_id] = seen
-        self.disturbed_at = machine.timeline.now
+        self.disturbed_at = self.chronicle.moment()
         self._note_start(machine, seen.committed)
         self._look_at_leases(machine, node.replica.store, seen)
         return seen
@@ -345,7 +345,7 @@ class Observer:
                 )
             self._check_durable(machine, core.term, "leads")
             self.counts["elections"] += 1
-            self.disturbed_at = machine.timeline.now
+            self.disturbed_at = self.chronicle.moment()
             self.trace(f"member {name} leads in term {core.term}")
             self._check_complete(name, core.term, core.log)
         if seen.role is Role.LEADER and core.role is not Role.LEADER:
@@ -511,7 +511,11 @@ class Observer:
         assert machine.node is not None, "a leader runs"
         known = self._seen[machine.node_id].leases
         ahead = machine.reactor.peek() - machine.timeline.now
-        recovered = max(self.disturbed_at, self.outages.last_end) + RECOVERY_SECONDS
+        disturbed = max(self.disturbed_at, self.outages.last_end, key=lambda at: at.now)
+        # Leases age by the leader's clock.  If that has run slowly since the cluster
+        # was disturbed, they end later by the time that the clock has lost.
+        by_own_clock = disturbed.clocks.get(machine.node_id, disturbed.now) - ahead
+        recovered = max(disturbed.now, by_own_clock) + RECOVERY_SECONDS
         ends = {}
         for lease in machine.node.replica.store.leases.by_id.values():
             # After an outage, clients get time to renew their leases.

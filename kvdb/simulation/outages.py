@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.simulation.chronicle import Moment
+from kvdb.simulation.chronicle import NO_MOMENT, Moment
 
 CHARGED_SECONDS: Final = 3.0
 """How much of a time without commits may count towards the TTL of a lease: the two
@@ -42,9 +42,9 @@ class Outages:
             self.gaps.append((last, moment))
 
     @property
-    def last_end(self) -> float:
-        """The virtual time at which the last outage ended; 0 if there was none."""
-        return self.gaps[-1][1].now if self.gaps else 0.0
+    def last_end(self) -> Moment:
+        """When the last outage ended; the start of the run if there was none."""
+        return self.gaps[-1][1] if self.gaps else NO_MOMENT
 
     def longest_since(self, since: Moment) -> float:
         """The length of the longest outage that began after `since`, in seconds."""

@@ -52,6 +52,14 @@ def test_no_violations(part: int) -> None:
     assert sum(n for name, n in counts.items() if name.startswith("fault: ")) > 100
 
 
+@pytest.mark.no_cover
+def test_a_lease_is_not_late_by_the_time_that_its_leaders_clock_lost() -> None:
+    """With this seed, the clock of the last leader runs at half speed."""
+    report = run(draw_case(2438, 36.0))
+    assert report.violation is None
+    assert report.counts["leases that ended at rest"] > 0
+
+
 def test_no_violations_in_short_runs() -> None:
     for seed in range(100, 124):
         report = run(draw_case(seed, 6.0))
