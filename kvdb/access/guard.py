@@ -191,6 +191,9 @@ class Guard:
     @param in_thread: runs a function in a thread.
     @param entropy: returns the given number of unpredictable bytes.
     @ivar has_file: whether the rules come from the access file.
+    @ivar has_initial_accounts: whether this member must serve nobody until accounts
+        have been enabled for the first time.
+    @ivar awaits_accounts: whether that has yet to happen.
     @ivar confirm: waits until the rules include every change committed before the
         request, see `kvdb.etcd.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
@@ -210,6 +213,8 @@ class Guard:
     revocations: int = 0
     _changed: Callable[[], None] = lambda: None
     revoked: Callable[[str], None] = field(kw_only=True)
+    has_initial_accounts: bool = field(default=False, kw_only=True)
+    awaits_accounts: bool = field(default=False, init=False)
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
     _key: bytes = field(init=False, repr=False)

@@ -163,29 +163,32 @@ def parse_access(data: bytes) -> Access:
 
     @raise ValueError: the file is invalid; the message has the reason, in one line.
     """
-    whole = _parse(data)
-    _refuse_unknown_fields(whole, ("roles", "users", "anonymous"), "the file")
+    whole = parse_document(data)
+    refuse_unknown_fields(whole, ("roles", "users", "anonymous"), "the file")
     roles = _Roles(
         {
-            _name(name, "role"): _role(_table(body, f"roles.{name}"), f"roles.{name}")
-            for name, body in _table(whole.get("roles", {}), "roles").items()
+            check_name(name, "role"): _role(
+                table_at(body, f"roles.{name}"), f"roles.{name}"
+            )
+            for name, body in table_at(whole.get("roles", {}), "roles").items()
         }
     )
-    raw_users = _table(whole.get("users", {}), "users")
+    raw_users = table_at(whole.get("users", {}), "users")
     if len(raw_users) > MAX_USERS:
         raise ValueError(
             f"there are {len(raw_users)} users; the maximum is {MAX_USERS}"
         )
     users = {
-        _name(name, "user"): _user(name, _table(body, f"users.{name}"), roles)
+        check_name(name, "user"): _user(name, table_at(body, f"users.{name}"), roles)
         for name, body in raw_users.items()
     }
-    anonymous = _table(whole.get("anonymous", {}), "anonymous")
-    _refuse_unknown_fields(anonymous, ("roles",), "anonymous")
+    anonymous = table_at(whole.get("anonymous", {}), "anonymous")
+    refuse_unknown_fields(anonymous, ("roles",), "anonymous")
     return Access(users, _principal(None, anonymous, roles, "anonymous"))
 
 
-def _parse(data: bytes) -> dict[str, Any]:
+def parse_document(data: bytes) -> dict[str, Any]:
+    """Parse a file in TOML or JSON, or raise `ValueError` with the reason."""
     text = decode_text(data)
     is_json = text.lstrip().startswith("{")
     try:
@@ -196,11 +199,11 @@ def _parse(data: bytes) -> dict[str, Any]:
         form = "JSON" if is_json else "TOML"
         hint = syntax_hint(text, error)
         raise ValueError(f"is not valid {form} ({error}){hint}") from None
-    return _table(whole, "the file")
+    return table_at(whole, "the file")
 
 
 def _role(body: dict[str, Any], where: str) -> Principal:
-    _refuse_unknown_fields(body, _ROLE_FIELDS, where)
+    refuse_unknown_fields(body, _ROLE_FIELDS, where)
     return Principal(
         None,
         _prefixes(body.get("read", []), f"{where}.read"),
@@ -212,15 +215,19 @@ def _role(body: dict[str, Any], where: str) -> Principal:
 
 def _user(name: str, body: dict[str, Any], roles: _Roles) -> User:
     where = f"users.{name}"
-    _refuse_unknown_fields(body, ("secret", "roles"), where)
+    refuse_unknown_fields(body, ("secret", "roles"), where)
+    return User(secret_of(body, where), _principal(name, body, roles, where))
+
+
+def secret_of(body: dict[str, Any], where: str) -> Hashed:
+    """Return the hashed secret in a user's table, whose dotted name is `where`."""
     secret = body.get("secret")
     if not isinstance(secret, str):
         raise ValueError(f"{where} has no secret: create one with kvdbctl user hash")
     try:
-        hashed = parse_hashed(secret)
+        return parse_hashed(secret)
     except ValueError as error:
         raise ValueError(f"{where}.secret {error}") from None
-    return User(hashed, _principal(name, body, roles, where))
 
 
 def _principal(
@@ -266,13 +273,15 @@ def _flag(value: Any, where: str) -> bool:
     return value
 
 
-def _table(value: Any, where: str) -> dict[str, Any]:
+def table_at(value: Any, where: str) -> dict[str, Any]:
+    """Return `value`, found at `where`; raise `ValueError` unless it is a table."""
     if not isinstance(value, dict):
         raise ValueError(f"{where} is not a table")
     return value
 
 
-def _name(name: str, what: str) -> str:
+def check_name(name: str, what: str) -> str:
+    """Return the `name` of a user or role; raise `ValueError` if it is invalid."""
     if USER_NAME.fullmatch(name) is None:
         raise ValueError(
             f"{name!r} is not a valid {what} name: use 1 to 64 letters, digits, - and _"
@@ -280,9 +289,10 @@ def _name(name: str, what: str) -> str:
     return name
 
 
-def _refuse_unknown_fields(
+def refuse_unknown_fields(
     body: dict[str, Any], known: Collection[str], where: str
 ) -> None:
+    """Raise `ValueError` if the table `body` has a field that is not in `known`."""
     for name in body:
         if name not in known:
             fields = ", ".join(sorted(known))

@@ -12,7 +12,8 @@ member has caught up after its start, since accounts may have been enabled in th
 meantime.
 
 Rules: the access file takes precedence over the accounts; a user with the role `root`
-may do everything, any user may read the metrics, and clients without a user nothing.
+may do everything, any user may read the metrics, and clients without a user nothing.  A
+member with initial accounts serves nobody until accounts have first been enabled.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ from weakref import WeakValueDictionary
 
 from attrs import define, field, frozen
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from kvdb.access.guard import Guard
 from kvdb.access.rules import MAX_PREFIXES, Access, Principal, User
 from kvdb.access.secrets import parse_hashed
-from kvdb.database import Database
+from kvdb.database import Database, Unavailable
 from kvdb.key_range import KeyRange, with_prefix
 from kvdb.store.account_change import KeyGrant, KeyRight
 from kvdb.store.accounts import (
@@ -40,6 +42,10 @@ from kvdb.store.accounts import (
     AccountTable,
     UserRecord,
 )
+from kvdb.store.first_enabling import was_ever_enabled
+
+INITIAL_ACCOUNTS_SECONDS: Final = 0.5
+"""How long a request waits for the leader to create the initial accounts."""
 
 _ALL_KEYS: Final = KeyRange(b"\0", None)
 """The range with which clients of etcd select all keys; no key is empty."""
@@ -179,6 +185,19 @@ class Ranges:
             self.others.append(keys)
 
 
+def require_accounts(guard: Guard) -> None:
+    """
+    Raise `Unavailable` if the initial accounts do not exist yet.  Unlike a refusal of
+    its credentials, this error makes a client retry.
+    """
+    if guard.awaits_accounts:
+        raise Unavailable(
+            "the cluster has not created its initial accounts yet",
+            "Retry.  That takes a majority of the members, and a leader that was"
+            " started with --initial-accounts.",
+        )
+
+
 @define(slots=True, eq=False)
 class EnforcedAccounts:
     """
@@ -211,10 +230,14 @@ class EnforcedAccounts:
             return
         # A member that lags could grant a permission that has been revoked, or not know
         # yet that authentication is enabled.  So requests must pass a read barrier.
-        may_lag = now.is_enabled or not self._has_caught_up
+        guard.awaits_accounts = guard.has_initial_accounts and not was_ever_enabled(
+            accounts
+        )
+        is_closed = now.is_enabled or guard.awaits_accounts
+        may_lag = is_closed or not self._has_caught_up
         guard.confirm = self._confirm if may_lag else None
         may_have_lost_access = not before.is_enabled or now.revoked > before.revision
-        revokes = now.is_enabled and may_have_lost_access
+        revokes = is_closed and may_have_lost_access
         guard.revocations += revokes
         guard.replace(self._access_of(accounts))
         if revokes:
@@ -224,6 +247,8 @@ class EnforcedAccounts:
         """
         Return the access rules of `accounts`, or None if authentication is disabled.
         """
+        if self._guard.awaits_accounts:
+            return Access({}, Principal(None))
         if not accounts.state.is_enabled:
             self._users = None
             return None
@@ -235,7 +260,13 @@ class EnforcedAccounts:
     def _confirm(self) -> Deferred[None]:
         return self._database.read_barrier().addCallback(self._confirmed)
 
-    def _confirmed(self, _: None) -> None:
+    def _confirmed(self, _: None) -> Deferred[None] | None:
         if not self._has_caught_up:
             self._has_caught_up = True
             self.update()
+        guard = self._guard
+        if not guard.awaits_accounts:
+            return None
+        return deferLater(
+            guard.clock, INITIAL_ACCOUNTS_SECONDS, require_accounts, guard
+        )

@@ -68,6 +68,8 @@ from kvdb.http.turns import Steps
 from kvdb.key_range import KeyRange
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.accounts import AccountTable
+from kvdb.store.commands import Reason
+from kvdb.store.first_enabling import WAS_ENABLED
 from kvdb.store.limits import MAX_NAME_BYTES
 
 TOKEN_KEY_BYTES: Final = 32
@@ -83,12 +85,21 @@ _PREFIX: Final = "etcdserverpb.Auth/"
 _Steps = Steps[Any]
 
 
+def _role_name(name: str) -> bytes:
+    """
+    Encode the name of an existing role.  The role that kvdb keeps for itself becomes
+    the empty name, which no role has.
+    """
+    encoded = name.encode()
+    return b"" if encoded == WAS_ENABLED else encoded
+
+
 def _user_delete(request: AuthUserDeleteRequest) -> ChangeAccounts:
     return ChangeAccounts(AccountChange.DELETE_USER, request.name.encode())
 
 
 def _grant_role(request: AuthUserGrantRoleRequest) -> ChangeAccounts:
-    name, role = request.user.encode(), request.role.encode()
+    name, role = request.user.encode(), _role_name(request.role)
     return ChangeAccounts(AccountChange.GRANT_ROLE, name, role)
 
 
@@ -100,11 +111,13 @@ def _revoke_role(request: AuthUserRevokeRoleRequest) -> ChangeAccounts:
 def _role_add(request: AuthRoleAddRequest) -> ChangeAccounts:
     if not request.name:
         raise errors.role_empty()
+    if request.name.encode() == WAS_ENABLED:
+        raise EtcdError(Code.INVALID_ARGUMENT, "etcdserver: the role name is reserved")
     return ChangeAccounts(AccountChange.ADD_ROLE, _encode_new_name(request.name))
 
 
 def _role_delete(request: AuthRoleDeleteRequest) -> ChangeAccounts:
-    return ChangeAccounts(AccountChange.DELETE_ROLE, request.role.encode())
+    return ChangeAccounts(AccountChange.DELETE_ROLE, _role_name(request.role))
 
 
 def _grant_keys(request: AuthRoleGrantPermissionRequest) -> ChangeAccounts:
@@ -115,14 +128,14 @@ def _grant_keys(request: AuthRoleGrantPermissionRequest) -> ChangeAccounts:
     is_empty = keys.high is not None and keys.high <= keys.low
     if not given.key or is_empty or right is None:
         raise errors.invalid_auth_management()
-    name = request.name.encode()
+    name = _role_name(request.name)
     grant = KeyGrant(keys, right)
     return ChangeAccounts(AccountChange.GRANT_KEYS, name, grant=grant)
 
 
 def _revoke_keys(request: AuthRoleRevokePermissionRequest) -> ChangeAccounts:
     keys = range_of(request.key, request.range_end)
-    name, grant = request.role.encode(), KeyGrant(keys, KeyRight.READ)
+    name, grant = _role_name(request.role), KeyGrant(keys, KeyRight.READ)
     return ChangeAccounts(AccountChange.REVOKE_KEYS, name, grant=grant)
 
 
@@ -216,8 +229,24 @@ class Auth:
         if command.kind is AccountChange.GRANT_KEYS and command.grant is not None:
             self.backend.check_range(command.grant.keys)
         yield self.backend.linearize(caller, [ADMIN])
+        if command.kind is AccountChange.DISABLE:
+            yield from self._record_enabling()
         yield from self._propose(command)
         return response(header=self.backend.header())
+
+    def _record_enabling(self) -> _Steps:
+        """
+        Record that accounts were enabled, so that no member with initial accounts takes
+        the cluster for a new one after they are disabled.
+        """
+        database = self.backend.database
+        accounts = database.store.accounts
+        if accounts.state.is_enabled and WAS_ENABLED not in accounts.roles:
+            outcome = yield database.write(
+                ChangeAccounts(AccountChange.ADD_ROLE, WAS_ENABLED)
+            )
+            if outcome.reason is not Reason.ROLE_EXISTS:
+                check_outcome(outcome)
 
     def _propose(self, command: ChangeAccounts) -> _Steps:
         outcome = yield self.backend.database.write(command)
@@ -358,7 +387,7 @@ class Auth:
     def role(self, request: AuthRoleGetRequest, caller: Caller) -> _Steps:
         """Serve `RoleGet`: return the ranges of keys that a role may read or write."""
         accounts = yield self._read_accounts(caller, role=request.role)
-        grants = accounts.roles.get(request.role.encode())
+        grants = accounts.roles.get(_role_name(request.role))
         if grants is None:
             raise errors.role_not_found()
         perm = [
@@ -375,7 +404,9 @@ class Auth:
     def roles(self, request: AuthRoleListRequest, caller: Caller) -> _Steps:
         """Serve `RoleList`: return the names of all roles, sorted."""
         accounts = yield self._read_accounts(caller)
-        roles = [name.decode() for name in sorted(accounts.roles)]
+        roles = [
+            name.decode() for name in sorted(accounts.roles.keys() - {WAS_ENABLED})
+        ]
         return AuthRoleListResponse(header=self.backend.header(), roles=roles)
 
 

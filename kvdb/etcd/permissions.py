@@ -25,6 +25,7 @@ from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.database import Selection
 from kvdb.etcd import errors, limit_errors
+from kvdb.etcd.accounts import require_accounts
 from kvdb.etcd.calls import Caller
 from kvdb.health import Ability, Health
 from kvdb.key_range import KeyRange
@@ -74,6 +75,7 @@ class Permissions:
         """
         if self.guard is None or self.guard.access is None:
             return None
+        require_accounts(self.guard)
         # While the member replays its log, its users and roles are those of the past,
         # and could grant a permission that has since been revoked.
         if self.health.ruled_out and self.guard.uses_accounts:

@@ -7,6 +7,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need, Right
 from kvdb.access.rules import Principal
+from kvdb.etcd.accounts import require_accounts
 from kvdb.health import Ability, Health
 from kvdb.http.checks import READS
 from kvdb.http.request import ApiRequest
@@ -46,6 +47,7 @@ def check_access(
         # could honour a permission that has already been revoked.
         yield guard.confirm()
     elif guard.uses_accounts:
+        require_accounts(guard)
         health.require(Ability.CHECK_RIGHTS)
     try:
         principal = yield guard.identify(credentials_in(request), request.address)

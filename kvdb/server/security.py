@@ -21,6 +21,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from kvdb.access.guard import Guard
+from kvdb.access.initial import InitialUser, parse_initial
 from kvdb.access.rules import Access, parse_access
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.site import Site
@@ -85,6 +86,19 @@ def load_access(files: Files, path: str) -> Access:
         raise InvalidFile(f"--access-file: {path}: {error}") from None
 
 
+def load_initial_accounts(files: Files, path: str) -> Sequence[InitialUser]:
+    """
+    Read and parse the file of initial accounts at `path`.
+
+    @raise InvalidFile: the file cannot be read, or is invalid.
+    """
+    data = read_file(files, path, "--initial-accounts")
+    try:
+        return parse_initial(data)
+    except ValueError as error:
+        raise InvalidFile(f"--initial-accounts: {path}: {error}") from None
+
+
 @implementer(IStreamClientEndpoint)
 class UnreachableEndpoint:
     """A client endpoint whose every attempt to connect fails with a given error."""
@@ -105,6 +119,7 @@ class Security(Service):
     them when their files change.
 
     @ivar tls, peer_tls, access: the loaded files; None if not configured.
+    @ivar initial_users: those of `--initial-accounts`; empty without that option.
     @ivar guard: authenticates requests; it exists even without an access file.
     @ivar listeners, peer_address: where the member listens for clients and for peers:
         as configured at first, and as bound once the ports are open.
@@ -122,6 +137,7 @@ class Security(Service):
         self.tls: Reloadable[Any] | None = None
         self.peer_tls: Reloadable[Any] | None = None
         self.access: Reloadable[Access] | None = None
+        self.initial_users: Sequence[InitialUser] = ()
         self.guard = self._create_guard(None)
         self.peer_url = settings.peer_url
         self.listeners = settings.client_listeners
@@ -159,6 +175,10 @@ class Security(Service):
             )
             reloadables.append(self.access)
             self.guard = self._create_guard(self.access.value)
+        if settings.initial_accounts is not None:
+            self.initial_users = load_initial_accounts(
+                self._host.files, settings.initial_accounts
+            )
         if reloadables:
             self._reload = ReloadService(self._host.reactor, reloadables)
             self._reload.startService()
@@ -173,7 +193,12 @@ class Security(Service):
     def _create_guard(self, access: Access | None) -> Guard:
         host = self._host
         return Guard(
-            access, host.reactor, host.in_thread, host.entropy, revoked=self._revoked
+            access,
+            host.reactor,
+            host.in_thread,
+            host.entropy,
+            revoked=self._revoked,
+            has_initial_accounts=self._settings.initial_accounts is not None,
         )
 
     def _access_changed(self, access: Access) -> None:
@@ -307,6 +332,7 @@ class Security(Service):
             plain_response,
             protocols,
             limit_hits,
+            requests_certificate=named.ca is not None and not named.prefix,
         )
 
     def expiries(self) -> Iterator[tuple[str, float]]:
