@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.access.initial import InitialUser
 from kvdb.database import (
     BatchListener,
     Completion,
@@ -38,6 +39,7 @@ from kvdb.node.capabilities import Capabilities
 from kvdb.node.compaction import Compaction
 from kvdb.node.failover import Failover
 from kvdb.node.health_monitor import HealthMonitor
+from kvdb.node.initial_accounts import InitialAccounts
 from kvdb.node.leadership import Leadership
 from kvdb.node.lease_expiry import LeaseExpiry
 from kvdb.node.member_upkeep import MemberUpkeep
@@ -111,6 +113,7 @@ class Node(PumpObserver):
     @ivar moves: the new peer URLs that an operator set with `kvdbctl readdress` while
         the cluster was stopped, by member id.
     @ivar forget_moves: called once the store has durably recorded all of `moves`.
+    @ivar initial_users: the users with which a new cluster enables its accounts.
     """
 
     clock: IReactorTime
@@ -140,6 +143,7 @@ class Node(PumpObserver):
     more_warnings: Callable[[], Iterable[str]] = lambda: ()
     moves: dict[int, Move] = field(factory=dict)
     forget_moves: Callable[[], None] = lambda: None
+    initial_users: Sequence[InitialUser] = ()
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
     _has_flushed_accounts: bool = False
@@ -234,6 +238,7 @@ class Node(PumpObserver):
                 network.connected,
                 self.identity.url,
             ),
+            InitialAccounts(self.pump, store, self.initial_users),
             self,
             # After the watches, which may need the history that it discards.
             Compaction(self.pump, network.connected),

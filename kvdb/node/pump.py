@@ -485,6 +485,31 @@ class Pump:
         self.write_for(command, done)
         return done
 
+    def write_if(
+        self, command: Command, check: Callable[[], None]
+    ) -> Deferred[Outcome]:
+        """
+        Propose a short `command` that may enter the log only while a condition holds.
+
+        @param check: called each time the command is about to be handed to a leader;
+            raises `DatabaseError` to withdraw it.
+        """
+        try:
+            sequence = self._admission.admit(command, is_running=self.running)
+        except DatabaseError as error:
+            return fail(error)
+        time_ms = time_ms_of(self.time_of_day())
+        data = encode_command(self.session, sequence, time_ms, command)
+
+        def renew() -> bytes:
+            check()
+            return data
+
+        done: Deferred[Outcome] = Deferred()
+        self.proposals.submit(self.clock.seconds(), sequence, data, done, renew=renew)
+        self.wake()
+        return done
+
     def propose_change(
         self, encode: Callable[[int, int, int], bytes]
     ) -> Deferred[Outcome]:

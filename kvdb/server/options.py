@@ -262,6 +262,11 @@ class Options(usage.Options):
             "Users and roles (TOML or JSON).  [default: no access control]",
         ),
         _option(
+            "initial-accounts",
+            None,
+            "Users (TOML) with which a new cluster enables accounts.",
+        ),
+        _option(
             "allowed-hosts",
             None,
             "Host names in URLs of clients: NAME, *.NAME or *, separated by commas."
@@ -409,6 +414,11 @@ class Options(usage.Options):
             raise usage.UsageError(
                 "--heartbeat-ticks: must be less than --election-ticks"
             )
+        if self["initial-accounts"] and self["access-file"]:
+            raise usage.UsageError(
+                "--initial-accounts: cannot be combined with --access-file, as a member"
+                " with an access file ignores accounts"
+            )
         self._check_tls("")
         self._check_tls("peer-")
         if listeners := self["listen-client-urls"]:
@@ -434,10 +444,6 @@ class Options(usage.Options):
             )
         elif self[auth] and self[ca] is None:
             raise usage.UsageError(f"--{auth}: requires --{ca}")
-        elif not prefix and self[ca] is not None and not self[auth]:
-            raise usage.UsageError(
-                f"--{ca}: requires --{auth}, which makes clients send a certificate"
-            )
 
     def _tls(self, prefix: str) -> TLSFiles | None:
         cert, key, ca = (self[f"{prefix}{name}-file"] for name in _TLS_FILES)
@@ -462,6 +468,7 @@ class Options(usage.Options):
         data_dir = self["data-dir"] or f"data/kvdb-{node_id}"
         listen_host = self["listen-host"] or read_url(self["cluster"][node_id])[1]
         access_file = self["access-file"]
+        initial = self["initial-accounts"]
         history = self["history"]
         is_by_time = isinstance(history, timedelta)
         return Settings(
@@ -482,6 +489,7 @@ class Options(usage.Options):
             tls=self._tls(""),
             peer_tls=self._tls("peer-"),
             access_file=access_file and str(Path(access_file).absolute()),
+            initial_accounts=initial and str(Path(initial).absolute()),
             allowed_hosts=self["allowed-hosts"] or (),
             allowed_origins=self["allowed-origins"] or (),
             idle_seconds=self["idle-timeout"],

@@ -21,7 +21,7 @@ from kvdb.client.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.listen_urls import Listener
 from kvdb.server.logs import is_device
-from kvdb.server.security import load_access, load_tls
+from kvdb.server.security import load_access, load_initial_accounts, load_tls
 from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
@@ -241,6 +241,8 @@ def _check_files(settings: Settings) -> None:
                 load_tls(files, named)
         if settings.access_file is not None:
             load_access(files, settings.access_file)
+        if settings.initial_accounts is not None:
+            load_initial_accounts(files, settings.initial_accounts)
     except InvalidFile as error:
         raise StartupError(str(error)) from error
 

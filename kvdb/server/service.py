@@ -207,6 +207,7 @@ class NodeService(Service):
             more_warnings=self.warnings,
             moves=moves,
             forget_moves=file.remove,
+            initial_users=security.initial_users,
         )
         self.peers = Peers(
             reactor,

@@ -36,6 +36,7 @@ class Settings:
     @ivar tls: the TLS files for clients; None for plain HTTP.
     @ivar peer_tls: the TLS files for members whose URL is https.
     @ivar access_file: the absolute path of the access file; None without one.
+    @ivar initial_accounts: the absolute path of the file of initial accounts, if any.
     @ivar allowed_hosts, allowed_origins: see `kvdb.http.web_pages`.
     @ivar idle_seconds: after how long an idle client connection is closed.
     @ivar max_connections: the configured limit of client connections.
@@ -73,6 +74,7 @@ class Settings:
     metrics_listeners: Sequence[Listener] = ()
     etcd_probes: bool = False
     has_automatic_peer_port: bool = False
+    initial_accounts: str | None = None
 
     @property
     def client_listeners(self) -> Sequence[Listener]:

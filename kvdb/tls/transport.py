@@ -214,6 +214,8 @@ class Server(WrappingFactory[Any]):
     @ivar limit_hits: counts handshakes that take too long; None on the peer port.
     @param protocols: what is spoken over TLS, the preferred one first (ALPN, RFC 7301);
         clients that offer none of them are accepted.
+    @param requests_certificate: whether clients may present a certificate although
+        `client_cert_auth` does not require one.  One that is presented must be valid.
     """
 
     noisy = False
@@ -229,6 +231,8 @@ class Server(WrappingFactory[Any]):
         plain_response: Callable[[bytes], bytes],
         protocols: Sequence[bytes] = (),
         limit_hits: LimitHits | None = None,
+        *,
+        requests_certificate: bool = False,
     ) -> None:
         super().__init__(wrapped)
         self.clock = clock
@@ -237,6 +241,7 @@ class Server(WrappingFactory[Any]):
         self.plain_response = plain_response
         self._material = material
         self._client_cert_auth = client_cert_auth
+        self._requests_certificate = requests_certificate
         self._warnings = warnings
         self._protocols = protocols
         self._configured: ssl.SSLContext | None = None
@@ -276,6 +281,8 @@ class Server(WrappingFactory[Any]):
             observe(self._initial)
             if self._client_cert_auth:
                 self._initial.verify_mode = ssl.CERT_REQUIRED
+            elif self._requests_certificate:
+                self._initial.verify_mode = ssl.CERT_OPTIONAL
         return self._initial
 
     def warn(self, kind: str, text: str) -> None:

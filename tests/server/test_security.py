@@ -316,8 +316,8 @@ def test_options(tmp_path: Path) -> None:
             "--client-cert-auth: requires --trusted-ca-file",
         ),
         (
-            ["--cert-file", "c", "--key-file", "k", "--trusted-ca-file", "ca"],
-            "--trusted-ca-file: requires --client-cert-auth",
+            ["--initial-accounts", "a", "--access-file", "b"],
+            "--initial-accounts: cannot be combined with --access-file",
         ),
         (["--max-connections", "0"], "--max-connections: '0'"),
     ):
