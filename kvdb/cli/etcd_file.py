@@ -4,9 +4,8 @@ Reads the keys in a file of etcd: one that `etcdctl snapshot save` wrote, or
 
 A saved file ends with its SHA-256, which is checked first; that of a member has none.
 
-The file has all revisions of a key, in the order of their numbers.  So it is read
-twice: first for the last revision of each key, which are kept in memory, then for the
-values.
+The file has all revisions of all keys, in the order of their numbers.  They are
+replayed into `SortedKeys`, so the whole file is validated before a key is yielded.
 """
 
 from __future__ import annotations
@@ -20,7 +19,8 @@ from attrs import define
 
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.bolt.records import KEYS, META_BUCKET, REVISION, KeyValue, decode_key_value
-from kvdb.cli.etcd_source import SourceKey, SourcePage
+from kvdb.cli.key_source import SourceKey, SourcePage
+from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
 from kvdb.client.errors import Refused
 
 FILE_PAGE_KEYS: Final = 500  # the maximum number of keys in a page
@@ -57,7 +57,7 @@ class EtcdFile:
 
     async def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
         """
-        The keys that begin with `prefix`, in the order in which they were changed.
+        The keys that begin with `prefix`, in byte order.
 
         @raise Refused: the file is not one of etcd, or is damaged; the text says where.
         """
@@ -76,29 +76,35 @@ class EtcdFile:
                 raise Refused(f"{self.name} is {what}")
         reader = BoltReader.open(self.file)
         _check_digest(self.file)
-        last: dict[bytes, int] = {}
-        revision = 1
-        for place, (stored, entry) in enumerate(_entries(reader)):
-            revision = _revision(stored)
-            if len(stored) > REVISION.size:  # deleted
-                last.pop(entry.key, None)
-            elif entry.key.startswith(prefix):
-                last[entry.key] = place
-        for name, value in reader.pairs(META_BUCKET):
-            if name == b"finishedCompactRev":
-                revision = max(revision, _revision(value))
-        left, size = len(last), 0
-        entries: list[SourceKey] = []
-        for place, (_, entry) in enumerate(_entries(reader)):
-            if last.get(entry.key) != place:
-                continue
-            entries.append(SourceKey(entry.key, entry.value, entry.lease != 0))
-            size += len(entry.key) + len(entry.value)
-            if len(entries) == FILE_PAGE_KEYS or size >= FILE_PAGE_BYTES:
-                yield SourcePage(revision, left, entries)
-                left, size = left - len(entries), 0
-                entries = []
+        with sorted_keys() as keys:
+            revision = _replay(reader, prefix, keys)
+            left, size = len(keys), 0
+            entries: list[SourceKey] = []
+            for entry in keys:
+                entries.append(entry)
+                size += len(entry.key) + len(entry.value)
+                if len(entries) == FILE_PAGE_KEYS or size >= FILE_PAGE_BYTES:
+                    yield SourcePage(revision, left, entries)
+                    left, size = left - len(entries), 0
+                    entries = []
         yield SourcePage(revision, left, entries)
+
+
+def _replay(reader: BoltReader, prefix: bytes, keys: SortedKeys) -> int:
+    """Apply the file's changes below `prefix` to `keys`, and return its revision."""
+    revision = 1
+    for stored, entry in _entries(reader):
+        revision = _revision(stored)
+        if not entry.key.startswith(prefix):
+            continue
+        if len(stored) > REVISION.size:  # etcd marks a deletion with a further byte
+            keys.discard(entry.key)
+        else:
+            keys.put(SourceKey(entry.key, entry.value, entry.lease != 0))
+    for name, value in reader.pairs(META_BUCKET):
+        if name == b"finishedCompactRev":
+            revision = max(revision, _revision(value))
+    return revision
 
 
 def _entries(reader: BoltReader) -> Iterator[tuple[bytes, KeyValue]]:

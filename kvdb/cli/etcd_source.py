@@ -17,12 +17,13 @@ from __future__ import annotations
 import json
 import math
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final, Protocol
+from collections.abc import AsyncIterator
+from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import define, field
 from twisted.internet.task import deferLater
 
+from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.client.errors import (
     ClientError,
     Compacted,
@@ -61,39 +62,6 @@ _OUT_OF_RANGE: Final = 11
 """The gRPC status code with which etcd refuses a compacted or future revision."""
 
 _RETRIED: Final = (429, 502, 503, 504)
-
-
-@frozen(slots=True)
-class SourceKey:
-    """
-    A key and its value, read from the etcd server or file that is being imported.
-
-    @ivar has_lease: whether the key is deleted when a lease ends.
-    """
-
-    key: bytes
-    value: bytes
-    has_lease: bool
-
-
-@frozen(slots=True)
-class SourcePage:
-    """
-    A page of keys, read from the etcd server or file that is being imported.
-
-    @ivar left: the number of keys in this page and all later ones.
-    """
-
-    revision: int
-    left: int
-    entries: Sequence[SourceKey]
-
-
-class KeySource(Protocol):
-    """The interface of an etcd server or file from which `import` reads keys."""
-
-    def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
-        """The keys that begin with `prefix`, all as of one revision."""
 
 
 class _PageTooLong(Exception):

@@ -1,14 +1,22 @@
 """
 `import`: copies the keys of an etcd, or of a file that it wrote, into the cluster.
 
+::
+
+    etcd_source, etcd_file --+
+                             +--> key_differences --> copy_keys --> import_target
+    import_target (listing) -+
+
 Rules:
 
 * Only keys whose value differs are written, so the command can be repeated, and a
   repetition after an interruption goes on where it is needed.
-* No key is deleted, and nothing is changed at the source.
+* Nothing is changed at the source.
+* Surplus keys are deleted only with `--delete`, and only after the whole source has
+  been read and has had at least one key.  A key that the source has is never surplus,
+  even if it is not copied.
 * Keys that keep their names get revisions far beyond those of the source, and older
   ones count as compacted: programs that resume a watch here are told to list again.
-* A write is bounded in keys and bytes; a longer value is written alone.
 * What the cluster refuses as too long is left out, and listed at the end.
 """
 
@@ -17,7 +25,7 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, BinaryIO, Final
 
 import click
@@ -25,31 +33,28 @@ from attrs import asdict, define, field
 
 from kvdb.cli.console import DONE, REFUSED, escaped, printable
 from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.etcd_source import EtcdSource, KeySource, SourceKey
+from kvdb.cli.etcd_source import EtcdSource
+from kvdb.cli.import_target import MAX_DELETE_KEYS, Batch, ImportTarget, Listing
+from kvdb.cli.key_differences import Difference, Kind, differences, next_or_none
+from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
 from kvdb.cli.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.session import Job, Session
-from kvdb.client import txn
+from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
 from kvdb.client.addresses import endpoint_url
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
-from kvdb.client.model import KeyValue
 from kvdb.client.tls import TLS
 from kvdb.client.transport import HTTPTransport
 from kvdb.store.commands import REVISION_STEP
 
-MAX_WRITE_KEYS: Final = 100
-"""
-The maximum number of keys that `import` writes per transaction.  Members accept 128.
-"""
-
-MAX_WRITE_BYTES: Final = 64 << 10
-"""
-The maximum bytes of keys and values that `import` writes per transaction.  A larger
-record is written alone.
-"""
-
 MAX_LISTED_KEYS: Final = 1000
 """
 How many refused keys `import` names in its summary.  Further ones are only counted.
+"""
+
+MAX_LISTED_SURPLUS: Final = 20
+"""
+How many of the surplus keys that remain `import` names in its summary.  Further ones
+are only counted.
 """
 
 IMPORT_PROGRESS_SECONDS: Final = 5.0
@@ -68,6 +73,10 @@ class Summary:
     @ivar revision: the revision at which the source was read.
     @ivar leased: keys that were not copied, as they have a lease.
     @ivar left_out: keys that the cluster refused.
+    @ivar surplus: keys with the prefix that the cluster has and the source lacks; None
+        if the user may not list the cluster's keys.
+    @ivar deleted: surplus keys that were deleted; None without `--delete`.
+    @ivar remaining: the first surplus keys that were not deleted.
     @ivar reasons: the first refused keys, each with the reason.
     @ivar hint: what to do about the last refusal.
     """
@@ -77,6 +86,9 @@ class Summary:
     unchanged: int = 0
     leased: int = 0
     left_out: int = 0
+    surplus: int | None = 0
+    deleted: int | None = None
+    remaining: list[bytes] = field(factory=list)
     reasons: list[str] = field(factory=list)
     hint: str = ""
 
@@ -84,6 +96,19 @@ class Summary:
     def read(self) -> int:
         """The number of keys that were read from the source of the import."""
         return self.written + self.unchanged + self.leased + self.left_out
+
+    def count_writes(self, count: int, refused: dict[bytes, BadRequest]) -> None:
+        """Count a batch of `count` writes, including those that were `refused`."""
+        self.written += count - len(refused)
+        self.left_out += len(refused)
+        for key, error in refused.items():
+            self.hint = error.hint
+            if len(self.reasons) < MAX_LISTED_KEYS:
+                self.reasons.append(f"{escaped(key)}: {error}")
+
+    def name_remaining(self, keys: Sequence[bytes]) -> None:
+        """Remember surplus keys that are not deleted, as far as they will be listed."""
+        self.remaining += keys[: MAX_LISTED_SURPLUS - len(self.remaining)]
 
 
 @click.command("import", cls=Command)
@@ -93,6 +118,11 @@ class Summary:
     "--dest-prefix", help="Replaces --prefix in the copies.  By default, it is kept."
 )
 @click.option("--leased", is_flag=True, help="Copy keys with a lease too, without it.")
+@click.option(
+    "--delete",
+    is_flag=True,
+    help="Delete the keys with the prefix that the source lacks.",
+)
 @click.option(
     "--keep-history",
     is_flag=True,
@@ -112,6 +142,7 @@ def import_keys(
     prefix: str,
     dest_prefix: str | None,
     leased: bool,
+    delete: bool,
     keep_history: bool,
     source_cacert: str | None,
     source_cert: str | None,
@@ -124,7 +155,11 @@ def import_keys(
 
     SOURCE is its client URL, or a file of `etcdctl snapshot save`; options that begin
     with --source are for a URL.  All keys are read at one revision.  Keys that have the
-    same value here are not written, and none is deleted, so this can be repeated.
+    same value here are not written, so this can be repeated.  Keys that only this
+    cluster has are reported, and deleted with --delete.
+
+    Revisions, leases and users are not copied.  To replace an etcd, use `kvdbctl
+    snapshot restore`, which keeps them.
     """
     of_source = key_argument(prefix, or_all=True)
     of_copy = of_source
@@ -143,7 +178,7 @@ def import_keys(
             with _open(source) as file:
                 keys = EtcdFile(printable(source), file)
                 done = await copy_keys(
-                    session, keys, of_source, of_copy, leased, advance
+                    session, keys, of_source, of_copy, leased, advance, delete
                 )
             return tell(session, done)
 
@@ -166,7 +201,9 @@ def import_keys(
             session.reactor, url, transport, source_user, password, timeout
         )
         try:
-            done = await copy_keys(session, server, of_source, of_copy, leased, advance)
+            done = await copy_keys(
+                session, server, of_source, of_copy, leased, advance, delete
+            )
         finally:
             await transport.close()
         return tell(session, done)
@@ -208,6 +245,7 @@ async def copy_keys(
     of_copy: bytes,
     leased: bool,
     advance: bool = False,
+    delete: bool = False,
 ) -> Summary:
     """
     Copy all keys that begin with `prefix` from `source` into the cluster, replacing
@@ -215,30 +253,111 @@ async def copy_keys(
 
     @param leased: also copy keys that have a lease, without the lease.
     @param advance: first advance the cluster's revision beyond the source's.
+    @param delete: afterwards delete the keys with `of_copy` that the source lacks.
+    @raise Refused: `delete` is set and the source has no key with `prefix`.
     """
-    done = Summary()
-    total = 0
-    told = session.reactor.seconds()
-    async for page in source.pages(prefix):
-        if advance and not done.revision:
-            await _advance(session, page.revision)
-        done.revision = page.revision
-        total = total or page.left
-        wanted = []
-        for entry in page.entries:
-            if entry.has_lease and not leased:
-                done.leased += 1
-            else:
-                key = of_copy + entry.key[len(prefix) :]
-                wanted.append(SourceKey(key, entry.value, False))
-        for batch in _batches(wanted):
-            different = await _different(session, batch)
-            await _write(session, different, done)
-            done.unchanged += len(batch) - len(different)
-            if session.reactor.seconds() - told >= IMPORT_PROGRESS_SECONDS:
-                told = session.reactor.seconds()
-                session.note(f"{done.read} of {total} keys")
+    target = ImportTarget(session.client)
+    pages = source.pages(prefix)
+    first = await anext(pages)
+    copies = _renamed(first, pages, prefix, of_copy)
+    done = Summary(revision=first.revision)
+    listing: Listing | None = None
+    try:
+        listing = await target.listing(of_copy)
+    except (Forbidden, Unauthorized):
+        if delete:
+            raise
+        # A user needs permissions only for the keys that the source has.
+        found, done.surplus = target.look_up(copies), None
+    else:
+        found = differences(copies, listing.entries)
+        if delete and not first.entries and not listing.is_empty:
+            # A wrong URL or a mistyped prefix is more likely than the wish for this.
+            raise Refused(
+                "the source has no keys to import, so --delete would delete every key"
+                + (f" that begins with {escaped(of_copy)}" if of_copy else ""),
+                hint="Check the source and --prefix, or use kvdbctl delete --prefix.",
+            )
+    if advance:
+        await _advance(session, first.revision)
+    found = _with_progress(session, found, done, first.left)
+    if listing is None or not delete:
+        await _write(target, found, leased, done, None)
+        return done
+    with sorted_keys() as surplus:
+        await _write(target, found, leased, done, surplus)
+        await _delete(target, surplus, listing.revision, done)
     return done
+
+
+async def _renamed(
+    first: SourcePage, later: AsyncIterator[SourcePage], prefix: bytes, of_copy: bytes
+) -> AsyncIterator[SourceKey]:
+    """Yield the keys of all pages, with `prefix` replaced by `of_copy`."""
+    page: SourcePage | None = first
+    while page is not None:
+        for one in page.entries:
+            yield SourceKey(of_copy + one.key[len(prefix) :], one.value, one.has_lease)
+        page = await next_or_none(later)
+
+
+async def _with_progress(
+    session: Session, found: AsyncIterator[Difference], done: Summary, total: int
+) -> AsyncIterator[Difference]:
+    """Pass `found` on, and print now and then how many of `total` keys are done."""
+    printed_at = session.reactor.seconds()
+    async for difference in found:
+        yield difference
+        if session.reactor.seconds() - printed_at >= IMPORT_PROGRESS_SECONDS:
+            printed_at = session.reactor.seconds()
+            session.note(f"{done.read} of {total} keys")
+
+
+async def _write(
+    target: ImportTarget,
+    found: AsyncIterator[Difference],
+    leased: bool,
+    done: Summary,
+    to_delete: SortedKeys | None,
+) -> None:
+    """
+    Write the keys that are missing or changed, and count every key in `done`.
+
+    @param to_delete: receives the surplus keys; None if they are to remain.
+    """
+    batch = Batch()
+    async for difference in found:
+        if difference.source is None:
+            done.surplus = (done.surplus or 0) + 1
+            if to_delete is None:
+                done.name_remaining([difference.key])
+            else:
+                to_delete.put(SourceKey(difference.key, b"", False))
+        elif difference.source.has_lease and not leased:
+            done.leased += 1
+        elif difference.kind is Kind.SAME:
+            done.unchanged += 1
+        elif full := batch.add(difference.source):
+            done.count_writes(len(full), await target.write(full))
+    rest = batch.take()
+    done.count_writes(len(rest), await target.write(rest))
+
+
+async def _delete(
+    target: ImportTarget, surplus: SortedKeys, revision: int, done: Summary
+) -> None:
+    """Delete the `surplus` keys that have no lease and no change after `revision`."""
+
+    async def delete(entries: Sequence[SourceKey]) -> int:
+        kept = await target.delete([one.key for one in entries], revision)
+        done.name_remaining(kept)
+        return len(entries) - len(kept)
+
+    done.deleted = 0
+    batch = Batch(MAX_DELETE_KEYS)
+    for entry in surplus:
+        done.deleted += await delete(batch.add(entry))
+    done.deleted += await delete(batch.take())
 
 
 async def _advance(session: Session, of_source: int) -> None:
@@ -253,66 +372,12 @@ async def _advance(session: Session, of_source: int) -> None:
         )
 
 
-def _batches(entries: Sequence[SourceKey]) -> Iterator[Sequence[SourceKey]]:
-    """Split `entries` into batches that each fit in one transaction."""
-    batch: list[SourceKey] = []
-    size = 0
-    for entry in entries:
-        added = len(entry.key) + len(entry.value)
-        if batch and (len(batch) == MAX_WRITE_KEYS or size + added > MAX_WRITE_BYTES):
-            yield batch
-            batch, size = [], 0
-        batch.append(entry)
-        size += added
-    if batch:
-        yield batch
-
-
-async def _different(
-    session: Session, batch: Sequence[SourceKey]
-) -> Sequence[SourceKey]:
-    """
-    Return the keys in `batch` that the cluster lacks, or holds with another value.
-    """
-    try:
-        found = await session.client.txn([], [txn.Get(one.key) for one in batch])
-    except BadRequest:  # a key is too long; `_write` finds out which
-        return batch
-    return [
-        entry
-        for entry, here in zip(batch, found.results, strict=True)
-        if not (isinstance(here, KeyValue) and here.value == entry.value)
-    ]
-
-
-async def _write(session: Session, entries: Sequence[SourceKey], done: Summary) -> None:
-    """
-    Write the `entries` that the cluster accepts, and count every outcome in `done`.
-    """
-    if len(entries) > 1:
-        try:
-            await session.client.txn([], [txn.Put(e.key, e.value) for e in entries])
-            done.written += len(entries)
-            return
-        except BadRequest:
-            pass  # one of them, or all together: write them one by one
-    for entry in entries:
-        try:
-            await session.client.put(entry.key, entry.value)
-        except BadRequest as error:
-            done.left_out += 1
-            done.hint = error.hint
-            if len(done.reasons) < MAX_LISTED_KEYS:
-                done.reasons.append(f"{escaped(entry.key)}: {error}")
-        else:
-            done.written += 1
-
-
 def tell(session: Session, done: Summary) -> int:
     """
     Print the summary of an import and the refused keys, and return the exit status.
     """
     _tell_counts(session, done)
+    _tell_surplus(session, done)
     if not done.left_out:
         return DONE
     for reason in done.reasons:
@@ -324,15 +389,35 @@ def tell(session: Session, done: Summary) -> int:
 def _tell_counts(session: Session, done: Summary) -> None:
     if session.as_json:
         fields: dict[str, Any] = asdict(done)
-        del fields["reasons"], fields["hint"]
+        del fields["reasons"], fields["hint"], fields["remaining"]
+        fields["deleted"] = done.deleted or 0
         session.json({"read": done.read, **fields})
         return
+    deleted = "" if done.deleted is None else f", {done.deleted} deleted"
     session.line(
         f"revision {done.revision}: {done.read} read, {done.written} written,"
-        f" {done.unchanged} unchanged"
+        f" {done.unchanged} unchanged{deleted}"
     )
     if done.leased:
         session.note(
             f"not copied, as they have a lease: {done.leased}. Their owners write them"
             " again; --leased copies them without it"
+        )
+
+
+def _tell_surplus(session: Session, done: Summary) -> None:
+    if done.surplus is None:
+        session.note("surplus keys are not reported: this user may not list the prefix")
+        return
+    for key in done.remaining:
+        session.note(f"surplus: {escaped(key)}")
+    if done.deleted is None and done.surplus:
+        session.note(
+            f"keys that the cluster has and the source lacks: {done.surplus}."
+            " --delete deletes them"
+        )
+    elif done.deleted is not None and done.deleted < done.surplus:
+        session.note(
+            "not deleted, as they have a lease or were written during the import:"
+            f" {done.surplus - done.deleted}"
         )

@@ -11,7 +11,8 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from kvdb.cli.etcd_source import ATTEMPTS, EtcdSource, SourceKey, SourcePage
+from kvdb.cli.etcd_source import ATTEMPTS, EtcdSource
+from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.client.errors import (
     ClientError,
     Compacted,

@@ -11,9 +11,17 @@ import pytest
 from twisted.internet import reactor
 
 from kvdb.cli.etcd_source import EtcdSource
-from kvdb.cli.import_keys import MAX_WRITE_KEYS, Summary, copy_keys, tell
+from kvdb.cli.import_keys import MAX_LISTED_SURPLUS, Summary, copy_keys, tell
+from kvdb.cli.import_target import MAX_WRITE_KEYS
+from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.cli.session import Session
-from kvdb.client.errors import Compacted, Refused
+from kvdb.client.errors import (
+    Compacted,
+    Forbidden,
+    Refused,
+    Unavailable,
+    UnexpectedResponse,
+)
 from kvdb.client.testing import FakeCluster
 from kvdb.client.transport import HTTPTransport
 from kvdb.etcd.messages import METHODS
@@ -70,11 +78,12 @@ def test_only_differences_are_written(pair: Pair) -> None:
     pair.put(pair.source, **dict.fromkeys(names, b"\xff"))
     pair.put(pair.here, k005=b"other", k006=b"\xff", own=b"kept")
     done = pair.copy()
-    assert done == Summary(revision=121, written=119, unchanged=1)
+    own = {"surplus": 1, "remaining": [b"own"]}
+    assert done == Summary(revision=121, written=119, unchanged=1, **own)
     expected = {name.encode(): b"\xff" for name in names}
     assert pair.there() == {**expected, b"own": b"kept"}
     revision = pair.here.store.revision
-    assert pair.copy() == Summary(revision=121, unchanged=120)
+    assert pair.copy() == Summary(revision=121, unchanged=120, **own)
     assert pair.here.store.revision == revision
 
 
@@ -130,6 +139,135 @@ def test_long_values(pair: Pair) -> None:
     assert pair.copy().unchanged == 4
 
 
+class Pages:
+    """A source with one page for each step; a step that is a function is called."""
+
+    def __init__(self, *steps):
+        self.steps = steps
+
+    async def pages(self, prefix):
+        for step in self.steps:
+            if callable(step):
+                await step()
+            else:
+                entries = [SourceKey(*one, False) for one in step.items()]
+                yield SourcePage(7, len(entries), entries)
+
+
+def copy_pages(pair, *steps, **options):
+    work = copy_keys(pair.session, Pages(*steps), b"", b"", False, **options)
+    return pair.source.run(work)
+
+
+def printed(pair, done):
+    status = tell(pair.session, done)
+    return status, pair.session.output.getvalue(), pair.session.errors.getvalue()
+
+
+def test_every_key_and_value_that_etcds_api_accepts(pair):
+    keys = [b"\0", b"/", b"//", b"/1", b"/_/kv", b"/a/../b", b"a b?#%", b"\xff\xff"]
+    for value in (b"", b"\xff" * ((1 << 20) + 300)):
+        wanted = dict.fromkeys(keys, value)
+        assert copy_pages(pair, wanted).written == len(keys)
+        assert pair.there() == wanted
+    # Together these values are more than one transaction may delete.
+    largest = {b"k": bytes((3 << 19) - 100)}
+    assert copy_pages(pair, largest, delete=True).deleted == len(keys)
+    assert pair.there() == largest
+    assert copy_pages(pair, largest).unchanged == 1
+
+
+@pytest.mark.parametrize("size", [(3 << 19) + 1, 4 << 20])
+def test_a_value_beyond_the_request_limit_is_named(pair, size):
+    pair.put(pair.here, b=b"old")
+    done = copy_pages(pair, {b"a": b"1", b"b": bytes(size)}, delete=True)
+    status, _, errors = printed(pair, done)
+    assert status == 4
+    assert f"b: the value has {size} bytes" in errors
+    assert "--max-request-bytes" in errors
+    assert pair.there() == {b"a": b"1", b"b": b"old"}
+
+
+def test_a_key_that_is_only_the_prefix_is_named(pair):
+    pair.put(pair.source, app=b"1", apple=b"2")
+    done = pair.copy(b"app", b"")
+    assert done.reasons == [": the key is empty without its prefix"]
+    assert pair.there() == {b"le": b"2"}
+
+
+def test_surplus_keys_are_reported_and_deleted_within_the_prefix(pair):
+    pair.put(pair.source, **{"old/050": b"1", "other": b"2"})
+    pair.put(pair.here, **{f"new/{n:03}": b"1" for n in range(120)}, new=b"", z=b"")
+    _, output, errors = printed(pair, pair.copy(b"old/", b"new/"))
+    assert output == b"revision 3: 1 read, 0 written, 1 unchanged\n"
+    assert errors.count("surplus: new/") == MAX_LISTED_SURPLUS
+    assert "the source lacks: 119. --delete deletes them" in errors
+    assert len(pair.there()) == 122
+    _, output, _ = printed(pair, pair.copy(b"old/", b"new/", delete=True))
+    assert output.endswith(b"1 unchanged, 119 deleted\n")
+    assert list(pair.there()) == [b"new", b"new/050", b"z"]
+
+
+def test_delete_spares_keys_with_a_lease_on_either_side(pair):
+    pair.source.run(pair.source.client().put("session", b"1", ttl=3600))
+    pair.source.run(pair.here.client().put("lock", b"held", ttl=3600))
+    pair.put(pair.here, session=b"own", gone=b"")
+    done = pair.copy(delete=True)
+    assert (done.leased, done.surplus, done.deleted) == (1, 2, 1)
+    assert pair.there() == {b"lock": b"held", b"session": b"own"}
+    assert "surplus: lock\n" in printed(pair, done)[2]
+
+
+def test_delete_spares_keys_that_are_written_meanwhile(pair, monkeypatch):
+    monkeypatch.setattr("kvdb.cli.import_target.MAX_PAGE_KEYS", 2)
+    pair.put(pair.here, a=b"", b=b"", d=b"", w=b"", x=b"")
+
+    async def write():
+        for key in ("a", "y"):  # one that has been listed, and one that will be
+            await pair.session.client.put(key, b"new")
+
+    done = copy_pages(pair, {b"c": b""}, write, {b"e": b""}, delete=True, advance=True)
+    assert (done.surplus, done.deleted, done.remaining) == (6, 4, [b"a", b"y"])
+    assert list(pair.there()) == [b"a", b"c", b"e", b"y"]
+
+
+def test_an_empty_source_deletes_nothing(pair):
+    assert pair.copy(delete=True).deleted == 0
+    pair.put(pair.source, other=b"")
+    pair.put(pair.here, app=b"1")
+    revision = pair.here.store.revision
+    with pytest.raises(Refused, match="would delete every key that begins with a"):
+        pair.copy(b"a", b"a", delete=True, advance=True)
+    assert pair.here.store.revision == revision
+
+
+def test_a_source_that_fails_deletes_nothing(pair):
+    async def fail():
+        raise Unavailable("connection refused")
+
+    before = {f"a{number:03}": b"" for number in range(120)}
+    pair.put(pair.here, **before)
+    with pytest.raises(Unavailable):
+        copy_pages(pair, {b"b": b""}, fail, delete=True)
+    with pytest.raises(UnexpectedResponse, match="out of order: a000 follows b"):
+        copy_pages(pair, {b"b": b""}, {b"a000": b""}, delete=True)
+    assert len(pair.there()) == len(before)
+
+
+def test_a_user_who_may_not_list_the_prefix(pair):
+    async def refuse(*_, **__):
+        raise Forbidden("this requires a role with read")
+        yield
+
+    pair.session.client.pages = refuse
+    pair.put(pair.source, a=b"1", b=b"2")
+    pair.put(pair.here, a=b"1", c=b"3")
+    with pytest.raises(Forbidden):
+        pair.copy(delete=True)
+    assert pair.copy() == Summary(revision=3, written=1, unchanged=1, surplus=None)
+    assert list(pair.there()) == [b"a", b"b", b"c"]
+
+
 def test_a_key_that_is_too_long_is_named(pair: Pair) -> None:
     pair.put(pair.source, a=b"a", bb=b"b", c=b"c")
     done = pair.copy(b"", b"x" * 4095)
@@ -149,6 +287,8 @@ def test_the_summary_in_json(pair: Pair) -> None:
         "unchanged": 1,
         "leased": 0,
         "left_out": 0,
+        "surplus": 0,
+        "deleted": 0,
     }
 
 
