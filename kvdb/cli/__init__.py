@@ -25,6 +25,10 @@
     snapshot_save      snapshot save
     backup_directory   a directory of backups, for snapshot save
     import_keys        import
+    import_target      reads and writes the cluster, for import
+    key_differences    compares two sorted streams of keys, for import
+    key_source         the interface of the sources of import
+    sorted_keys        sorts more keys than fit in memory, for import
     etcd_source        reads the keys of a running etcd, for import
     etcd_file          reads the keys in a file of etcd, for import
     bench              bench

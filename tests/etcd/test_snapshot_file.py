@@ -16,7 +16,7 @@ import pytest
 from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.etcd_source import SourceKey
+from kvdb.cli.key_source import SourceKey
 from kvdb.client.errors import Refused
 from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
@@ -128,6 +128,7 @@ def read(data: bytes, prefix: bytes = b"") -> tuple[int, list[SourceKey]]:
     with pytest.raises(StopIteration):
         pages().send(None)
     [revision] = revisions
+    assert found == sorted(found, key=lambda one: one.key)
     return revision, found
 
 
