@@ -184,7 +184,7 @@ async def perform(
         return await asked.job(session) or DONE
     except errors.ClientError as error:
         status = next(status for kind, status in STATUSES if isinstance(error, kind))
-        return _refused(streams, status, error, as_json)
+        return _refused(streams, status, error, asked.kept)
     except click.ClickException as error:
         return streams.fail(USAGE, error.format_message(), as_json)
     except ValueError as error:
@@ -198,31 +198,43 @@ async def perform(
 
 
 def _refused(
-    streams: StandardStreams, status: int, error: errors.ClientError, as_json: bool
+    streams: StandardStreams,
+    status: int,
+    error: errors.ClientError,
+    kept: dict[str, Any],
 ) -> int:
     """Print an error of the client, and return the exit status."""
-    if not as_json:
-        return streams.fail(status, line_of(error), as_json)
+    hint = hint_of(error) or ""
+    if isinstance(error, (errors.Unavailable, errors.Unauthorized)):
+        from kvdb.cli.advice import advice
+
+        hint = advice(error, hint, kept, os.environ.get)
+    if not is_json(kept):
+        return streams.fail(status, line_of(error, hint), as_json=False)
     key = error.idempotency_key if isinstance(error, errors.OutcomeUnknown) else None
     text = error_json(
         str(error),
         status,
         endpoint=error.endpoint or "",
-        hint=hint_of(error) or "",
+        hint=hint,
         idempotency_key=key or "",
     )
     streams.show(text)
     return status
 
 
-def line_of(error: errors.ClientError) -> str:
-    """An error as one line: what is wrong, at which endpoint, and what to do."""
+def line_of(error: errors.ClientError, hint: str | None = None) -> str:
+    """
+    An error as one line: what is wrong, at which endpoint, and what to do.
+
+    @param hint: what to do; by default, the general advice for the error.
+    """
     text = str(error)
     if error.endpoint and not any(url in text for url in error.endpoint.split(",")):
         text += f" ({error.endpoint})"
     if isinstance(error, errors.OutcomeUnknown) and error.idempotency_key:
         text += f" [--idempotency-key {error.idempotency_key}]"
-    hint = hint_of(error)
+    hint = hint or hint_of(error)
     return f"{text.rstrip('.')}. {hint}" if hint else text
 
 

@@ -2,8 +2,9 @@
 The common options: endpoints, credentials and output format.
 
 Rules: the options can be given before or after a command, and most of them in the
-environment.  There is no option for a secret itself, because all users of the machine
-can read command lines: secrets are read from a file or from the environment.
+environment or in a profile (`kvdb.client.profile`).  There is no option for a secret
+itself, because all users of the machine can read command lines: secrets are read from a
+file or from the environment.
 """
 
 from __future__ import annotations
@@ -16,14 +17,22 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from kvdb.client.arguments import lease_id
+from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
+from kvdb.client.profile import (
+    Credentials,
+    Environment,
+    Profile,
+    choose_profile,
+    system_directory,
+)
 from kvdb.saved_text import read_secret_file, typed_path
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from click.shell_completion import CompletionItem
 
     from kvdb.client.client import Client
-
-DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
 
 
 class Count(click.IntRange):
@@ -114,6 +123,7 @@ ALIASES: Final = {
 _SECONDS: Final = Amount()
 
 _OPTIONS: Final[list[tuple[str, str | None, str, Any]]] = [
+    ("profile", "KVDB_PROFILE", "A file with defaults for these options.", FILE_NAME),
     ("endpoints", "KVDB_ENDPOINTS", "Members, separated by commas.", str),
     ("timeout", "KVDB_TIMEOUT", "Timeout, including retries.", _SECONDS),
     ("cacert", "KVDB_CACERT", "Trusted CA certificates, PEM.", FILE_NAME),
@@ -231,53 +241,81 @@ def is_json(kept: dict[str, Any]) -> bool:
 _TLS_FILES: Final = ("cacert", "cert", "key")
 
 
-def uses_tls(kept: dict[str, Any]) -> bool:
-    """Whether the common options ask for TLS."""
-    return (
-        any(map(kept.get, _TLS_FILES)) or "https:" in kept.get("endpoints", "").lower()
+def profile_in_use(kept: dict[str, Any], environment: Environment) -> Profile:
+    """
+    Return the settings that complete the common options: those of the profile, and the
+    endpoints and CA of this machine's members if nothing else gives endpoints.
+
+    @raise ProfileError: the profile is invalid or cannot be read.
+    """
+    found = choose_profile(kept.get("profile"), kept.get("endpoints"), environment)
+    if not ("endpoints" in kept or found.endpoints or found.is_empty):
+        from kvdb.cli.local_members import find_members
+
+        local = find_members(system_directory(environment)).profile()
+        found = found._replace(
+            path=found.path or local.path,
+            endpoints=local.endpoints,
+            endpoints_path=local.path,
+            cacert=found.cacert or local.cacert,
+        )
+    has_token, has_password = environment("KVDB_TOKEN"), environment("KVDB_PASSWORD")
+    return found.yielding_to(
+        login=bool(has_token or {"user", "token_file", "cert", "key"} & kept.keys()),
+        password=bool(has_password or "password_file" in kept),
     )
 
 
-def make_client(
-    kept: dict[str, Any], reactor: Any, environment: Callable[[str], str | None]
-) -> Client:
+def profile_path(
+    kept: dict[str, Any], environment: Environment = os.environ.get
+) -> Path | None:
     """
-    Create a client from the common options.
+    Return the absolute path of the profile that a command uses, or None if it uses none
+    or an empty one.
 
-    @raise click.UsageError: an option is invalid.
+    @raise click.UsageError: the profile is invalid or cannot be read.
+    """
+    from pathlib import Path
+
+    try:
+        found = choose_profile(kept.get("profile"), kept.get("endpoints"), environment)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    return None if found.path is None or found.is_empty else Path(found.path)
+
+
+def uses_tls(kept: dict[str, Any], environment: Environment = os.environ.get) -> bool:
+    """Whether the common options or the profile ask for TLS."""
+    if any(map(kept.get, _TLS_FILES)) or "https:" in kept.get("endpoints", "").lower():
+        return True
+    try:
+        return profile_in_use(kept, environment).uses_tls
+    except ValueError:
+        return False  # `make_client` reports it
+
+
+def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) -> Client:
+    """
+    Create a client from the common options and the profile.
+
+    @raise click.UsageError: an option or the profile is invalid.
     """
     from kvdb.cli.blocking import BlockingClient, Clock
     from kvdb.cli.command_client import CommandClient
     from kvdb.client.addresses import endpoint_urls
 
     try:
-        tls = None
-        files = {name: kept.get(name) for name in _TLS_FILES}
-        if any(files.values()):
-            from kvdb.client.tls import TLS
-
-            tls = TLS.from_files(**files)
-        token = _secret(kept, "token-file", environment("KVDB_TOKEN"))
-        user = kept.get("user")
-        password = _secret(kept, "password-file", environment("KVDB_PASSWORD"))
-        if user is None:
-            if password is not None and (token is None or "password_file" in kept):
-                raise ValueError("a password requires --user (or KVDB_USER)")
-            password = None
-        else:
-            if password is None:
-                raise ValueError(
-                    "--user requires a password: --password-file or KVDB_PASSWORD"
-                )
-            token = None if "token_file" not in kept else token
-        timeout = kept.get("timeout")
-        named = kept.get("endpoints", DEFAULT_ENDPOINTS)
+        profile = profile_in_use(kept, environment)
+        tls = profile.tls(*map(kept.get, _TLS_FILES))
+        token, user, password = _credentials(kept, profile, environment)
+        timeout = kept.get("timeout", profile.timeout)
+        named = kept.get("endpoints", ",".join(profile.endpoints) or DEFAULT_ENDPOINTS)
         if "@" in named:  # the message must not contain the password
             raise ValueError(
                 "--endpoints (or KVDB_ENDPOINTS) cannot contain credentials: use"
                 " --user, and --password-file or KVDB_PASSWORD"
             )
-        endpoints = endpoint_urls(named, tls is not None)
+        endpoints = endpoint_urls(named, tls is not None or profile.uses_tls)
         kind = BlockingClient if isinstance(reactor, Clock) else CommandClient
         return kind(
             reactor,
@@ -291,6 +329,23 @@ def make_client(
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+
+
+def _credentials(
+    kept: dict[str, Any], profile: Profile, environment: Environment
+) -> Credentials:
+    token = _secret(kept, "token-file", environment("KVDB_TOKEN"))
+    user = kept.get("user")
+    password = _secret(kept, "password-file", environment("KVDB_PASSWORD"))
+    if profile.user or profile.token_file:
+        return profile.credentials(password)
+    if user is None:
+        if password is not None and (token is None or "password_file" in kept):
+            raise ValueError("a password requires --user (or KVDB_USER)")
+        return token, None, None
+    if password is None:
+        raise ValueError("--user requires a password: --password-file or KVDB_PASSWORD")
+    return token if "token_file" in kept else None, user, password
 
 
 def _secret(kept: dict[str, Any], option: str, given: str | None) -> str | None:

@@ -40,6 +40,7 @@ class Settings:
         self,
         endpoints: str | Iterable[str] | None = None,
         *,
+        profile: str | os.PathLike[str] | None = None,
         tls: TLS | None = None,
         timeout: float | None = None,
         attempt_timeout: float = ATTEMPT_TIMEOUT,
@@ -52,9 +53,11 @@ class Settings:
         Create a client.  No connection is opened until the first call.
 
         @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
-            with commas between them.  Without them, the client reads the variables of
-            `kvdbctl`: `KVDB_ENDPOINTS` (by default `http://127.0.0.1:12380`), and
-            those for TLS, credentials and the timeout.
+            with commas between them.  Without them, the client reads the variables and
+            the profile of `kvdbctl` for endpoints, TLS, credentials and the timeout.
+            The default is `http://127.0.0.1:12380`.
+        @param profile: a profile file, or a directory that holds `profile.toml`.  Other
+            arguments take precedence over it.
         @param tls: the trusted CAs and the client certificate for `https` endpoints;
             by default, the system's CAs.
         @param timeout: seconds for a call, including all attempts; by default, 10.
@@ -65,9 +68,9 @@ class Settings:
             one after a failure; False to use them in the given order.
         @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
-        if endpoints is None:
+        if endpoints is None or profile is not None:
             endpoints, tls, timeout, (token, user, password) = completed(
-                os.environ, tls, timeout, (token, user, password)
+                os.environ, tls, timeout, (token, user, password), profile, endpoints
             )
         make = partial(
             Client,

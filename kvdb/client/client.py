@@ -105,6 +105,7 @@ class Client(LeaseCalls, ClusterCalls):
         reactor: Any = ...,
         endpoints: str | Iterable[str] | None = None,
         *,
+        profile: str | os.PathLike[str] | None = None,
         tls: TLS | None = None,
         timeout: float | None = None,
         attempt_timeout: float = ATTEMPT_TIMEOUT,
@@ -120,9 +121,11 @@ class Client(LeaseCalls, ClusterCalls):
 
         @param reactor: by default, Twisted's global one.
         @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
-            with commas between them.  Without them, the client reads the variables of
-            `kvdbctl`: `KVDB_ENDPOINTS` (by default `http://127.0.0.1:12380`), and
-            those for TLS, credentials and the timeout.
+            with commas between them.  Without them, the client reads the variables and
+            the profile of `kvdbctl` for endpoints, TLS, credentials and the timeout.
+            The default is `http://127.0.0.1:12380`.
+        @param profile: a profile file, or a directory that holds `profile.toml`.  Other
+            arguments take precedence over it.
         @param tls: the trusted CAs and the client certificate for `https` endpoints;
             by default, the system's CAs.
         @param timeout: seconds for a call, including all attempts; by default, 10.
@@ -143,11 +146,11 @@ class Client(LeaseCalls, ClusterCalls):
             )
         if reactor is ...:
             reactor = import_module("twisted.internet.reactor")
-        if endpoints is None:
+        if endpoints is None or profile is not None:
             from kvdb.client.environment import completed
 
             endpoints, tls, timeout, (token, user, password) = completed(
-                os.environ, tls, timeout, (token, user, password)
+                os.environ, tls, timeout, (token, user, password), profile, endpoints
             )
         timeout = TIMEOUT if timeout is None else arguments.seconds("timeout", timeout)
         attempt_timeout = arguments.seconds("attempt_timeout", attempt_timeout)

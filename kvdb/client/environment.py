@@ -1,30 +1,32 @@
 """
-Reads the settings of a client that was given no endpoints from the environment
-variables that `kvdbctl` also uses.
+Completes the arguments of a client from the environment variables and the profile that
+`kvdbctl` also uses.
 
-Rules: arguments take precedence; an empty variable is not set; a client that is given
-endpoints reads none, so the secrets of one cluster are not sent to another.
+Rules: arguments take precedence over variables, and variables over the profile; an
+empty variable is not set; a client that is given endpoints reads no variable and no
+default profile, so the secrets of one cluster are not sent to another.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvdb.client import arguments
 from kvdb.client.addresses import endpoint_urls
+from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
+from kvdb.client.profile import Credentials, choose_profile
 from kvdb.client.tls import TLS
 from kvdb.saved_text import read_secret_file, typed_path
 
-DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
-
-Credentials = tuple[str | None, str | None, str | None]
-"""A client's credentials as (token, user, password), each None if it is not set."""
+_LOGINS: Final = {"KVDB_USER", "KVDB_TOKEN", "KVDB_TOKEN_FILE", "KVDB_CERT", "KVDB_KEY"}
+_PASSWORDS: Final = {"KVDB_PASSWORD", "KVDB_PASSWORD_FILE"}
 
 
 class Completed(NamedTuple):
     """
-    The arguments of a client after environment variables have filled in missing ones.
+    The arguments of a client after variables and a profile have filled in missing ones.
     """
 
     endpoints: list[str]
@@ -38,16 +40,30 @@ def completed(
     tls: TLS | None,
     timeout: float | None,
     credentials: Credentials,
+    profile: str | os.PathLike[str] | None = None,
+    endpoints: str | Iterable[str] | None = None,
 ) -> Completed:
     """
-    Return a client's arguments, taking those that are None from `environment`.
+    Return a client's arguments, taking those that are None from `environment`, or else
+    from the profile.
 
-    @raise ValueError: a variable is invalid, or names a file that cannot be read.
+    @param profile: the profile that the client was given; required with `endpoints`.
+    @raise TypeError, ValueError: a variable or the profile is invalid, or names a file
+        that cannot be read.
     """
-    variables = {name: value for name, value in environment.items() if value}
-    files = [variables.get(name) for name in ("KVDB_CACERT", "KVDB_CERT", "KVDB_KEY")]
-    if tls is None and any(files):
-        tls = TLS.from_files(*files)
+    if profile is not None and not isinstance(profile, (str, os.PathLike)):
+        raise TypeError(f"profile: requires a path, not {type(profile).__name__}")
+    variables = {k: v for k, v in environment.items() if v and endpoints is None}
+    named = variables.get("KVDB_ENDPOINTS")
+    if profile is None:
+        profile = variables.get("KVDB_PROFILE")
+    token, user, password = credentials
+    found = choose_profile(profile, named, variables.get).yielding_to(
+        login=bool(token or user or (tls and tls.cert) or _LOGINS & variables.keys()),
+        password=password is not None or bool(_PASSWORDS & variables.keys()),
+    )
+    if tls is None:
+        tls = found.tls(*map(variables.get, ("KVDB_CACERT", "KVDB_CERT", "KVDB_KEY")))
     if timeout is None and (text := variables.get("KVDB_TIMEOUT")):
         try:
             timeout = arguments.seconds("timeout", float(text))
@@ -55,12 +71,24 @@ def completed(
             raise ValueError(
                 f"KVDB_TIMEOUT: requires a positive number of seconds, not {text!r}"
             ) from None
-    named = variables.get("KVDB_ENDPOINTS", DEFAULT_ENDPOINTS)
-    try:
-        urls = endpoint_urls(named, tls is not None)
-    except ValueError as error:
-        raise ValueError(f"KVDB_ENDPOINTS: {error}") from None
-    return Completed(urls, tls, timeout, _credentials(variables, credentials))
+    secure = tls is not None or found.uses_tls
+    if named is None:
+        default = found.endpoints or DEFAULT_ENDPOINTS
+        urls = endpoint_urls(default if endpoints is None else endpoints, secure)
+    else:
+        try:
+            urls = endpoint_urls(named, secure)
+        except ValueError as error:
+            raise ValueError(f"KVDB_ENDPOINTS: {error}") from None
+    if found.user or found.token_file:
+        if password is None:
+            password = _secret(variables, "KVDB_PASSWORD")
+        credentials = found.credentials(password)
+    else:
+        credentials = _credentials(variables, credentials)
+    return Completed(
+        urls, tls, found.timeout if timeout is None else timeout, credentials
+    )
 
 
 def _credentials(variables: Mapping[str, str], given: Credentials) -> Credentials:

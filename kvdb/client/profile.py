@@ -1,0 +1,381 @@
+"""
+Finds and reads a profile: a TOML file with the endpoints of a cluster, its CA and
+credentials.  `kvdbctl` and the Python clients share this module.
+
+Rules:
+
+* the caller's own settings take precedence, and its credentials replace all of the
+  profile's;
+* a default profile, which the caller did not name, is used only for endpoints that it
+  lists, so that the secrets of one cluster are not sent to another;
+* an error is one line that names the profile, and quotes no secret;
+* the TOML parser and TLS are imported only when needed, so `kvdbctl` starts quickly.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvdb.client import arguments
+from kvdb.client.addresses import endpoint_urls
+from kvdb.saved_text import (
+    decode_text,
+    lookalike_hint,
+    meant_path,
+    read_secret_file,
+    syntax_hint,
+    typed_path,
+)
+
+if TYPE_CHECKING:
+    from kvdb.client.tls import TLS
+
+DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:12380"
+
+PROFILE_NAME: Final = "profile.toml"
+"""The name of the profile in a directory."""
+
+SYSTEM_DIRECTORY: Final = "/etc/kvdb"
+"""The directory of a machine's configuration, unless `KVDB_CONFIG_DIR` is set."""
+
+MAX_PROFILE_BYTES: Final = 64 << 10
+"""The maximum size of a profile, in bytes."""
+
+_FILE_KEYS: Final = ("cacert", "cert", "key", "password-file", "token-file")
+_KEYS: Final = ("endpoints", "user", "timeout", *_FILE_KEYS)
+_MEANT_KEYS: Final = {
+    "ca": "cacert",
+    "ca-file": "cacert",
+    "trusted-ca-file": "cacert",
+    "cert-file": "cert",
+    "key-file": "key",
+    "url": "endpoints",
+    "username": "user",
+}
+"""Keys that other programs use, and that are too unlike ours for a spelling check."""
+
+Environment = Callable[[str], str | None]
+"""The type of a function that returns an environment variable, or None."""
+
+Credentials = tuple[str | None, str | None, str | None]
+"""A client's credentials as (token, user, password), each None if it is not set."""
+
+
+class ProfileError(ValueError):
+    """A profile, or a file that it names, is invalid or cannot be read."""
+
+
+class Profile(NamedTuple):
+    """
+    The settings in a profile, with absolute paths.  `Profile()` stands for no profile.
+
+    @ivar path: the file that the settings were read from.
+    @ivar endpoints: URLs; empty if the profile lists none.
+    @ivar endpoints_path: the file that `endpoints` were read from, if it is another.
+    """
+
+    path: str | None = None
+    endpoints: tuple[str, ...] = ()
+    cacert: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    user: str | None = None
+    password_file: str | None = None
+    token_file: str | None = None
+    timeout: float | None = None
+    endpoints_path: str | None = None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this is a file without any setting, such as /dev/null."""
+        return self.path is not None and self == Profile(self.path)
+
+    @property
+    def uses_tls(self) -> bool:
+        """Whether the profile names a certificate or an `https` endpoint."""
+        secure = any(url.startswith("https:") for url in self.endpoints)
+        return secure or bool(self.cacert or self.cert)
+
+    def yielding_to(self, *, login: bool, password: bool) -> Profile:
+        """
+        Return the profile without its credentials if the caller has any of its own.
+        The exception is a profile with a user but no password file, which expects the
+        password from the caller.
+
+        @param login: whether the caller has a user, a token or a client certificate.
+        @param password: whether the caller has a password.
+        """
+        expects_password = self.user is not None and self.password_file is None
+        if not login and (not password or expects_password):
+            return self
+        return self._replace(
+            cert=None, key=None, user=None, password_file=None, token_file=None
+        )
+
+    def tls(
+        self, cacert: str | None = None, cert: str | None = None, key: str | None = None
+    ) -> TLS | None:
+        """
+        Read the TLS settings from the given files, and the missing ones from the
+        profile's.  Return None if there are no files.
+
+        @raise ValueError: a file is invalid or cannot be read.
+        """
+        given = {"cacert": cacert, "cert": cert, "key": key}
+        own = {name: getattr(self, name) for name in given if not given[name]}
+        own = {name: path for name, path in own.items() if path}
+        if not own and not any(given.values()):
+            return None
+        from kvdb.client.tls import TLS
+
+        for name, path in own.items():
+            if not os.access(path, os.R_OK):  # opening a pipe would consume it
+                self._read(name, path)
+        try:
+            return TLS.from_files(**given | own)
+        except ValueError as error:
+            if not own:
+                raise
+            raise ProfileError(f"{self.path}: {error}") from None
+
+    def credentials(self, password: str | None = None) -> Credentials:
+        """
+        Read the profile's token, or its user's password.
+
+        @param password: the caller's password, for a profile without a password file.
+        @raise ProfileError: a file cannot be read, or the user has no password.
+        """
+        if self.token_file is not None:
+            token = self._read("token-file", self.token_file)
+            if not re.fullmatch("[!-~]+", token):
+                raise ProfileError(
+                    f"{self.path}: token-file: {self.token_file} must hold one token,"
+                    " in printable ASCII without spaces"
+                )
+            return token, None, None
+        if self.password_file is not None:
+            password = self._read("password-file", self.password_file)
+        if self.user is not None and password is None:
+            raise ProfileError(
+                f"{self.path}: user: requires a password: add password-file, or set"
+                " KVDB_PASSWORD"
+            )
+        return None, self.user, password
+
+    def _read(self, key: str, path: str) -> str:
+        try:
+            return read_secret_file(path)
+        except (OSError, ValueError) as error:
+            raise ProfileError(
+                f"{self.path}: {key}: {unreadable(path, error)}"
+            ) from None
+
+
+def system_directory(environment: Environment) -> str:
+    """Return the directory with this machine's profile and members' configuration."""
+    return typed_path(environment("KVDB_CONFIG_DIR") or SYSTEM_DIRECTORY)
+
+
+def default_profile_path(environment: Environment) -> str | None:
+    """Return the path of the user's profile, or else the machine's, or else None."""
+    own = environment("XDG_CONFIG_HOME") or ""
+    if not os.path.isabs(own):  # the XDG specification says to ignore a relative path
+        home = environment("HOME")
+        own = os.path.join(home, ".config") if home else ""
+    directories = [os.path.join(own, "kvdb")] if own else []
+    for directory in (*directories, system_directory(environment)):
+        # A directory that this user may not enter counts as having no profile: it may
+        # hold only a member's files, and the default endpoint must then still work.
+        if os.path.lexists(path := os.path.join(directory, PROFILE_NAME)):
+            return path
+    return None
+
+
+def choose_profile(
+    named: str | os.PathLike[str] | None,
+    endpoints: str | None,
+    environment: Environment,
+) -> Profile:
+    """
+    Return the profile that applies to a client, or `Profile()` if none does.
+
+    @param named: the profile that the caller has named, if any.
+    @param endpoints: the endpoints that the caller has set, if any.  A default profile
+        applies only if it is valid and lists all of them.
+    @raise ProfileError: the profile is needed, but is invalid or cannot be read.
+    """
+    if named is not None:
+        return read_profile(named)
+    path = default_profile_path(environment)
+    if path is None:
+        return Profile()
+    if endpoints is None:
+        return read_profile(path)
+    try:
+        found = read_profile(path)
+        wanted = endpoint_urls(endpoints, found.uses_tls)
+    except ValueError:
+        return Profile()
+    return found if set(wanted) <= set(found.endpoints) else Profile()
+
+
+def read_profile(named: str | os.PathLike[str]) -> Profile:
+    """
+    Read a profile, given its path or that of the directory that holds `profile.toml`.
+
+    @raise ProfileError: the profile is invalid or cannot be read.
+    """
+    path = typed_path(os.fspath(named))
+    if not path:
+        raise ProfileError("profile: the path is empty")
+    if os.path.isdir(path):
+        path = os.path.join(path, PROFILE_NAME)
+    if not os.path.isabs(path):
+        path = os.path.join(os.getcwd(), path.removeprefix("./"))
+    if path == os.devnull:
+        return Profile(path)
+    text, table = read_toml(path, MAX_PROFILE_BYTES)
+    values: dict[str, Any] = {}
+    for key, value in table.items():
+        name = key.replace("_", "-")
+        try:
+            if name in values:
+                raise ValueError("is given more than once")
+            secure = "cacert" in table or "cert" in table
+            values[name] = _value(name, value, path, secure)
+        except ValueError as error:
+            shown = key if key.isprintable() else repr(key)
+            raise ProfileError(
+                f"{path}{_line_of(text, key)}: {shown}: {error}"
+            ) from None
+    for name, needed in (("key", "cert"), ("password-file", "user")):
+        if name in values and needed not in values:
+            raise ProfileError(f"{path}: {name}: requires {needed}")
+    if "token-file" in values and "user" in values:
+        raise ProfileError(f"{path}: token-file and user exclude each other")
+    return Profile(path, **{k.replace("-", "_"): v for k, v in values.items()})
+
+
+def read_toml(path: str, max_bytes: int) -> tuple[str, dict[str, Any]]:
+    """
+    Return the text of a TOML file, and its top-level table.
+
+    @raise ProfileError: the file is invalid, too large or cannot be read.
+    """
+    import tomllib
+
+    try:
+        # A pipe could block, and would be empty for the next line of `kvdbctl shell`.
+        if not stat.S_ISREG(os.stat(path).st_mode):
+            raise ValueError("it is not a regular file")
+        with open(path, "rb") as file:
+            data = file.read(max_bytes + 1)
+        if len(data) > max_bytes:
+            raise ValueError(f"it has more than {max_bytes} bytes, which is the limit")
+    except (OSError, ValueError) as error:
+        raise ProfileError(unreadable(path, error)) from None
+    try:
+        text = decode_text(data)
+    except ValueError as error:
+        raise ProfileError(f"{path}, {error}") from None
+    try:
+        return text, tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        hint = syntax_hint(text, error)
+        raise ProfileError(f"{path}: invalid TOML: {error}{hint}") from None
+
+
+def unreadable(path: str, error: Exception) -> str:
+    """Say why `path` cannot be read, and how to get permission if that is missing."""
+    why = error.strerror if isinstance(error, OSError) else error
+    text = f"{path} cannot be read: {why}"
+    if isinstance(error, PermissionError):
+        group = _reading_group(path)
+        text += "; use sudo" + (f", or join the group {group}" if group else "")
+    return text
+
+
+def _reading_group(path: str) -> str | None:
+    """Return the group that may read `path`, or enter the directory that hides it."""
+    while not os.path.exists(path) and path != os.path.dirname(path):
+        path = os.path.dirname(path)
+    try:
+        import grp
+
+        found = os.stat(path)
+        if found.st_gid and found.st_mode & stat.S_IRGRP:
+            return grp.getgrgid(found.st_gid).gr_name
+    except (ImportError, OSError, KeyError):
+        pass  # the advice to use sudo remains
+    return None
+
+
+def _value(name: str, value: Any, profile: str, secure: bool) -> Any:
+    """
+    Validate the value of the key `name`, and convert it to that of a `Profile` field.
+
+    @param secure: whether an endpoint without a scheme means `https`.
+    """
+    if name not in _KEYS:
+        raise ValueError(_unknown(name, value))
+    if name == "timeout":
+        try:
+            return arguments.seconds(name, value)
+        except (TypeError, ValueError, OverflowError):
+            raise ValueError(
+                "must be a positive number of seconds, without quotes"
+            ) from None
+    if name == "endpoints":
+        items = value if isinstance(value, list) else [value]
+        if not all(isinstance(item, str) for item in items):
+            raise ValueError('must be an array of strings: ["https://HOST:PORT"]')
+        try:
+            return tuple(endpoint_urls(value, secure))
+        except ValueError as error:
+            raise ValueError(f"{error}{lookalike_hint(str(error))}") from None
+    if not isinstance(value, str) or not value:
+        raise ValueError("must be a string that is not empty")
+    if name == "user":
+        if ":" in value:
+            raise ValueError("cannot contain a colon; use password-file for a password")
+        return value
+    if re.search(r"[\0-\x1f]", value) or "-----BEGIN" in value:
+        raise ValueError("must be the path of a file, without control characters")
+    return _beside(profile, value)
+
+
+def _unknown(name: str, value: Any) -> str:
+    from difflib import get_close_matches
+
+    if name in ("password", "token"):
+        return f"a profile holds no secret: put it in a file, and set {name}-file"
+    if isinstance(value, dict):
+        return "a profile has no sections: use one file for each cluster"
+    plain = name.lower().removeprefix("kvdb-").lstrip("-")
+    close = _MEANT_KEYS.get(plain) or "".join(get_close_matches(plain, _KEYS, 1, 0.7))
+    advice = f"; the nearest is {close}" if close else f"; use {', '.join(_KEYS)}"
+    return "unknown key" + (lookalike_hint(name) or advice)
+
+
+def _beside(profile: str, text: str) -> str:
+    """
+    Return the absolute path of a file that a profile names.  If the profile is a
+    symbolic link, the file may be next to the link or next to its target.
+    """
+    here, target = os.path.dirname(profile), os.path.dirname(os.path.realpath(profile))
+    meant = os.path.join(here, meant_path(text))
+    paths = (os.path.join(here, text), meant, os.path.join(target, text))
+    return next(filter(os.path.lexists, paths), meant)
+
+
+def _line_of(text: str, key: str) -> str:
+    """Return `, line N` for the line of `text` that sets `key`, or an empty string."""
+    found = re.search(rf"""(?m)^[ \t[]*["']?{re.escape(key)}["']?\s*[]=.]""", text)
+    if found is None:
+        return ""
+    number = text.count("\n", 0, found.start()) + 1
+    return f", line {number}"
