@@ -284,6 +284,15 @@ def profile_path(
     return None if found.path is None or found.is_empty else Path(found.path)
 
 
+def profile_variables(kept: dict[str, Any]) -> dict[str, str]:
+    """
+    Return the variable that passes a named profile on to a child process.  The path is
+    absolute, because the child may change its directory.
+    """
+    named = kept.get("profile")
+    return {} if named is None else {"KVDB_PROFILE": os.path.abspath(named)}
+
+
 def uses_tls(kept: dict[str, Any], environment: Environment = os.environ.get) -> bool:
     """Whether the common options or the profile ask for TLS."""
     if any(map(kept.get, _TLS_FILES)) or "https:" in kept.get("endpoints", "").lower():
