@@ -6,6 +6,7 @@ behind in the reactor, or an error in the log.
 from __future__ import annotations
 
 import gc
+import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,8 +26,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Set up the report of skips, signals and Hypothesis."""
+    """Set up the report of skips, signals, Hypothesis and the profile."""
     skips.pytest_configure(config)
+    # An empty profile hides the developer's own, and the members in /etc/kvdb.
+    os.environ["KVDB_PROFILE"] = os.devnull
     # `nohup make test &` starts with SIGINT ignored, and the processes of tests would
     # inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -7,6 +7,8 @@
     main               runs a command, and returns its exit status
     commands           the tree of commands
     options            options of all cluster commands: endpoints, credentials, output
+    local_members      finds this machine's members, if nothing gives endpoints
+    advice             what to do if the cluster cannot be reached or refuses a login
     session            the client and the output streams of a cluster command
     command_client     the timeouts of that client, and when it gives up
     reactor_run        runs a job in a reactor

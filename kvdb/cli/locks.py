@@ -15,7 +15,7 @@ import click
 
 from kvdb.api_limits import MAX_TTL
 from kvdb.cli.console import FAILED
-from kvdb.cli.options import Command, Count, key_argument
+from kvdb.cli.options import Command, Count, key_argument, profile_variables
 from kvdb.cli.session import Job, Session
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.client.errors import LeaseLost
@@ -60,12 +60,13 @@ def lock(name: str, command: tuple[str, ...], ttl: int) -> Job:
     raw = key_argument(name)
     if shutil.which(command[0]) is None:
         raise click.UsageError(f"{command[0]}: command not found")
+    inherited = profile_variables(click.get_current_context().ensure_object(dict))
 
     async def job(session: Session) -> int:
         status = None
         try:
             async with session.client.lock(raw, ttl=ttl) as held:
-                environment = {
+                environment = inherited | {
                     "KVDB_LOCK_REVISION": str(held.revision),
                     "KVDB_LOCK_KEY": os.fsdecode(held.key),
                     "KVDB_LOCK_LEASE": held.lease.id,

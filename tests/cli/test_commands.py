@@ -111,6 +111,7 @@ def _of_no_shell(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in list(os.environ):
         if name.startswith("KVDB_"):
             monkeypatch.delenv(name)
+    monkeypatch.setenv("KVDB_PROFILE", os.devnull)
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "100")
 

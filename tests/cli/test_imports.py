@@ -26,7 +26,7 @@ def libraries(line, **environment):
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT, *line.split()],
         input='{"then": []}',
-        env=inherited | environment,
+        env=inherited | {"KVDB_PROFILE": os.devnull} | environment,
         capture_output=True,
         text=True,
         timeout=PATIENCE,

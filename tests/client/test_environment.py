@@ -13,6 +13,11 @@ from tests.client.test_transport import identity
 NOBODY = None, None, None
 
 
+@pytest.fixture(autouse=True)
+def _no_system_profile(monkeypatch, tmp_path):
+    monkeypatch.setattr("kvdb.client.profile.SYSTEM_DIRECTORY", str(tmp_path))
+
+
 @pytest.mark.parametrize("kind", [Client, aio.Client, sync.Client])
 def test_variables_are_read_only_without_endpoints(kind, monkeypatch):
     def settings(**given):

@@ -64,6 +64,7 @@ class Member:
         assert json.loads(instruction("ENTRYPOINT")) == ["kvdb"]
         inherited = {k: v for k, v in os.environ.items() if not k.startswith("KVDB_")}
         own = {
+            "KVDB_PROFILE": os.devnull,
             "KVDB_DATA_DIR": str(self.directory / "data"),
             "KVDB_LISTEN_HOST": "127.0.0.1",
             "KVDB_LISTEN_PEER_HOST": "127.0.0.1",

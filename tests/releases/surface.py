@@ -167,7 +167,7 @@ def command_line():
         if type(value) is int:
             yield f"kvdbctl exits {value} as {name}"
     asked = []
-    common.make_client({}, None, asked.append)
+    common.make_client({"endpoints": "a:1"}, None, asked.append)
     yield from (f"kvdbctl ${name}" for name in asked)
 
 

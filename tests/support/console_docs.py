@@ -98,7 +98,11 @@ class Shell:
         environment = {k: v for k, v in os.environ.items() if not k.startswith("KVDB_")}
         programs = str(Path(sys.executable).parent)
         environment["PATH"] = programs + os.pathsep + environment["PATH"]
-        environment |= {"COLUMNS": "120", **self.environment}
+        environment |= {
+            "COLUMNS": "120",
+            "KVDB_PROFILE": os.devnull,
+            **self.environment,
+        }
         process = subprocess.Popen(
             ["bash", "-s"],
             cwd=self.directory,
