@@ -326,7 +326,7 @@ def _wrong_target(hello: Hello, local: MemberIdentity) -> Refusal:
         RefusalCode.WRONG_TARGET,
         f"this is member {local.node_id}, not member {hello.target}: two"
         " members have been given the same URL, or one was started with"
-        " another's --id",
+        " another's --id, or with the data directory of a removed member",
     )
 
 
@@ -352,9 +352,10 @@ def _wrong_instance(peer: MemberIdentity) -> Refusal:
         RefusalCode.WRONG_INSTANCE,
         f"member {peer.node_id} was known with another data directory; a member that"
         " lost its data may have forgotten a vote, so it cannot rejoin under its old"
-        " id: start it with its original directory, or remove it (DELETE"
-        f" /{peer.node_id}), add it under a new id (POST /ID with the body {peer.url})"
-        " and start it with that --id, --join and an empty --data-dir",
+        " id: start it with its original directory, or run kvdbctl member replace"
+        f" {peer.node_id}; or remove it (DELETE /{peer.node_id}), add it under a new id"
+        f" (POST /ID with the body {peer.url}) and start it with that --id, --join and"
+        " an empty --data-dir",
     )
 
 

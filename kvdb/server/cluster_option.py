@@ -31,6 +31,16 @@ def cluster_warnings(
         )
 
 
+def peer_url_warnings(configured: str, stored: str) -> Iterator[str]:
+    """Yield a warning if `--peer-url` differs from the member's URL in its data."""
+    if read_url(configured) != read_url(stored):
+        yield (
+            f"--peer-url {configured} is ignored, since there is data, in which this"
+            f" member is at {stored}.  Correct the option; to change the URL of a"
+            " member, see kvdbctl member update, and for all of them kvdbctl readdress"
+        )
+
+
 def _differences(
     cluster: Mapping[int, str], members: Mapping[int, str]
 ) -> Iterator[str]:

@@ -27,8 +27,10 @@ from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NodeSettings
+from kvdb.peer.addresses import is_secured
+from kvdb.raft.messages import NO_NODE
 from kvdb.saved_text import lookalike_hint, meant_path, unquoted
-from kvdb.server import listen_urls
+from kvdb.server import listen_urls, own_id
 from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.option_parsers import (
     MAX_MEMBER_NAME,
@@ -113,8 +115,15 @@ class Options(usage.Options):
         _option(
             "id",
             "1",
-            "Id of this member in --cluster.",
+            "Id of this member in --cluster.  Not needed with --peer-url.",
             number_parser(1, MAX_MEMBER_ID),
+        ),
+        _option(
+            "peer-url",
+            None,
+            "Peer URL of this member, by which it finds its id: in --cluster, or with"
+            " --join from the running cluster.",
+            own_id.parse_peer_url_option,
         ),
         _option(
             "name",
@@ -161,7 +170,12 @@ class Options(usage.Options):
             "URL at which clients reach this member, if not where it listens.",
             parse_client_url,
         ),
-        _option("data-dir", None, "Data directory.  [default: data/kvdb-ID]"),
+        _option(
+            "data-dir",
+            None,
+            "Data directory.  [default: data/kvdb-ID, or data/kvdb-HOST-PORT to join"
+            " without --id]",
+        ),
         _option(
             "snapshot-count",
             "10000",
@@ -332,6 +346,7 @@ class Options(usage.Options):
     def __init__(self, environment: Mapping[str, str] | None = None) -> None:
         super().__init__()
         self._environment = os.environ if environment is None else environment
+        self._has_id = self._has_cluster = True
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
@@ -365,7 +380,10 @@ class Options(usage.Options):
 
     def _parse(self, options: Sequence[str] | None) -> None:
         sources = OptionSources(self, options or [], self._environment)
-        super().parseOptions(sources.merged_arguments())
+        arguments = sources.merged_arguments()
+        self._has_id = bool(sources.of("id") or not sources.of("peer-url"))
+        self._has_cluster = bool(sources.of("cluster"))
+        super().parseOptions(arguments)
         for old, new in FORMER_NAMES.items():
             if sources.overrides(old, new):
                 self[new] = self[old]
@@ -404,12 +422,13 @@ class Options(usage.Options):
 
     def postOptions(self) -> None:
         """Check options that depend on each other."""
+        own_url = self["peer-url"]
+        if own_url is not None and not self._has_cluster:
+            self["cluster"] = {self["id"]: own_url}
         cluster = self["cluster"]
-        if self["id"] not in cluster:
-            known = ", ".join(str(node) for node in cluster)
-            raise usage.UsageError(
-                f"--id: {self['id']} is not in --cluster, which has {known}"
-            )
+        node_id = self["id"] if self._has_id else None
+        if why := own_id.options_problem(node_id, own_url, cluster, join=self["join"]):
+            raise usage.UsageError(why)
         if self["heartbeat-ticks"] >= self["election-ticks"]:
             raise usage.UsageError(
                 "--heartbeat-ticks: must be less than --election-ticks"
@@ -428,6 +447,8 @@ class Options(usage.Options):
             raise usage.UsageError(
                 f"--peer-cert-file: required, as {secured[0]} in --cluster is https"
             )
+        if own_url and is_secured(own_url) and self["peer-cert-file"] is None:
+            raise usage.UsageError("--peer-cert-file: required, as --peer-url is https")
 
     def _check_tls(self, prefix: str) -> None:
         cert, key, ca = (f"{prefix}{name}-file" for name in _TLS_FILES)
@@ -464,9 +485,14 @@ class Options(usage.Options):
 
     def settings(self) -> Settings:
         """Return the parsed options as a member's `Settings`, with absolute paths."""
-        node_id = self["id"]
-        data_dir = self["data-dir"] or f"data/kvdb-{node_id}"
-        listen_host = self["listen-host"] or read_url(self["cluster"][node_id])[1]
+        node_id = self["id"] if self._has_id else NO_NODE
+        url = self["peer-url"] or self["cluster"][node_id]
+        data_dir = self["data-dir"] or (
+            f"data/kvdb-{node_id}"
+            if self._has_id
+            else own_id.default_data_dir(url, self["cluster"], join=self["join"])
+        )
+        listen_host = self["listen-host"] or read_url(url)[1]
         access_file = self["access-file"]
         initial = self["initial-accounts"]
         history = self["history"]
@@ -474,6 +500,7 @@ class Options(usage.Options):
         return Settings(
             node_id=node_id,
             cluster=self["cluster"],
+            own_peer_url=self["peer-url"],
             join=bool(self["join"]),
             data_dir=str(Path(data_dir).absolute()),
             listen_host=listen_host,

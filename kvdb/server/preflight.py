@@ -21,6 +21,7 @@ from kvdb.client.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.listen_urls import Listener
 from kvdb.server.logs import is_device
+from kvdb.server.own_id import why_no_id
 from kvdb.server.security import load_access, load_initial_accounts, load_tls
 from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import is_stale
@@ -108,10 +109,14 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
     @raise StartupError: a check has failed; the message says what to do.
     """
     _check_files(settings)
+    if not os.path.exists(f"{settings.data_dir}/log") and (why := why_no_id(settings)):
+        raise StartupError(why)
     _check_directory(settings.data_dir, owner)
     _check_space(settings.data_dir)
     peer_host, peer_port = parse_peer_url(settings.peer_url)
     what = f"the peer URL {settings.peer_url} in --cluster"
+    if settings.own_peer_url is not None:
+        what = f"--peer-url {settings.peer_url}"
     if settings.listen_peer_host is not None:
         peer_host = settings.listen_peer_host
         what = f"port {peer_port} of --listen-peer-host {peer_host}"

@@ -6,6 +6,7 @@ The tree of services, which creates and connects all parts of a member.
     Kvdb                 starts its children in order, stops them in reverse
       Security           certificates, keys, the access file
       LogService         the lock of the data directory, the Raft log
+      JoinService        the wait for an id, if the member must learn it
       StoreService       the storage engine, consistent with the log
       NodeService        the Raft node and its peer connections
       HTTPService        the listeners for clients, probes and metrics
@@ -20,6 +21,7 @@ from __future__ import annotations
 import errno
 import random
 from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, cast
 
@@ -42,13 +44,15 @@ from kvdb.node.node import Node
 from kvdb.peer.addresses import parse_peer_url, tcp_dial, url_of
 from kvdb.peer.former_urls import FormerURLs
 from kvdb.peer.handshake import MemberIdentity
+from kvdb.peer.joining import IdTaken
 from kvdb.peer.peers import Peers
 from kvdb.rest.context import RestSettings
 from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server import logs
-from kvdb.server.cluster_option import cluster_warnings
+from kvdb.server.cluster_option import cluster_warnings, peer_url_warnings
 from kvdb.server.host import Host, RealHost
+from kvdb.server.join_service import JoinService
 from kvdb.server.listen_urls import Listener, advertised_url
 from kvdb.server.listeners import Listeners
 from kvdb.server.log_queue import LogQueue
@@ -103,6 +107,7 @@ FATAL: Final = (
     DirectoryInUse,
     DiskFull,
     EngineError,
+    IdTaken,
     InvalidMoves,
     PartsDiffer,
     PowerWasLost,
@@ -116,6 +121,15 @@ FATAL: Final = (
 The errors that are expected when a member starts.  They end the process without a
 traceback, because their messages say what to do.
 """
+
+
+def _new_directory_advice(settings: Settings) -> str:
+    """Tell a removed member that was started without `--id` how it can join again."""
+    return (
+        f"{settings.data_dir} holds its data, which a new member cannot use: to join"
+        " again, use an empty --data-dir, and unless that is done already, run: kvdbctl"
+        f" member add {settings.peer_url}"
+    )
 
 
 class NodeService(Service):
@@ -157,9 +171,8 @@ class NodeService(Service):
         }
         url = urls.get(own.node_id, self._settings.peer_url)
         self.peer_url = url
-        if not is_automatic:
-            for warning in cluster_warnings(self._settings.cluster, urls):
-                log.warn("WARNING: {warning}", warning=warning)
+        for warning in self._option_warnings(url, urls):
+            log.warn("WARNING: {warning}", warning=warning)
         identity = MemberIdentity(
             own.node_id, own.instance_id, own.cluster_id, url, own.starts
         )
@@ -202,7 +215,7 @@ class NodeService(Service):
             identity,
             replica,
             self._settings.node,
-            self._host.stop,
+            self._stop,
             self._host.time_of_day,
             more_warnings=self.warnings,
             moves=moves,
@@ -222,6 +235,21 @@ class NodeService(Service):
         self.node = node
         self.peers.startService()
         node.start()
+
+    def _option_warnings(self, url: str, urls: dict[int, str]) -> Iterator[str]:
+        """Warn of options that differ from the peer URLs in the member's data."""
+        settings = self._settings
+        if settings.own_peer_url is not None:
+            # --cluster then only serves the first start, and need not be kept current.
+            yield from peer_url_warnings(settings.own_peer_url, url)
+        elif not settings.has_automatic_peer_port:
+            yield from cluster_warnings(settings.cluster, urls)
+
+    def _stop(self, why: str, status: int) -> None:
+        """Stop the member at the node's request; the status is 0 after its removal."""
+        if status == 0 and not self._settings.node_id:
+            why = f"{why}.  {_new_directory_advice(self._settings)}"
+        self._host.stop(why, status)
 
     def _leave_taken_port(self, file: MovesFile, stored_url: str) -> None:
         """
@@ -296,7 +324,7 @@ class HTTPService(Service):
         super().startService()
         node = self._node_service.node
         assert node is not None, "the node is started before its clients"
-        settings = self._settings
+        settings = evolve(self._settings, node_id=node.identity.node_id)
         security = self._security
         listeners = partial(Listeners, self._host, settings, security.peer_url)
         clients = listeners("clients", security.trusts_its_machine)
@@ -389,9 +417,11 @@ class Kvdb(MultiService):
     ) -> None:
         super().__init__()
         self._host = host
+        self._settings = settings
         self._process_log = process_log
         security = Security(host, settings, self._end_refused_watches)
         log_service = LogService(host, settings)
+        self._join_service = JoinService(host, settings, security, log_service)
         store_service = StoreService(host, settings, log_service)
         self.node_service = NodeService(host, settings, security, store_service)
         log_queue = None if process_log is None else process_log.queue
@@ -399,6 +429,7 @@ class Kvdb(MultiService):
         for name, service in (
             ("security", security),
             ("log", log_service),
+            ("join", self._join_service),
             ("store", store_service),
             ("node", self.node_service),
             ("http", self.http),
@@ -426,13 +457,51 @@ class Kvdb(MultiService):
         """
         Start the child services in order.  For an error in `FATAL`, the host is asked
         to stop the member with the error's message.
+
+        A member that must learn its id starts its store, node and HTTP servers later,
+        once it has the id.
         """
+        Service.startService(self)
+        with self._stopping_on_errors():
+            self._start_children()
+
+    def _start_children(self) -> None:
+        """Start the child services that are not running yet, as far as possible."""
+        for service in self:
+            if service.running:
+                continue
+            service.startService()
+            if service is self._log_service and self._stop_if_not_a_member():
+                return
+            if service is self._join_service and self._join_service.learned is not None:
+                self._join_service.learned.addBoth(self._continue_start)
+                # Waiting counts as started, or `systemctl start` would block until the
+                # member is added.  So the watchdog must be served from now on.
+                for other in self:
+                    if isinstance(other, StatusNotifier):
+                        other.startService()
+                break
+        self._host.notify(READY)
+
+    def _continue_start(self, result: Failure | None) -> None:
+        """Finish the start of a member that has waited for its id, or stop it."""
+        if not self.running:
+            return
         try:
-            Service.startService(self)
-            for service in self:
-                service.startService()
-                if service is self._log_service and self._stop_if_not_a_member():
-                    return
+            with self._stopping_on_errors():
+                if result is not None:
+                    result.raiseException()
+                self._start_children()
+        except Exception:
+            # The runner no longer waits for the start, and would not end the process.
+            log.failure("the start failed")
+            self._host.stop("the start failed: see the error above in the log", 1)
+
+    @contextmanager
+    def _stopping_on_errors(self) -> Iterator[None]:
+        """Stop the member with a message after one of a start's expected errors."""
+        try:
+            yield
         except FATAL as error:
             self._host.stop(str(error), 1)
         except OSError as error:
@@ -441,8 +510,12 @@ class Kvdb(MultiService):
             # This happens, for example, after the member was once run as another user.
             why = f"--data-dir: {error.filename} cannot be used ({error.strerror})"
             self._host.stop(why, 1)
-        else:
-            self._host.notify(READY)
+
+    def progress(self) -> NodeStatus | str:
+        """Return the member's status, or until its node runs, what it waits for."""
+        if self.node_service.node is None:
+            return self._join_service.waiting_for or "starting"
+        return self.status()
 
     def status(self) -> NodeStatus:
         """Return the status of this member, which must have been started."""
@@ -484,10 +557,11 @@ class Kvdb(MultiService):
             )
         if not identity.removed:
             return False
+        advice = "To add it again, use a new id and an empty data directory"
+        if not self._settings.node_id:
+            advice = _new_directory_advice(self._settings)
         self._host.stop(
-            f"member {identity.node_id} was removed from the cluster.  To add it again,"
-            " use a new id and an empty data directory",
-            0,
+            f"member {identity.node_id} was removed from the cluster.  {advice}", 0
         )
         return True
 
@@ -552,7 +626,9 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
     )
     kvdb = Kvdb(settings, host, process_log)
     if is_managed():
-        notifier = StatusNotifier(reactor, host.notify, kvdb.status, watchdog_seconds())
+        notifier = StatusNotifier(
+            reactor, host.notify, kvdb.progress, watchdog_seconds()
+        )
         notifier.setServiceParent(kvdb)
     for line in options.notes():
         log.info("{line}", line=line)

@@ -19,6 +19,9 @@ class Settings:
     """
     The validated configuration of one member.
 
+    @ivar node_id: the member's id; `NO_NODE` if it is to be found from the data
+        directory or by `own_peer_url`.
+    @ivar own_peer_url: the value of `--peer-url`, if given.
     @ivar cluster: the peer URL of each member by id; used only if the member starts
         without data.
     @ivar join: whether to join an existing cluster.
@@ -75,6 +78,7 @@ class Settings:
     etcd_probes: bool = False
     has_automatic_peer_port: bool = False
     initial_accounts: str | None = None
+    own_peer_url: str | None = None
 
     @property
     def client_listeners(self) -> Sequence[Listener]:
@@ -111,5 +115,5 @@ class Settings:
 
     @property
     def peer_url(self) -> str:
-        """This member's peer URL according to `--cluster`."""
-        return self.cluster[self.node_id]
+        """This member's peer URL according to `--peer-url` or `--cluster`."""
+        return self.own_peer_url or self.cluster[self.node_id]

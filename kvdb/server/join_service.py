@@ -1,0 +1,104 @@
+"""
+The step of a member's first start in which it learns its id from the cluster.
+"""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IListeningPort, IProtocolFactory
+from twisted.logger import Logger
+
+from kvdb.peer.addresses import parse_peer_url, tcp_dial
+from kvdb.peer.handshake import MemberIdentity
+from kvdb.peer.joining import IdFinder
+from kvdb.raft.messages import NO_NODE
+from kvdb.server.host import Host
+from kvdb.server.preflight import StartupError, cannot_listen
+from kvdb.server.security import Security
+from kvdb.server.settings import Settings
+from kvdb.server.storage_services import LogService
+
+log = Logger(namespace="kvdb.server")
+
+
+class JoinService(Service):
+    """
+    The service that finds the id of a member whose log has none, and records it there.
+    It does nothing if the id is known.
+
+    @ivar learned: None if the id was known at the start.  Otherwise it fires once the
+        id is recorded, or fails with the reason why the member cannot join.
+    """
+
+    learned: Deferred[None] | None = None
+    _finder: IdFinder | None = None
+
+    def __init__(
+        self,
+        host: Host,
+        settings: Settings,
+        security: Security,
+        log_service: LogService,
+    ) -> None:
+        self._host = host
+        self._settings = settings
+        self._security = security
+        self._log_service = log_service
+
+    @property
+    def waiting_for(self) -> str | None:
+        """What the member is waiting for, as a message; None once it has its id."""
+        return None if self._finder is None else self._finder.waiting_for
+
+    def startService(self) -> None:
+        """Begin to wait for the member's id, unless the log has one."""
+        super().startService()
+        identity = self._log_service.identity
+        if identity.node_id != NO_NODE:
+            return
+        reactor, url = self._host.reactor, self._settings.peer_url
+        finder = IdFinder(
+            reactor,
+            url,
+            identity.instance_id,
+            list(self._settings.cluster.values()),
+            self._listen,
+            self._security.dial(tcp_dial(reactor)),
+            self._security.authenticator(url),
+        )
+        finder.startService()
+        self._finder = finder
+        self.learned = finder.result.addCallback(self._adopt)
+
+    def _listen(self, factory: IProtocolFactory) -> IListeningPort:
+        url = self._settings.peer_url
+        host, port = parse_peer_url(url)
+        try:
+            listening = self._host.reactor.listenTCP(
+                port,
+                self._security.for_members(url, factory),
+                interface=self._settings.listen_peer_host or host,
+            )
+        except CannotListenError as error:
+            why = cannot_listen(error.socketError)
+            raise StartupError(f"--peer-url {url}: {why}") from error
+        return cast(IListeningPort, listening)
+
+    def _adopt(self, found: MemberIdentity) -> None:
+        if self.running:
+            self._log_service.adopt(found.node_id, found.cluster_id)
+            self._finder = None
+            log.info(
+                "joining cluster {cluster:016x} as member {node}",
+                cluster=found.cluster_id,
+                node=found.node_id,
+            )
+
+    def stopService(self) -> Deferred[Any] | None:
+        """Stop waiting for the id."""
+        super().stopService()
+        return None if self._finder is None else self._finder.stopService()

@@ -1,0 +1,135 @@
+"""Real members that are started with `--peer-url` and without `--id`."""
+
+import json
+import signal
+
+import pytest
+
+from kvdb.server.systemd import ALIVE, READY
+from tests.server.test_systemd import a_path, listening
+from tests.support.certificates import Authority
+from tests.support.processes import (
+    LocalCluster,
+    Process,
+    ask,
+    free_ports,
+    local_cluster,
+    until,
+)
+from tests.support.releases import code_of
+
+pytestmark = pytest.mark.slow
+
+
+def prepare(cluster, number, listed, *more, url=None, scheme="http"):
+    """Prepare a process with the data directory `number`, which is not its id."""
+    peer_port, port = free_ports(2)
+    url = url or f"{scheme}://127.0.0.1:{peer_port}"
+    options = ["--peer-url", url, "--cluster", ",".join(listed or [url])]
+    options += ["--port", str(port), "--data-dir", str(number), *more]
+    node = cluster.nodes[number] = Process(
+        number, port, url, cluster.directory, options
+    )
+    return node
+
+
+def add(through, node_id, url):
+    body = json.dumps({"id": node_id, "url": url}).encode()
+    assert ask("POST", f"{through.url}/_/members", body).status == 201
+
+
+def wait_until_voter(node, node_id):
+    node.wait_ready()
+    until(lambda: node.status()["role"] != "learner", "it votes")
+    assert node.status()["id"] == node_id
+
+
+def test_the_life_of_an_address(tmp_path):
+    with local_cluster(tmp_path, 2) as cluster:
+        first = cluster.nodes[1]
+        listed = [cluster.nodes[2].peer_url, first.peer_url]
+        node = prepare(cluster, 10, listed, "--join")
+        node.start()
+        until(lambda: f"kvdbctl member add {node.peer_url}" in node.log, "it waits")
+        add(first, 2**62, node.peer_url)
+        wait_until_voter(node, 2**62)
+        assert f"member {2**62} serves clients" in node.log
+
+        # The id is remembered, whatever --cluster and --join say.
+        node.stop()
+        node.options.remove("--join")
+        node.start()
+        wait_until_voter(node, 2**62)
+        assert "WARNING" not in node.log
+        node.kill()
+
+        empty = prepare(cluster, 11, listed, "--join", url=node.peer_url)
+        empty.start()
+        assert empty.wait() == 1
+        assert f"kvdbctl member replace {2**62}" in empty.log.splitlines()[-1]
+
+        assert ask("DELETE", f"{first.url}/_/members/{2**62}").status == 204
+        add(first, 7, node.peer_url)
+        for _ in range(2):  # it learns of its removal, and then remembers it
+            node.start()
+            assert node.wait() == 0
+            last = node.log.splitlines()[-1]
+            assert "was removed" in last and "use an empty --data-dir" in last
+
+        # The refused attempt has left its directory usable.
+        empty.start()
+        wait_until_voter(empty, 7)
+        assert not any("Traceback" in one.log for one in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("commit", ["f4a6f46", "4e194d6"])
+def test_a_cluster_of_a_released_state(tmp_path, commit):
+    cluster = LocalCluster(tmp_path)
+    cluster.prepare(1)
+    first = cluster.nodes[1]
+    (tmp_path / commit).mkdir()
+    first.tree = code_of(commit, tmp_path / commit)
+    try:
+        cluster.start()
+        node = prepare(cluster, 2, [first.peer_url], "--join")
+        node.start()
+        add(first, 5, node.peer_url)
+        wait_until_voter(node, 5)
+    finally:
+        cluster.end()
+
+
+def test_over_mutual_tls(tmp_path):
+    authority = Authority(tmp_path / "ca")
+    pair = authority.issue("127.0.0.1")
+    tls = ["--peer-cert-file", pair.cert, "--peer-key-file", pair.key]
+    tls += ["--peer-trusted-ca-file", authority.path, "--peer-client-cert-auth"]
+    cluster = LocalCluster(tmp_path)
+    first = prepare(cluster, 1, [], *tls, scheme="https")
+    node = prepare(cluster, 2, [first.peer_url], "--join", *tls, scheme="https")
+    try:
+        first.start()
+        node.start()
+        first.wait_ready()
+        add(first, 5, node.peer_url)
+        wait_until_voter(node, 5)
+    finally:
+        cluster.end()
+
+
+def test_waiting_under_systemd(tmp_path, monkeypatch):
+    cluster = LocalCluster(tmp_path)
+    node = prepare(cluster, 1, [], "--join")
+    heard = []
+    with a_path() as path, listening(path) as told:
+        monkeypatch.setenv("NOTIFY_SOCKET", path)
+        monkeypatch.setenv("WATCHDOG_USEC", "200000")
+        node.start()
+        try:
+            while READY not in heard or heard[-1] != ALIVE:
+                heard.append(told.recv(65536).decode())
+            assert node.stop() == -signal.SIGTERM
+        finally:
+            cluster.end()
+    assert "STATUS=waiting for the cluster to connect" in "".join(heard)
+    assert "Traceback" not in node.log
