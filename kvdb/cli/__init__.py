@@ -23,7 +23,8 @@
     transactions       txn, compact
     leases             lease
     locks              lock, elect
-    cluster            member, leader, status, health
+    cluster            leader, status, health
+    members            member
     snapshot_save      snapshot save
     backup_directory   a directory of backups, for snapshot save
     import_keys        import

@@ -26,8 +26,8 @@ class EmbeddedOptions(NamedTuple):
     """
     The validated options of an embedded member.
 
-    @ivar has_cluster: whether the option `cluster` was given.  If not, the peer URL in
-        `parsed` is a placeholder for one with a port that the system chooses.
+    @ivar has_cluster: whether `cluster` or `peer_url` was given.  If not, the peer URL
+        in `parsed` is a placeholder for one with a port that the system chooses.
     """
 
     parsed: Options
@@ -48,7 +48,7 @@ def parse_options(
         sources = OptionSources(options, arguments, environment)
         if not sources.of("port") and not sources.of("listen-client-urls"):
             arguments.append("--port=0")
-        has_cluster = bool(sources.of("cluster"))
+        has_cluster = bool(sources.of("cluster") or sources.of("peer-url"))
         if not has_cluster:
             if sources.of("join"):
                 raise UsageError("--join: requires --cluster")
@@ -57,6 +57,9 @@ def parse_options(
             member_id = merged["--id"] if merged["--id"].isdigit() else "1"
             arguments.append(f"--cluster={member_id}={scheme}://127.0.0.1:1")
         options.parseOptions(arguments)
+        if options["join"] and options["peer-url"] and not sources.of("id"):
+            # The start returns the member's addresses, so it cannot wait for an id.
+            raise UsageError("--join: requires --id in an embedded member")
     except UsageError as error:
         raise StartError(with_keywords(str(error))) from None
     return EmbeddedOptions(options, has_cluster)

@@ -419,9 +419,10 @@ class Security(Service):
 
     def _new_url_advice(self) -> str:
         """Return the sentence that explains how to change this member's peer URL."""
+        node_id = self._settings.node_id or "ID"
         return (
             "Use an address of this machine in --cluster; if the member has data, run"
-            f" kvdbctl member update {self._settings.node_id} URL, and restart it"
+            f" kvdbctl member update {node_id} URL, and restart it"
         )
 
     def _certificate_name_warnings(self) -> Iterator[str]:

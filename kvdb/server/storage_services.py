@@ -22,7 +22,9 @@ from twisted.internet.defer import (
 from twisted.logger import Logger
 
 from kvdb.node.replica import Replica, open_replica
+from kvdb.raft.messages import NO_NODE
 from kvdb.server.host import Host
+from kvdb.server.own_id import listed_id, why_no_id
 from kvdb.server.preflight import StartupError
 from kvdb.server.settings import Settings
 from kvdb.store.commands import Member
@@ -70,7 +72,10 @@ class LogService(Service):
         self._settings = settings
 
     def startService(self) -> None:
-        """Open the log; on the first start, record the member's identity in it."""
+        """
+        Open the log; on the first start, record the member's identity in it.  A member
+        that must learn its id from the cluster records `NO_NODE` until `adopt`.
+        """
         super().startService()
         settings, host = self._settings, self._host
         if why := why_unusable(host.filesystem, settings.data_dir):
@@ -96,24 +101,51 @@ class LogService(Service):
                 " {what}",
                 what=self.log.repaired,
             )
-        if self.log.identity is None:
+        if self.log.identity is None or self.log.identity.node_id == NO_NODE:
             self._check_no_store()
-            cluster_id = 0 if settings.join else _new_cluster_id(settings)
-            # Not from the node's random source: two directories must differ even if
-            # everything else is equal.
-            instance_id = int.from_bytes(host.entropy(8), "big") >> 1 | 1
-            self.log.set_identity(
-                WalIdentity(cluster_id, settings.node_id, instance_id)
-            )
+            self.log.set_identity(self._first_identity(self.log.identity))
         identity = self.log.identity
         assert identity is not None, "an identity was just recorded"
-        if identity.node_id != settings.node_id:
+        if settings.node_id not in (NO_NODE, identity.node_id):
             raise StartupError(
                 f"{settings.data_dir} holds the data of member {identity.node_id}, not"
                 f" of member {settings.node_id}: use another --id or --data-dir"
             )
         if not identity.is_format_1:
             self._count_start(self.log, identity)
+
+    def _first_identity(self, earlier: WalIdentity | None) -> WalIdentity:
+        """
+        Return the identity of a data directory that has no member id yet.
+
+        @param earlier: the identity from a start that ended while it waited for an id.
+        """
+        settings = self._settings
+        if why := why_no_id(settings):
+            raise StartupError(why)
+        node_id, cluster_id = settings.node_id, 0
+        if not settings.join:
+            node_id = node_id or listed_id(settings.cluster, settings.peer_url) or 0
+            cluster_id = _new_cluster_id(settings)
+        if earlier is not None:  # the cluster may have recorded its instance id
+            return evolve(earlier, cluster_id=cluster_id, node_id=node_id)
+        # Not from the node's random source: two directories must differ even if
+        # everything else is equal.
+        instance_id = int.from_bytes(self._host.entropy(8), "big") >> 1 | 1
+        return WalIdentity(cluster_id, node_id, instance_id)
+
+    @property
+    def identity(self) -> WalIdentity:
+        """The identity in the log, which must be open."""
+        assert self.log is not None and self.log.identity is not None, "it is not open"
+        return self.log.identity
+
+    def adopt(self, node_id: int, cluster_id: int) -> None:
+        """Record durably the ids that this member has learned from its cluster."""
+        assert self.log is not None, "the log is not open"
+        self.log.set_identity(
+            evolve(self.identity, cluster_id=cluster_id, node_id=node_id)
+        )
 
     def _count_start(self, opened: WriteAheadLog, identity: WalIdentity) -> None:
         """
@@ -215,7 +247,10 @@ class StoreService(Service):
         is_empty = store.applied_index == 0 and log_.last_index() == 0
         # A joining member may know its cluster and have none of its data yet: only an
         # initial member of this very cluster bootstraps it.
-        if is_empty and identity.cluster_id == _new_cluster_id(self._settings):
+        is_initial = identity.node_id in cluster and (
+            identity.cluster_id == _new_cluster_id(self._settings)
+        )
+        if is_empty and is_initial:
             members = [Member(node, cluster[node]) for node in sorted(cluster)]
             store.bootstrap(identity.cluster_id, members)
         try:

@@ -95,7 +95,7 @@ class StatusNotifier(Service):
     The service that sends the member's status and watchdog keep-alives to systemd.
 
     @param tell: sends a notification to systemd, as `notify` does.
-    @param look: returns the member's current status.
+    @param look: returns the member's current status, or what it is waiting for.
     @param watchdog: the timeout of the watchdog in seconds; 0 without one.
     """
 
@@ -103,7 +103,7 @@ class StatusNotifier(Service):
         self,
         clock: Any,
         tell: Callable[[str], object],
-        look: Callable[[], NodeStatus],
+        look: Callable[[], NodeStatus | str],
         watchdog: float,
     ) -> None:
         self.setName("telling")
@@ -115,9 +115,7 @@ class StatusNotifier(Service):
         self._poller.clock = clock
 
     def startService(self) -> None:
-        """
-        Start reporting to systemd.  The member's other services have already started.
-        """
+        """Start reporting to systemd, once the member runs or waits for its id."""
         super().startService()
         interval = min(STATUS_POLL_SECONDS, self._watchdog / 2 or STATUS_POLL_SECONDS)
         self._poller.start(interval).addErrback(_log_failure)
@@ -130,7 +128,8 @@ class StatusNotifier(Service):
 
     def _report(self) -> None:
         lines = [ALIVE] if self._watchdog else []
-        status = status_line(summary(self._read_status()))
+        found = self._read_status()
+        status = status_line(found if isinstance(found, str) else summary(found))
         if status != self._last_status:
             self._last_status = status
             lines.append(status)
