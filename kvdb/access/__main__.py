@@ -5,11 +5,11 @@ import sys
 import click
 
 from kvdb.cli.console import FAILED, INTERRUPTED
-from kvdb.cli.user import InvalidEntry, user
+from kvdb.cli.user import InvalidEntry, hash_
 
 if __name__ == "__main__":
     try:
-        user.main(
+        click.Group(commands=[hash_], help="Create users for the access file.").main(
             prog_name="python -m kvdb.access",
             standalone_mode=False,
             help_option_names=["-h", "--help"],

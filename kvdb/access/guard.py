@@ -194,6 +194,8 @@ class Guard:
     @ivar has_initial_accounts: whether this member must serve nobody until accounts
         have been enabled for the first time.
     @ivar awaits_accounts: whether that has yet to happen.
+    @ivar file_accepts_certificates: whether a certificate can log in as a user of the
+        access file.  It can always log in as an account.
     @ivar confirm: waits until the rules include every change committed before the
         request, see `kvdb.etcd.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
@@ -214,6 +216,7 @@ class Guard:
     _changed: Callable[[], None] = lambda: None
     revoked: Callable[[str], None] = field(kw_only=True)
     has_initial_accounts: bool = field(default=False, kw_only=True)
+    file_accepts_certificates: bool = field(default=False, kw_only=True)
     awaits_accounts: bool = field(default=False, init=False)
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
@@ -274,13 +277,27 @@ class Guard:
         """A counter that rises each time the access rules are replaced."""
         return self._generation
 
-    def known(self, header: bytes | None) -> Principal | None:
+    def by_certificate(self, name: str | None) -> Principal:
+        """
+        Return the principal of a client whose only credential is a verified certificate
+        with the common name `name`: that user, or else the anonymous principal.
+        """
+        if name is None or (self.has_file and not self.file_accepts_certificates):
+            return self.anonymous
+        user = self._users.get(name)
+        return self.anonymous if user is None else user.principal
+
+    def known(
+        self, header: bytes | None, certificate_name: str | None = None
+    ) -> Principal | None:
         """
         Return the principal of the `Authorization` header `header` if that needs no
         check of a secret; None if the header has not been accepted before.
+
+        @param certificate_name: see `by_certificate`; it counts only without a header.
         """
         if header is None or self.access is None:
-            return self.anonymous
+            return self.by_certificate(certificate_name)
         user = self._accepted(self._digest(header))
         return None if user is None else user.principal
 
@@ -300,17 +317,20 @@ class Guard:
             del self._right[digest]
         return None
 
-    def identify(self, header: bytes | None, address: str) -> Deferred[Principal]:
+    def identify(
+        self, header: bytes | None, address: str, certificate_name: str | None = None
+    ) -> Deferred[Principal]:
         """
         Authenticate a request from the client `address`; the Deferred fires with the
         request's principal.
 
         @param header: the value of the request's `Authorization` header; None without
             one.
+        @param certificate_name: see `by_certificate`; it counts only without a header.
         @raise AccessDenied, TooManyFailures, TooBusy: directly or through the Deferred.
         """
         if header is None or self.access is None:
-            return succeed(self.anonymous)
+            return succeed(self.by_certificate(certificate_name))
         return self._identify(self._digest(header), credentials_of(header), address)
 
     def authenticate(self, name: str, secret: str, address: str) -> Deferred[Principal]:

@@ -139,10 +139,13 @@ class Access:
 
     @ivar users: by name.
     @ivar anonymous: the principal of clients without credentials.
+    @ivar digest: see `kvdb.access.digest`; 0 unless a member has loaded the rules from
+        its access file.
     """
 
     users: Mapping[str, User]
     anonymous: Principal
+    digest: int = field(default=0, eq=False, repr=False)
 
 
 @frozen(slots=True)

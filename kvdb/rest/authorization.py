@@ -50,7 +50,9 @@ def check_access(
         require_accounts(guard)
         health.require(Ability.CHECK_RIGHTS)
     try:
-        principal = yield guard.identify(credentials_in(request), request.address)
+        principal = yield guard.identify(
+            credentials_in(request), request.address, request.certificate_name
+        )
     except TooManyFailures as error:
         raise Problem(
             429,
@@ -65,6 +67,9 @@ def check_access(
         raise Problem(
             503, str(error), "", {b"retry-after": b"1"}, limit=error.limit
         ) from error
+    name = request.certificate_name
+    if name is not None and principal.name is None and guard.uses_accounts:
+        raise unauthorized(f"the certificate is for {name!r}, which is not a user")
     check_right(principal, need)
     return principal  # type: ignore[no-any-return]
 

@@ -14,8 +14,9 @@ Rules:
 * A request is plain only if all of it is known to be: no other method, no header that
   could have an effect, no percent sign, no reserved address.
 * With access control, the fast path serves only clients that the slow path has
-  authenticated before, and only what they may do; the slow path refuses the others.
-  Where rules are replicated, the same ones must be in force after the read barrier.
+  authenticated before or that send no secret, and only what they may do; the slow path
+  refuses the others.  Where rules are replicated, the same ones must be in force after
+  the read barrier.
 * Responses equal those of the slow path byte for byte, except for the date, which may
   be a second old.
 """
@@ -260,10 +261,12 @@ class KeyFastPath:
         """
         return len(self._body_lengths)
 
-    def match(self, data: bytes) -> PlainRequest | None:
+    def match(self, data: bytes, transport: Any = None) -> PlainRequest | None:
         """
         Return the simple GET or PUT of a key at the start of `data`, or None if the
         request there must be left to twisted.web.
+
+        @param transport: that of the connection, which knows the client's certificate.
         """
         line_end = data.find(b"\r\n")
         head_end = data.find(b"\r\n\r\n", line_end)
@@ -283,6 +286,11 @@ class KeyFastPath:
             return None
         if self._enforced is not None:
             principal = self._principals.get(section)
+            if principal is not None and principal.name is None:
+                # The cache is shared by all connections, so it must not hold the user
+                # of a certificate.
+                name = getattr(transport, "certificate_name", None)
+                principal = self._enforced.by_certificate(name)
             if principal is None or not key.startswith(
                 principal.write if method == b"PUT" else principal.read
             ):

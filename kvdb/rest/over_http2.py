@@ -227,6 +227,11 @@ class StreamChannel:
         is_scarce = self.site.unsent_streams.held_bytes > _BACKLOG_BYTES
         return not (self._stream.is_full or (is_scarce and self._stream.is_congested))
 
+    @property
+    def certificate_name(self) -> str | None:
+        """The common name in the client's certificate, if it has one."""
+        return self._stream.certificate_name
+
     def getPeer(self) -> _Address:
         return _Address(self._stream.address)
 

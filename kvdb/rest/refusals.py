@@ -61,7 +61,7 @@ def denied(principal: Principal, right: str) -> Problem:
     return Problem(
         403,
         f"{principal} has no role with {right}",
-        "Roles are granted with etcdctl, or in the server's --access-file.",
+        "Roles are granted with kvdbctl user, or in the server's --access-file.",
     )
 
 

@@ -151,6 +151,9 @@ class API:
         self.origins.check(request)
         if request.method == b"OPTIONS":
             return self._options(request)
+        name = getattr(raw.transport, "certificate_name", None)
+        if name is not None and self.origins.may_use_certificate(request):
+            request = evolve(request, certificate_name=name)
         refuse = partial(_refuse, self.has_probes)
         handle = refuse if endpoint is None else partial(self._call, endpoint)
         guard = self.guard
@@ -187,7 +190,9 @@ class API:
                 read=lambda: request.read().addCallback(check),
                 require=require,
                 principal=principal,
-                principal_now=partial(guard.known, credentials_in(request)),
+                principal_now=partial(
+                    guard.known, credentials_in(request), request.certificate_name
+                ),
             )
             done: Deferred[Any] = maybeDeferred(handle, authorized)
             return done.addCallback(check_response)

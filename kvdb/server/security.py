@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
+from attrs import evolve
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import (
@@ -20,6 +21,7 @@ from twisted.internet.interfaces import (
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from kvdb.access.digest import digest_of
 from kvdb.access.guard import Guard
 from kvdb.access.initial import InitialUser, parse_initial
 from kvdb.access.rules import Access, parse_access
@@ -81,9 +83,10 @@ def load_access(files: Files, path: str) -> Access:
     """
     data = read_file(files, path, "--access-file", MAX_ACCESS_FILE_BYTES)
     try:
-        return parse_access(data)
+        access = parse_access(data)
     except ValueError as error:
         raise InvalidFile(f"--access-file: {path}: {error}") from None
+    return evolve(access, digest=digest_of(access))
 
 
 def load_initial_accounts(files: Files, path: str) -> Sequence[InitialUser]:
@@ -191,7 +194,7 @@ class Security(Service):
             self._reload.stopService()
 
     def _create_guard(self, access: Access | None) -> Guard:
-        host = self._host
+        host, tls = self._host, self._settings.tls
         return Guard(
             access,
             host.reactor,
@@ -199,7 +202,14 @@ class Security(Service):
             host.entropy,
             revoked=self._revoked,
             has_initial_accounts=self._settings.initial_accounts is not None,
+            # Where certificates are required, deployments rely on their holders getting
+            # the roles of the file's anonymous clients.
+            file_accepts_certificates=tls is not None and not tls.client_cert_auth,
         )
+
+    def access_digest(self) -> int:
+        """The digest of the access file that is in force; 0 without one."""
+        return 0 if self.access is None else self.access.value.digest
 
     def _access_changed(self, access: Access) -> None:
         self.guard.replace(access)
