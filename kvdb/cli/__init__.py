@@ -45,7 +45,12 @@
     inspect            fsck, dump
     check              check disk
 
-    user               user hash
+    user               user
+    passwords          reads or generates a new password, for user
+    role               role
+    auth               auth
+    account_calls      the requests of user, role and auth
+
     completion         completion
 
 A cluster command is a Click function that validates its arguments and returns a job: a

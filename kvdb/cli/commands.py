@@ -19,6 +19,7 @@ from kvdb.cli.console import NAME
 from kvdb.cli.options import Group, is_json
 
 COMMANDS: Final = {
+    "auth": ("auth:auth", "Enable and disable accounts, and show which rules apply."),
     "bench": ("bench:bench", "Measure puts, then gets, for --seconds each."),
     "check": ("check:check", "Check whether a machine is suitable for a member."),
     "compact": ("transactions:compact", "Discard the history before REVISION."),
@@ -56,6 +57,7 @@ COMMANDS: Final = {
         "recover:recover",
         "Create a new cluster from the data of a surviving member.",
     ),
+    "role": ("role:role", "Manage roles, and their permissions on keys."),
     "shell": (
         "shell:shell",
         'Read commands, one per line, until "exit" or the end of the input.',
@@ -68,7 +70,7 @@ COMMANDS: Final = {
         "transactions:txn",
         "Execute the transaction in FILE, by default from standard input.",
     ),
-    "user": ("user:user", "Create users for the access file."),
+    "user": ("user:user", "Manage users, their passwords and their roles."),
     "watch": (
         "keys:watch",
         "Print changes of all keys, or of those that begin with PREFIX, as they"
@@ -99,7 +101,8 @@ SNAPSHOT_COMMANDS: Final = {
 SECTIONS: Final = {
     "Keys": "get put delete list watch txn lease lock elect import compact",
     "Cluster": "status health member leader bench",
-    "Files": "snapshot fsck dump recover readdress check user",
+    "Access": "user role auth",
+    "Files": "snapshot fsck dump recover readdress check",
     "Other commands": "shell completion version",
 }
 """The names of the commands under each heading of `kvdbctl --help`."""

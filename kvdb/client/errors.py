@@ -258,5 +258,7 @@ def _problem(body: bytes) -> tuple[str, str]:
         return "", ""
     if not isinstance(value, dict):
         return "", ""
-    detail = value.get("detail") or value.get("reason") or value.get("title") or ""
+    # etcd's JSON API has the text in `message`.
+    names = ("detail", "reason", "title", "message")
+    detail = next(filter(None, map(value.get, names)), "")
     return str(detail), str(value.get("hint") or "")

@@ -194,7 +194,9 @@ class Gateway:
         service: Any = self.services.get(method.name)
         if service is None:
             raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
-        caller = Caller(_metadata(request.headers), request.address)
+        caller = Caller(
+            _metadata(request.headers), request.address, request.certificate_name
+        )
         try:
             requests = [message_of(method.request, one) for one in values_of(body)]
         except (ValueError, RecursionError) as error:

@@ -3,8 +3,7 @@ Authentication and permission checks for the callers of etcd's API.
 
 The credentials are a token from `Auth/Authenticate`, in the metadata `token` or the
 header `Authorization`, which may also be one of HTTP's schemes, as in the HTTP API.
-Without either, the common name in the client's certificate is the user, unless there is
-an access file.
+Without either, the common name in the client's certificate is the user.
 
 Rules: permissions are checked after a read barrier, so that a member which lags behind
 does not grant what was revoked.  Only stale reads are checked without a barrier.
@@ -132,12 +131,10 @@ class Permissions:
                 raise errors.invalid_auth_token()
             return principal
         name = caller.certificate_name
-        if name is None or guard.has_file or guard.access is None:
-            return guard.anonymous
-        user = guard.access.users.get(name)
-        if user is None:
+        principal = guard.by_certificate(name)
+        if name is not None and principal.name is None and guard.uses_accounts:
             raise errors.permission_denied()
-        return user.principal
+        return principal
 
 
 def _convert_denial(failure: Failure) -> Failure:

@@ -218,9 +218,9 @@ class GrpcService:
             stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
             self.counts[name, error.code] += 1
             return _ENDED
-        caller = Caller(
-            Metadata(head), stream.address, stream.certificate_name, deadline
-        )
+        # Only browsers send Origin, and they present certificates for any web page.
+        user = None if b"origin" in head else stream.certificate_name
+        caller = Caller(Metadata(head), stream.address, user, deadline)
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method
         if method.client_streaming or method.server_streaming:

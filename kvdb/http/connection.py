@@ -116,10 +116,12 @@ class FastPath(Protocol):
         method and status.
         """
 
-    def match(self, data: bytes) -> PlainRequest | None:
+    def match(self, data: bytes, transport: Any = None) -> PlainRequest | None:
         """
         Return the simple GET or PUT of a key at the start of `data`, or None if the
         request there must be left to twisted.web.
+
+        @param transport: that of the connection, which knows the client's certificate.
         """
 
     def start(self, request: PlainRequest, data: bytes, client: HTTPConnection) -> None:
@@ -401,7 +403,7 @@ class HTTPConnection(http.HTTPChannel):
         or PUT of a key, and otherwise through twisted.web.
         """
         fast_path = self.fast_path
-        plain = None if fast_path is None else fast_path.match(data)
+        plain = None if fast_path is None else fast_path.match(data, self.transport)
         if plain is None:
             self._delegate(data)
             return

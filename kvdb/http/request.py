@@ -29,6 +29,8 @@ class ApiRequest:
     @ivar principal: the client's user and permissions when the request was accepted.
     @ivar principal_now: returns the client's user and permissions under the current
         access rules; see `Guard.known`.
+    @ivar certificate_name: the common name in the client's verified certificate; None
+        if it has none, or if a browser presented it for a foreign web page.
     """
 
     method: bytes
@@ -42,6 +44,7 @@ class ApiRequest:
     principal_now: Callable[[], Principal | None] = field(
         default=lambda: UNRESTRICTED, repr=False
     )
+    certificate_name: str | None = None
 
     def header(self, name: str) -> str | None:
         """Return the value of the header with the lower-case `name`; None if absent."""

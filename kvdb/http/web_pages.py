@@ -179,6 +179,21 @@ class Origins:
                 "Other types require that --allowed-origins lists the origin itself.",
             )
 
+    def may_use_certificate(self, request: ApiRequest) -> bool:
+        """
+        Whether the client's certificate may log `request` in.  A browser presents its
+        certificate for any web page, so the page must be this server's own, or of an
+        origin that is listed by name.
+        """
+        origin = request.header("origin")
+        if origin is None:
+            # Browsers omit Origin for links, images and scripts.
+            return request.header("sec-fetch-site") in (None, "none", "same-origin")
+        is_own = origin.startswith("https:") and _is_same_origin(
+            origin, request.header("host")
+        )
+        return is_own or origin in self.names
+
     def headers(self, origin: str | None) -> Mapping[bytes, bytes]:
         """Return the CORS headers for any response to a request from `origin`."""
         if not self.names:

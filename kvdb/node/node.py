@@ -114,6 +114,7 @@ class Node(PumpObserver):
         the cluster was stopped, by member id.
     @ivar forget_moves: called once the store has durably recorded all of `moves`.
     @ivar initial_users: the users with which a new cluster enables its accounts.
+    @ivar access_digest: returns the digest of this member's access file; 0 without one.
     """
 
     clock: IReactorTime
@@ -144,6 +145,7 @@ class Node(PumpObserver):
     moves: dict[int, Move] = field(factory=dict)
     forget_moves: Callable[[], None] = lambda: None
     initial_users: Sequence[InitialUser] = ()
+    access_digest: Callable[[], int] = lambda: 0
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
     _has_flushed_accounts: bool = False
@@ -184,7 +186,10 @@ class Node(PumpObserver):
         self.watches = Watches(store, self.clock, self.settings.progress_seconds)
         self.backups = Backups(store, self.time_of_day, self.pump.disk.room)
         self.reports = Reports(
-            self.pump, lambda: list(network.connected()), self._diverged
+            self.pump,
+            lambda: list(network.connected()),
+            self._diverged,
+            access_digest=self.access_digest,
         )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
         self.membership = Membership(

@@ -71,6 +71,7 @@ class Reports:
         more.
     @ivar alarms: the text of each alarm about diverged data, with the ids of the other
         members that it names.
+    @ivar access_digest: returns the digest of this member's access file; 0 without one.
     """
 
     pump: Pump
@@ -78,6 +79,7 @@ class Reports:
     diverged: Callable[[str], None]
     client_url: str = ""
     alarms: dict[str, list[int]] = field(factory=dict)
+    access_digest: Callable[[], int] = lambda: 0
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
@@ -114,6 +116,7 @@ class Reports:
             syncs_first=not pump.settings.sync_interval,
             is_full=pump.full is not None,
             conditions=to_bits(pump.health.conditions),
+            access_digest=self.access_digest(),
         )
 
     def full_voters(self) -> list[int]:

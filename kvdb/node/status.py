@@ -157,3 +157,32 @@ def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
             f"this member and {', '.join(map(str, others))} have different sync modes:"
             " set the same --sync-interval on all members"
         )
+    yield from _access_warnings(pump, reports)
+
+
+def _access_warnings(pump: Pump, reports: Reports) -> Iterator[str]:
+    """Warn of members that enforce other access rules than this one."""
+    own = reports.access_digest()
+    differing: list[str] = []
+    lacking: list[str] = []
+    for member in sorted(pump.store.members.keys() - {pump.node_id}):
+        found = reports.latest(member)
+        digest = None if found is None else found[1].access_digest
+        if digest is not None and digest != own:
+            (differing if digest else lacking).append(str(member))
+    if differing:
+        what = "a different access file" if own else "an access file, unlike this one"
+        yield (
+            f"{_have(differing)} {what}, so a client's permissions depend on the member"
+            " that it asks: give all members the same --access-file"
+        )
+    if lacking:
+        yield (
+            f"{_have(lacking)} no access file, so the rules in this member's file do"
+            " not apply there: give all members the same --access-file"
+        )
+
+
+def _have(members: list[str]) -> str:
+    listed = ", ".join(members)
+    return f"members {listed} have" if len(members) > 1 else f"member {listed} has"

@@ -40,6 +40,7 @@ _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
 _IS_FULL: Final = 4
 _HAS_CONDITIONS: Final = 8
+_HAS_ACCESS_DIGEST: Final = 16
 
 _NUMBERS: Final = (
     "term",
@@ -58,6 +59,7 @@ The integer fields of `MemberReport` that follow the role, in their order on the
 _FIXED: Final = struct.Struct(f">B{len(_NUMBERS)}Q")
 _ID: Final = struct.Struct(">Q")
 _CONDITIONS: Final = struct.Struct(">I")
+_DIGEST: Final = struct.Struct(">Q")
 _WINDOW: Final = struct.Struct(">QQ")
 
 
@@ -77,6 +79,8 @@ class MemberReport:
     @ivar syncs_first: whether the member syncs writes before it acknowledges them.
     @ivar is_full: whether the member refuses writes that add data.
     @ivar conditions: one bit for each health condition of the member (`kvdb.health`).
+    @ivar access_digest: the digest of the member's access file (`kvdb.access.digest`);
+        0 if it has no such file, and None if its release does not report that.
     """
 
     role: str
@@ -96,6 +100,7 @@ class MemberReport:
     syncs_first: bool = True
     is_full: bool = False
     conditions: int = 0
+    access_digest: int | None = None
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -114,10 +119,13 @@ def encode_report(report: MemberReport) -> bytes:
         _SYNCS_LATER: not report.syncs_first,
         _IS_FULL: report.is_full,
         _HAS_CONDITIONS: bool(report.conditions),
+        _HAS_ACCESS_DIGEST: report.access_digest is not None,
     }
     parts += [bytes([sum(flag for flag, is_set in flags.items() if is_set)])]
     if report.conditions:
         parts += [_CONDITIONS.pack(report.conditions)]
+    if report.access_digest is not None:
+        parts += [_DIGEST.pack(report.access_digest)]
     return b"".join(parts)
 
 
@@ -146,6 +154,9 @@ def decode_report(body: bytes) -> MemberReport:
     conditions = 0
     if flags & _HAS_CONDITIONS:
         (conditions,) = _CONDITIONS.unpack(read(_CONDITIONS.size))
+    access_digest = None
+    if flags & _HAS_ACCESS_DIGEST:
+        (access_digest,) = _DIGEST.unpack(read(_DIGEST.size))
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -159,4 +170,5 @@ def decode_report(body: bytes) -> MemberReport:
         syncs_first=not flags & _SYNCS_LATER,
         is_full=bool(flags & _IS_FULL),
         conditions=conditions,
+        access_digest=access_digest,
     )

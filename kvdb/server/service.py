@@ -220,6 +220,7 @@ class NodeService(Service):
             more_warnings=self.warnings,
             moves=moves,
             forget_moves=file.remove,
+            access_digest=security.access_digest,
             initial_users=security.initial_users,
         )
         self.peers = Peers(

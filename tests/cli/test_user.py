@@ -46,8 +46,10 @@ def test_on_a_terminal_the_secret_is_read_twice(
     monkeypatch: pytest.MonkeyPatch, answers: str, error: str | None
 ) -> None:
     left = answers.split()
-    monkeypatch.setattr("kvdb.cli.user.getpass.getpass", lambda _: left.pop(0))
-    monkeypatch.setattr("kvdb.cli.user.sys", type("Sys", (), {"stdin": _Terminal()}))
+    monkeypatch.setattr("kvdb.cli.passwords.getpass.getpass", lambda _: left.pop(0))
+    monkeypatch.setattr(
+        "kvdb.cli.passwords.sys", type("Sys", (), {"stdin": _Terminal()})
+    )
     if error is not None:
         with pytest.raises(click.UsageError, match=error):
             run("ann")

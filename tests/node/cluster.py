@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.access.initial import InitialUser
 from kvdb.node.node import Node
 from kvdb.node.replica import open_replica
 from kvdb.node.settings import NodeSettings
@@ -227,6 +228,7 @@ class Machine:
             cluster.clock.seconds,
             moves=self.moves,
             forget_moves=self.forget_moves,
+            initial_users=cluster.initial_users,
         )
         self.node.attach(Wire(cluster, self.node_id))
         self.node.start()
@@ -274,8 +276,15 @@ class Cluster:
     """
 
     def __init__(
-        self, size: int, seed: int = 0, *, is_earlier: bool = False, **settings: object
+        self,
+        size: int,
+        seed: int = 0,
+        *,
+        is_earlier: bool = False,
+        initial_users: Sequence[InitialUser] = (),
+        **settings: object,
     ) -> None:
+        self.initial_users = initial_users
         self.clock = Clock()
         self.random = random.Random(seed)
         self.settings = NodeSettings(**settings)  # type: ignore[arg-type]

@@ -46,6 +46,14 @@ class ReportTests(SynchronousTestCase):
         self.assertEqual(decode_report(encode_report(degraded) + later), degraded)
         self.assertEqual(encode_report(degraded)[:-5], encode_report(report)[:-1])
 
+    @given(REPORTS, st.integers(0, 2**32 - 1), U64)
+    def test_the_access_digest_comes_last(self, report, conditions, digest) -> None:
+        earlier = evolve(report, conditions=conditions)
+        data = encode_report(evolve(earlier, access_digest=digest))
+        self.assertEqual(decode_report(data), evolve(earlier, access_digest=digest))
+        self.assertEqual(data[-8:], digest.to_bytes(8, "big"))
+        self.assertEqual(len(data) - 8, len(encode_report(earlier)))
+
     @given(REPORTS, st.data())
     def test_truncated_reports_are_refused(
         self, report: MemberReport, data: st.DataObject
