@@ -71,16 +71,15 @@ def _origin(
 
 def _after_refusal(profile: Profile, environment: Environment) -> str:
     """Return the advice for when all endpoints have refused the connection."""
-    if not profile.is_empty:
-        members, problems = find_members(system_directory(environment))
-        if members:
-            return (
-                f"This machine's member is configured in {members[0].path}, at"
-                f" {members[0].url}: check that its service runs, or set --endpoints"
-                f" to another member. {_WAIT}"
-            )
-        if problems or profile.endpoints:
-            return f"Check that the members run, or set --endpoints to one. {_WAIT}"
+    members, problems = find_members(system_directory(environment))
+    if members:
+        return (
+            f"This machine's member is configured in {members[0].path}, at"
+            f" {members[0].url}: check that its service runs, or set --endpoints to"
+            f" another member. {_WAIT}"
+        )
+    if problems or profile.endpoints:
+        return f"Check that the members run, or set --endpoints to one. {_WAIT}"
     return START_A_MEMBER
 
 

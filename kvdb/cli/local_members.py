@@ -40,6 +40,9 @@ _MEMBER_OPTIONS: Final = frozenset(
 )
 """Options that tell a member's configuration from other files, like the access file."""
 
+_DEFAULTS: Final = (DEFAULT_ENDPOINTS, f"http://0.0.0.0:{CLIENT_PORT}")
+"""The listeners that serve the default endpoint."""
+
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 """The loopback address for each address that stands for all of a machine's."""
 
@@ -142,7 +145,7 @@ def _client_url(options: dict[str, Any], peer_host: str) -> str:
         urls = [urlsplit(url) for url in _items(options["listen-client-urls"])]
         ports = [url for url in urls if url.scheme in ("http", "https")]
         # A script that relies on the default endpoint must keep reaching it.
-        best = min(ports, key=lambda url: url.geturl().rstrip("/") != DEFAULT_ENDPOINTS)
+        best = min(ports, key=lambda url: url.geturl().rstrip("/") not in _DEFAULTS)
         scheme, host, port = best.scheme, best.hostname or "", best.port
     else:
         scheme = "https" if "cert-file" in options else "http"

@@ -318,7 +318,7 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
         tls = profile.tls(*map(kept.get, _TLS_FILES))
         token, user, password = _credentials(kept, profile, environment)
         timeout = kept.get("timeout", profile.timeout)
-        named = kept.get("endpoints", ",".join(profile.endpoints) or DEFAULT_ENDPOINTS)
+        named = kept.get("endpoints", profile.endpoints_or_default)
         if "@" in named:  # the message must not contain the password
             raise ValueError(
                 "--endpoints (or KVDB_ENDPOINTS) cannot contain credentials: use"

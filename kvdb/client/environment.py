@@ -58,8 +58,9 @@ def completed(
     if profile is None:
         profile = variables.get("KVDB_PROFILE")
     token, user, password = credentials
+    logins = token, user, None if tls is None else tls.cert
     found = choose_profile(profile, named, variables.get).yielding_to(
-        login=bool(token or user or (tls and tls.cert) or _LOGINS & variables.keys()),
+        login=logins != (None, None, None) or bool(_LOGINS & variables.keys()),
         password=password is not None or bool(_PASSWORDS & variables.keys()),
     )
     if tls is None:
@@ -73,8 +74,9 @@ def completed(
             ) from None
     secure = tls is not None or found.uses_tls
     if named is None:
-        default = found.endpoints or DEFAULT_ENDPOINTS
-        urls = endpoint_urls(default if endpoints is None else endpoints, secure)
+        urls = endpoint_urls(
+            found.endpoints_or_default if endpoints is None else endpoints, secure
+        )
     else:
         try:
             urls = endpoint_urls(named, secure)

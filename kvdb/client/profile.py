@@ -100,6 +100,15 @@ class Profile(NamedTuple):
         secure = any(url.startswith("https:") for url in self.endpoints)
         return secure or bool(self.cacert or self.cert)
 
+    @property
+    def endpoints_or_default(self) -> str:
+        """
+        The endpoints, separated by commas, or else the default endpoint.  That uses
+        `https` if the profile has certificates, so no password is sent in the clear.
+        """
+        scheme = "https:" if self.uses_tls else "http:"
+        return ",".join(self.endpoints) or DEFAULT_ENDPOINTS.replace("http:", scheme)
+
     def yielding_to(self, *, login: bool, password: bool) -> Profile:
         """
         Return the profile without its credentials if the caller has any of its own.
