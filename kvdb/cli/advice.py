@@ -73,11 +73,11 @@ def _after_refusal(profile: Profile, environment: Environment) -> str:
     """Return the advice for when all endpoints have refused the connection."""
     members, problems = find_members(system_directory(environment))
     if members:
+        first = members[0]
+        own = f"This machine's member is configured in {first.path}, at {first.url}. "
         return (
-            f"This machine's member is configured in {members[0].path}, at"
-            f" {members[0].url}: check that its service runs, or set --endpoints to"
-            f" another member. {_WAIT}"
-        )
+            "" if profile.endpoints_path else own
+        ) + f"Check that the member's service runs, or set --endpoints. {_WAIT}"
     if problems or profile.endpoints:
         return f"Check that the members run, or set --endpoints to one. {_WAIT}"
     return START_A_MEMBER

@@ -247,7 +247,7 @@ def read_profile(named: str | os.PathLike[str]) -> Profile:
         path = os.path.join(os.getcwd(), path.removeprefix("./"))
     if path == os.devnull:
         return Profile(path)
-    text, table = read_toml(path, MAX_PROFILE_BYTES)
+    text, table = read_toml(path, MAX_PROFILE_BYTES, "the profile ")
     values: dict[str, Any] = {}
     for key, value in table.items():
         name = key.replace("_", "-")
@@ -269,10 +269,11 @@ def read_profile(named: str | os.PathLike[str]) -> Profile:
     return Profile(path, **{k.replace("-", "_"): v for k, v in values.items()})
 
 
-def read_toml(path: str, max_bytes: int) -> tuple[str, dict[str, Any]]:
+def read_toml(path: str, max_bytes: int, kind: str = "") -> tuple[str, dict[str, Any]]:
     """
     Return the text of a TOML file, and its top-level table.
 
+    @param kind: the words before the path if the file cannot be read.
     @raise ProfileError: the file is invalid, too large or cannot be read.
     """
     import tomllib
@@ -286,7 +287,7 @@ def read_toml(path: str, max_bytes: int) -> tuple[str, dict[str, Any]]:
         if len(data) > max_bytes:
             raise ValueError(f"it has more than {max_bytes} bytes, which is the limit")
     except (OSError, ValueError) as error:
-        raise ProfileError(unreadable(path, error)) from None
+        raise ProfileError(kind + unreadable(path, error)) from None
     try:
         text = decode_text(data)
     except ValueError as error:

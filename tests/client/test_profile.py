@@ -243,7 +243,7 @@ def test_an_error_is_one_line_that_names_the_file(text, why):
     with pytest.raises(ProfileError) as caught:
         read_profile("etc")
     message = str(caught.value)
-    assert message.startswith(str(path))
+    assert message.removeprefix("the profile ").startswith(str(path))
     assert why in message
     assert "\n" not in message
     assert "hidden" not in message
@@ -252,7 +252,7 @@ def test_an_error_is_one_line_that_names_the_file(text, why):
 def test_a_named_profile_must_be_a_file():
     os.mkfifo("pipe")
     for named, why in [
-        ("missing", "missing cannot be read: No such file"),
+        ("missing", "the profile .*missing cannot be read: No such file"),
         (".", "profile.toml cannot be read: No such file"),
         ("pipe", "not a regular file"),
         ("", "the path is empty"),
