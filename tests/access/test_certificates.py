@@ -17,10 +17,12 @@ from kvdb.http.web_pages import Origins
 from kvdb.key_range import with_prefix
 from kvdb.rest.context import RestSettings
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.tls.reload import RealFiles
 from tests.etcd import test_rpc
 from tests.etcd.streams import MemoryStream
+from tests.server.test_security import Machine, security
 from tests.server.test_service import Nodes
-from tests.support.access_files import Beside, access
+from tests.support.access_files import Beside, access, cheap
 from tests.support.accounts import enable_accounts
 from tests.support.certificates import Authority
 from tests.support.local_database import Conversation, Server
@@ -163,3 +165,29 @@ def test_pages_cannot_use_the_certificate_in_grpc(more, name):
     handler.received(frame(b""))
     handler.half_closed()
     assert [caller.certificate_name for caller in server.callers] == [name]
+
+
+@pytest.mark.parametrize(
+    ("more", "user"), [([], "ann"), (["--client-cert-auth"], None)]
+)
+def test_a_required_certificate_stays_anonymous_with_an_access_file(
+    tmp_path, more, user
+):
+    authority = Authority(tmp_path / "ca")
+    own, path = authority.issue("127.0.0.1"), tmp_path / "access"
+    path.write_text(f'[users.ann]\nsecret = "{cheap(b"apple")}"\n')
+    machine = Machine()
+    machine.files = RealFiles()
+    found = security(
+        machine,
+        f"--cert-file={own.cert}",
+        f"--key-file={own.key}",
+        f"--trusted-ca-file={authority.path}",
+        f"--access-file={path}",
+        *more,
+    )
+    try:
+        assert found.guard.by_certificate("ann").name == user
+    finally:
+        found.stopService()
+        machine.close()
