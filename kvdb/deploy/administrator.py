@@ -1,0 +1,317 @@
+"""
+The administrator's directory, and the directories that are written from it.
+
+Rules:
+
+* `ca.crt` holds all trusted CAs, and the one that belongs to `ca.key` signs.
+* The administrator's directory changes first.  `Administrator.refresh` then brings the
+  other directories up to date, so a command that was interrupted can be repeated.
+* A machine's configuration file is written once, because the user may edit it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+from cryptography import x509
+
+from kvdb.access import initial
+from kvdb.deploy import templates
+from kvdb.deploy.authority import (
+    KeyPair,
+    issue_client,
+    issue_member,
+    new_authority,
+    read_certificates,
+    read_pair,
+)
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.files import PUBLIC_MODE, move_aside, new_tree, read_text, write_file
+from kvdb.deploy.hosts import parse_hosts
+from kvdb.deploy.record import (
+    Machine,
+    Record,
+    parse_peer_address,
+    parse_user,
+    read_record,
+    read_toml,
+    record_text,
+)
+from kvdb.deploy.templates import (
+    ACCOUNTS_FILE,
+    CA_FILE,
+    CLIENT_PAIR,
+    CONFIG_FILE,
+    MACHINE_FILE,
+    MEMBER_PAIR,
+    PROFILE_NAME,
+)
+
+ADMIN_NAME: Final = "admin"
+RECORD_FILE: Final = "cluster.toml"
+CA_KEY_FILE: Final = "ca.key"
+PASSWORD_FILE: Final = "password"
+
+ADMIN_USER: Final = "root"
+MACHINE_USER: Final = "kvdb-machine"
+"""The user of the machines' profiles.  It has the role root, which backups require."""
+
+
+def new_machine(host: str, peer_port: int, joined_as: int = 0) -> Machine:
+    """Return the record of a machine whose member has not been installed yet."""
+    installation = secrets.token_hex(8)
+    return Machine(
+        host=host, peer_port=peer_port, installation=installation, joined_as=joined_as
+    )
+
+
+def create_cluster(path: Path, record: Record, now: datetime) -> Administrator:
+    """
+    Create the directory `path` with the administrator's and all machines' directories.
+
+    @raise DeployError: `path` exists, and is not empty.
+    """
+    with new_tree(path) as staged:
+        admin = staged / ADMIN_NAME
+        admin.mkdir(0o700)
+        authority = new_authority(now, record.ca_days)
+        password = secrets.token_hex(24)
+        # Machines log in with certificates, so nobody is given their user's password.
+        passwords = {ADMIN_USER: password, MACHINE_USER: secrets.token_hex(24)}
+        profile = templates.profile_text(
+            record.endpoints, user=ADMIN_USER, password_file=PASSWORD_FILE
+        )
+        write_file(admin / CA_KEY_FILE, authority.key_pem)
+        write_file(admin / CA_FILE, authority.certificate_pem, PUBLIC_MODE)
+        write_file(admin / PASSWORD_FILE, f"{password}\n")
+        write_file(admin / ACCOUNTS_FILE, initial.render(passwords))
+        write_file(admin / PROFILE_NAME, profile, PUBLIC_MODE)
+        write_file(admin / RECORD_FILE, record_text(record), PUBLIC_MODE)
+        Administrator(admin, now).refresh()
+    return Administrator(path / ADMIN_NAME, now)
+
+
+def administrator_path(profile: Path | None) -> Path | None:
+    """Return the administrator's directory that holds the file `profile`, if any."""
+    if profile is None:
+        return None
+    directory = profile.resolve().parent
+    return directory if (directory / RECORD_FILE).is_file() else None
+
+
+@contextmanager
+def open_administrator(path: Path, now: datetime) -> Iterator[Administrator]:
+    """
+    Lock the administrator's directory at `path` during the block.
+
+    @raise DeployError: another command has locked it, or its record is damaged.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DeployError(f"{path} is in use by another kvdbctl") from None
+        yield Administrator(path, now)
+    finally:
+        os.close(descriptor)
+
+
+class Administrator:
+    """
+    An administrator's directory.  The other directories are written beside it.
+
+    @ivar now: the time of day from which new certificates are valid.
+    """
+
+    def __init__(self, path: Path, now: datetime) -> None:
+        self.path = path
+        self.now = now
+        self.record = read_record(path / RECORD_FILE)
+
+    def authority(self) -> KeyPair:
+        """Return the CA that signs new certificates."""
+        return read_pair(self.path / CA_FILE, self.path / CA_KEY_FILE)
+
+    def trusted(self) -> list[x509.Certificate]:
+        """Return the CAs that members and clients should trust, the oldest first."""
+        return read_certificates(self.path / CA_FILE)
+
+    def machine_path(self, machine: Machine) -> Path:
+        """Return the directory of `machine`.  `scp` would misread a colon in it."""
+        return self.path.parent / f"kvdb-{machine.host.replace(':', '_')}"
+
+    def client_path(self, user: str) -> Path:
+        """Return the directory with the certificate and profile of `user`."""
+        return self.path.parent / f"client-{user}"
+
+    def refresh(self) -> None:
+        """
+        Give every machine's and client's directory the current endpoints and trusted
+        CAs, and new certificates unless it has some from the CA that now signs.
+        """
+        for machine in self.record.machines:
+            self._write_machine(machine, self.record.days, renew=False)
+        for user in self.record.clients:
+            self._write_client(user, self.record.days, renew=False)
+
+    def renew(self, days: int) -> None:
+        """Write new keys, and certificates that are valid for `days`, for machines."""
+        for machine in self.record.machines:
+            self._write_machine(machine, days, renew=True)
+
+    def issue(self, user: str, days: int, renew: bool) -> Path:
+        """
+        Write a key, a certificate and a profile for `user`, and return their directory.
+
+        @raise DeployError: the name is invalid, or the user's directory has a key and
+            `renew` is not set.
+        """
+        path = self.client_path(parse_user(user))
+        if (path / CLIENT_PAIR[1]).exists() and not renew:
+            raise DeployError(
+                f"{path} already has a key: add --renew to replace it and its"
+                " certificate"
+            )
+        self._write_client(user, days, renew=True)
+        if user not in self.record.clients:
+            self._save(evolve(self.record, clients=[*self.record.clients, user]))
+        return path
+
+    def check_new_member(self, url: str, others: Collection[str]) -> None:
+        """
+        Check that `add_machine` can write a directory for the peer URL `url`.
+
+        @param others: the peer URLs of the members that stay in the cluster.
+        @raise DeployError: it cannot.
+        """
+        host, port = parse_peer_address(url)
+        if port == self.record.port:
+            raise DeployError(f"{port} is the port for clients: use another in {url}")
+        staying = [one.host for one in self.machines_among(others)]
+        if host in staying:
+            raise DeployError(
+                f"{host} already has a member, and a machine has only one"
+            )
+        parse_hosts([host, *staying])
+        issue_member(self.authority(), host, self.now, 1)  # fails if the CA is unusable
+
+    def add_machine(self, member_id: int, url: str, others: Collection[str]) -> Machine:
+        """
+        Record the machine of a member that joins at the peer URL `url`, and write its
+        directory.  The directory of an earlier member on that host is moved aside.
+
+        @param others: the peer URLs of the other members.  Further machines are dropped
+            from the record.
+        """
+        # A repeated command must not describe a new member, or installing its directory
+        # would move the data of this one aside.
+        known = [m for m in self.machines_among([url]) if m.joined_as == member_id]
+        machine = (
+            known[0] if known else new_machine(*parse_peer_address(url), member_id)
+        )
+        machines = [*self.machines_among(others), machine]
+        self._save(evolve(self.record, machines=machines))
+        self.refresh()
+        return machine
+
+    def keep_machines(self, urls: Collection[str]) -> None:
+        """Drop the machines from the record whose peer URLs are not among `urls`."""
+        machines = self.machines_among(urls)
+        if machines and machines != self.record.machines:
+            self._save(evolve(self.record, machines=machines))
+
+    def machines_among(self, urls: Collection[str]) -> list[Machine]:
+        """Return the recorded machines whose peer URLs are among `urls`."""
+        addresses = set()
+        for url in urls:
+            try:
+                addresses.add(parse_peer_address(url))
+            except DeployError:
+                continue  # no recorded machine has such a URL
+        return [m for m in self.record.machines if (m.host, m.peer_port) in addresses]
+
+    def _save(self, record: Record) -> None:
+        write_file(self.path / RECORD_FILE, record_text(record), PUBLIC_MODE)
+        self.record = record
+        _write_profile(self.path, record.endpoints)
+
+    def _write_machine(self, machine: Machine, days: int, renew: bool) -> None:
+        path, record = self.machine_path(machine), self.record
+        if (path / MACHINE_FILE).exists():
+            found = read_toml(path / MACHINE_FILE).get("installation")
+            if found != machine.installation:
+                # It has the earlier member's data if that member ran from it.
+                move_aside(path, self.now)
+        path.mkdir(0o700, exist_ok=True)
+        self._write_trust(path)
+        for names, issue in (
+            (MEMBER_PAIR, partial(issue_member, host=machine.host)),
+            (CLIENT_PAIR, partial(issue_client, user=MACHINE_USER)),
+        ):
+            self._write_pair(path, names, issue, days, renew)
+        own = record.client_url(machine)
+        _write_profile(path, sorted(record.endpoints, key=lambda url: url != own))
+        write_file(path / ACCOUNTS_FILE, read_text(self.path / ACCOUNTS_FILE))
+        texts = {
+            name: templates.unit_text(name, record.bin_dir)
+            for name in templates.UNIT_FILES
+        }
+        texts[CONFIG_FILE] = templates.config_text(record, machine)
+        texts[MACHINE_FILE] = templates.machine_text(machine)
+        for name, text in texts.items():
+            if not (path / name).exists():
+                write_file(path / name, text, PUBLIC_MODE)
+
+    def _write_client(self, user: str, days: int, renew: bool) -> None:
+        path = self.client_path(user)
+        path.mkdir(0o700, exist_ok=True)
+        self._write_trust(path)
+        _write_profile(path, self.record.endpoints)
+        issue = partial(issue_client, user=user)
+        self._write_pair(path, CLIENT_PAIR, issue, days, renew)
+
+    def _write_trust(self, path: Path) -> None:
+        write_file(path / CA_FILE, read_text(self.path / CA_FILE), PUBLIC_MODE)
+
+    def _write_pair(
+        self,
+        path: Path,
+        names: tuple[str, str],
+        issue: Callable[..., KeyPair],
+        days: int,
+        renew: bool,
+    ) -> None:
+        certificate, key = (path / name for name in names)
+        authority = self.authority()
+        if renew or not _is_from(authority, certificate, key):
+            pair = issue(authority, now=self.now, days=days)
+            write_file(certificate, pair.certificate_pem, PUBLIC_MODE)
+            write_file(key, pair.key_pem)
+
+
+def _is_from(authority: KeyPair, certificate: Path, key: Path) -> bool:
+    """Whether two files hold a certificate from `authority` and its key."""
+    try:
+        pair = read_pair(certificate, key)
+    except (FileNotFoundError, DeployError):
+        return False
+    return pair.certificate.issuer == authority.certificate.subject
+
+
+def _write_profile(directory: Path, endpoints: Sequence[str]) -> None:
+    path = directory / PROFILE_NAME
+    if path.exists():
+        text = templates.with_endpoints(read_text(path), endpoints)
+    else:
+        text = templates.profile_text(endpoints)
+    write_file(path, text, PUBLIC_MODE)

@@ -1,0 +1,120 @@
+"""
+Writes files and directories so that an interruption leaves nothing partial.
+
+Rule: a file is private from its creation, and gets its name once it is on the disk.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from kvdb.deploy.errors import DeployError
+
+PRIVATE_MODE: Final = 0o600
+PUBLIC_MODE: Final = 0o644
+
+_UNFINISHED_PREFIX: Final = ".unfinished-"
+
+
+def write_file(
+    path: Path,
+    text: str,
+    mode: int = PRIVATE_MODE,
+    owner: tuple[int, int] | None = None,
+) -> None:
+    """
+    Create or replace the file at `path` atomically.
+
+    @param owner: the file's user and group ids; None for those of this process.
+    """
+    descriptor, temporary = tempfile.mkstemp(prefix=_UNFINISHED_PREFIX, dir=path.parent)
+    try:
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            if owner is not None:
+                os.fchown(descriptor, *owner)
+            os.fchmod(descriptor, mode)
+            os.fsync(descriptor)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise
+    sync_directory(path.parent)
+
+
+def read_text(path: Path) -> str:
+    """
+    Return the text of a file.
+
+    @raise DeployError: the file is not UTF-8.
+    """
+    try:
+        return path.read_text(encoding="utf-8-sig")
+    except UnicodeDecodeError:
+        raise DeployError(f"{path} is damaged: it is not UTF-8") from None
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def new_tree(path: Path) -> Iterator[Path]:
+    """
+    Yield a temporary directory whose contents become those of `path` after the block.
+    After an error or an interruption, nothing of it is left.
+
+    @raise DeployError: `path` exists, and is not an empty directory.
+    """
+    exists = os.path.lexists(path)
+    if exists and (not path.is_dir() or any(path.iterdir())):
+        raise DeployError(
+            f"{path} already exists, and keys are never overwritten: choose another"
+            " --output-dir"
+        )
+    path.parent.mkdir(parents=True, exist_ok=True)
+    # An existing directory is filled, not replaced: it may be a mount point, or the
+    # working directory of the user's shell.
+    parent = path if exists else path.parent
+    try:
+        staged = Path(tempfile.mkdtemp(prefix=_UNFINISHED_PREFIX, dir=parent))
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from None
+    moved = []
+    try:
+        yield staged
+        if exists:
+            for child in sorted(staged.iterdir()):
+                moved.append(child.rename(path / child.name))  # noqa: PERF401
+            staged.rmdir()
+        else:
+            staged.rename(path)
+    except BaseException:
+        for tree in (staged, *moved):
+            shutil.rmtree(tree, ignore_errors=True)
+        raise
+    sync_directory(parent)
+
+
+def move_aside(path: Path, now: datetime) -> Path:
+    """Rename `path` to an unused name that has the date, and return the new path."""
+    stem = f"{path.name}.old-{now:%Y%m%d}"
+    names = (path.with_name(f"{stem}-{number}") for number in count(1))
+    aside = path.rename(next(one for one in names if not os.path.lexists(one)))
+    sync_directory(path.parent)
+    return aside

@@ -1,0 +1,54 @@
+"""
+The commands that an administrator runs next, quoted for a POSIX shell.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from kvdb.deploy.administrator import Administrator
+from kvdb.deploy.hosts import bracketed
+from kvdb.deploy.record import Machine
+from kvdb.deploy.system import running_bin_dir
+
+
+def short_path(path: Path) -> str:
+    """Return `path` for a command line: relative if it is in the working directory."""
+    here = Path.cwd()
+    text = str(path.relative_to(here) if path.is_relative_to(here) else path)
+    # scp would take these for an option or for a host.
+    return f"./{text}" if text[0] != "/" and (text[0] == "-" or ":" in text) else text
+
+
+def kvdbctl_command(profile: Path, *words: str) -> str:
+    """Return the command that runs this installation's `kvdbctl` with a profile."""
+    program = f"{running_bin_dir()}/kvdbctl"
+    found = shutil.which("kvdbctl")
+    if found is not None and os.path.realpath(found) == os.path.realpath(program):
+        program = "kvdbctl"
+    return shlex.join([program, "--profile", short_path(profile), *words])
+
+
+def as_root_on(machine: Machine, *words: str) -> str:
+    """Return the command that runs `words` as root on `machine`."""
+    # ssh passes its arguments to a second shell, and sudo may ask for a password.
+    remote = [shlex.quote(word) for word in ("sudo", *words)]
+    return shlex.join(["ssh", "-t", machine.host, *remote])
+
+
+def install_commands(
+    admin: Administrator, machines: Sequence[Machine], *options: str
+) -> list[str]:
+    """Return the commands that copy the directories of `machines` and install them."""
+    commands = []
+    program = f"{admin.record.bin_dir}/kvdbctl"
+    for machine in machines:
+        path = admin.machine_path(machine)
+        target = f"{bracketed(machine.host)}:"
+        commands.append(shlex.join(["scp", "-rp", short_path(path), target]))
+        commands.append(as_root_on(machine, program, "install", *options, path.name))
+    return commands

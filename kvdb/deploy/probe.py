@@ -1,0 +1,119 @@
+"""
+Finds out which certificate a running member presents, and which CAs it trusts.
+
+A member uses the same files on both of its ports and reloads them together, so only its
+client port is asked.  The calls block.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import ssl
+from contextlib import closing
+from datetime import datetime
+from typing import Final
+
+from cryptography import x509
+
+from kvdb.deploy.administrator import ADMIN_USER
+from kvdb.deploy.authority import KeyPair, issue_client
+from kvdb.tls.contexts import new_context, present
+
+TLS_PROBE_SECONDS: Final = 5.0
+"""How long a member may take to accept a connection, or to respond."""
+
+MAX_MEMBER_LIST_BYTES: Final = 1 << 20
+"""The most bytes that are read of a member's response."""
+
+
+class NoAnswer(Exception):
+    """A member cannot be asked; the message says why."""
+
+
+class Probe:
+    """
+    Asks members over TLS.
+
+    @param trusted: the CAs that may have issued a member's certificate.
+    @param now: the time of day from which the probe's own certificates are valid.
+    """
+
+    def __init__(self, trusted: list[x509.Certificate], now: datetime) -> None:
+        self._trusted = trusted
+        self._now = now
+
+    def presented(self, host: str, port: int) -> x509.Certificate:
+        """
+        Return the certificate that a member presents, even if it is no longer valid.
+
+        @raise NoAnswer: no TLS connection is possible.
+        """
+        context = new_context(False, [])
+        context.verify_mode = ssl.CERT_NONE  # nothing is sent over this connection
+        try:
+            with closing(_connection(host, port, context)) as connection:
+                connection.connect()
+                assert isinstance(connection.sock, ssl.SSLSocket)
+                data = connection.sock.getpeercert(binary_form=True)
+            return x509.load_der_x509_certificate(data or b"")
+        except (OSError, ValueError) as error:
+            raise NoAnswer(_reason(error)) from None
+
+    def trusts(self, host: str, port: int, authority: KeyPair) -> bool:
+        """
+        Whether a member accepts a client certificate from `authority`.
+
+        @raise NoAnswer: the member does not respond to a client without a certificate.
+        """
+        try:
+            self._get(host, port, "/_/live", authority)
+        except NoAnswer:
+            # A refusal may arrive as a TLS alert or as a reset.  It differs from an
+            # outage in that the member serves a client without a certificate.
+            self._get(host, port, "/_/live", None)
+            return False
+        return True
+
+    def peer_urls(self, host: str, port: int, authority: KeyPair) -> list[str]:
+        """
+        Return the peer URLs of all members, as one member knows them.
+
+        @raise NoAnswer: the member does not list them for a client of `authority`.
+        """
+        body = self._get(host, port, "/_/members", authority)
+        try:
+            return [str(member["url"]) for member in json.loads(body)["members"]]
+        except (ValueError, KeyError, TypeError):
+            raise NoAnswer("its response is not a list of members") from None
+
+    def _get(self, host: str, port: int, path: str, authority: KeyPair | None) -> bytes:
+        context = new_context(False, self._trusted)
+        context.check_hostname = True
+        if authority is not None:
+            pair = issue_client(authority, ADMIN_USER, self._now, 1)
+            present(context, [pair.certificate], pair.key)
+        try:
+            with closing(_connection(host, port, context)) as connection:
+                connection.request("GET", path)
+                response = connection.getresponse()
+                body = response.read(MAX_MEMBER_LIST_BYTES)
+        except (OSError, http.client.HTTPException) as error:
+            raise NoAnswer(_reason(error)) from None
+        if response.status != 200:
+            raise NoAnswer(f"it responds to {path} with {response.status}")
+        return body
+
+
+def _connection(
+    host: str, port: int, context: ssl.SSLContext
+) -> http.client.HTTPSConnection:
+    return http.client.HTTPSConnection(
+        host, port, timeout=TLS_PROBE_SECONDS, context=context
+    )
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is refused: {error.verify_message}"
+    return str(getattr(error, "strerror", None) or error).lower()

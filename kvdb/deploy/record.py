@@ -1,0 +1,166 @@
+"""
+The administrator's record of a cluster's machines and clients, and its form in TOML.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from attrs import asdict, field, frozen
+from attrs.validators import and_, deep_iterable, ge, instance_of, le
+
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.files import read_text
+from kvdb.deploy.hosts import bracketed, parse_host
+
+MAX_VALID_DAYS: Final = 36500
+"""The longest validity of a certificate, in days."""
+
+_CLIENT_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@:-]{0,63}")
+
+_IS_PORT: Final = and_(instance_of(int), ge(1), le(65535))
+_IS_DAYS: Final = and_(instance_of(int), ge(1), le(MAX_VALID_DAYS))
+_IS_TEXT: Final = instance_of(str)
+
+
+def parse_user(name: str) -> str:
+    """
+    Return `name` if it can be a certificate's common name and part of a file name.
+
+    @raise DeployError: it cannot.
+    """
+    if _CLIENT_NAME.fullmatch(name) is None:
+        raise DeployError(
+            f"{name!r} cannot be the user of a certificate: use 1 to 64 ASCII letters,"
+            " digits and _ . @ : -, beginning with a letter or a digit"
+        )
+    return name
+
+
+def parse_peer_address(url: str) -> tuple[str, int]:
+    """
+    Return the host, in its usual form, and the port of a secured member's peer URL.
+
+    @raise DeployError: the URL is not `https://HOST:PORT`, or its host is invalid.
+    """
+    try:
+        parts = urlsplit(url)
+        if parts.scheme == "https" and parts.hostname and parts.port:
+            return parse_host(parts.hostname), parts.port
+    except ValueError:
+        pass
+    raise DeployError(
+        f"{url} is not https://HOST:PORT, and the members of this cluster use TLS"
+    )
+
+
+@frozen(kw_only=True)
+class Machine:
+    """
+    A machine with one member.
+
+    @ivar installation: a random text that is new for each member, so that `install` can
+        tell renewed files from those of a member that replaces the installed one.
+    @ivar joined_as: the id under which the member was added; 0 for a founding member.
+    """
+
+    host: str = field(converter=parse_host)
+    peer_port: int = field(validator=_IS_PORT)
+    installation: str = field(validator=_IS_TEXT)
+    joined_as: int = field(validator=instance_of(int))
+
+    @property
+    def peer_url(self) -> str:
+        """The URL at which the other members reach this machine's member."""
+        return f"https://{bracketed(self.host)}:{self.peer_port}"
+
+
+@frozen(kw_only=True)
+class Record:
+    """
+    What is needed to write the directories of a cluster's machines and clients.
+
+    @ivar port: the client port of all members.
+    @ivar listen_host: the address at which members listen; empty for their own hosts.
+    @ivar days, ca_days: the validity of new certificates, and of a new CA.
+    @ivar bin_dir: the directory of `kvdb` and `kvdbctl` on the machines.
+    @ivar founders: the peer URLs of the first members, in the order of their ids.
+    @ivar clients: the users for whom certificates have been issued.
+    """
+
+    port: int = field(validator=_IS_PORT)
+    listen_host: str = field(validator=_IS_TEXT)
+    days: int = field(validator=_IS_DAYS)
+    ca_days: int = field(validator=_IS_DAYS)
+    bin_dir: str = field(validator=_IS_TEXT)
+    founders: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
+    clients: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
+    machines: list[Machine]
+
+    def client_url(self, machine: Machine) -> str:
+        """Return the URL at which clients reach the member on `machine`."""
+        return f"https://{bracketed(machine.host)}:{self.port}"
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client URLs of all members."""
+        return [self.client_url(machine) for machine in self.machines]
+
+
+def toml_lines(values: Mapping[str, object]) -> str:
+    """Format strings, numbers, booleans and lists as TOML, with hyphens in the keys."""
+    return "".join(
+        f"{name.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n"
+        for name, value in values.items()
+    )
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """
+    Return the contents of a TOML file.
+
+    @raise DeployError: the file is not TOML.
+    """
+    try:
+        return tomllib.loads(read_text(path))
+    except ValueError as error:
+        raise DeployError(f"{path}: invalid TOML: {error}") from None
+
+
+def record_text(record: Record) -> str:
+    """Return the text of the file that holds `record`."""
+    values = asdict(record)
+    tables = [f"\n[[machines]]\n{toml_lines(one)}" for one in values.pop("machines")]
+    heading = (
+        "# The machines and clients of this cluster.  kvdbctl rewrites this file.\n"
+    )
+    return heading + toml_lines(values) + "".join(tables)
+
+
+def read_record(path: Path) -> Record:
+    """
+    Read the file that `record_text` has written, and that a user may have edited.
+
+    @raise DeployError: a field is missing, unknown or invalid.
+    """
+    values = _with_underscores(read_toml(path))
+    try:
+        machines = [Machine(**_with_underscores(m)) for m in values.pop("machines", [])]
+        record = Record(machines=machines, **values)
+        for name in record.clients:
+            parse_user(name)
+    except (TypeError, ValueError, AttributeError, DeployError) as error:
+        raise DeployError(f"{path} is damaged: {error.args[0]}") from None
+    if not machines:
+        raise DeployError(f"{path} is damaged: it lists no machines")
+    return record
+
+
+def _with_underscores(table: Mapping[str, Any]) -> dict[str, Any]:
+    return {name.replace("-", "_"): value for name, value in table.items()}

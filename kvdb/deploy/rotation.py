@@ -1,0 +1,136 @@
+"""
+Replaces a cluster's CA in three steps, between which all machines install their files.
+
+::
+
+    step      ca.crt      signs    other file    finished when every member
+    TRUST     old, new    old      new-ca.pem    trusts the new CA
+    PRESENT   old, new    new      old-ca.pem    presents a certificate from it
+    DROP      new         new      old-ca.pem    refuses the old CA
+
+Members in two neighbouring steps accept each other, so there is no outage.
+
+Rule: the step follows from `ca.crt` and `ca.key`, and one atomic write begins the next
+one.  A rotation can therefore be continued after an interruption at any point.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from kvdb.deploy.administrator import CA_KEY_FILE, RECORD_FILE, Administrator
+from kvdb.deploy.authority import KeyPair, certificates_pem, new_authority, read_pair
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.files import PUBLIC_MODE, write_file
+from kvdb.deploy.probe import NoAnswer, Probe
+from kvdb.deploy.record import Machine
+from kvdb.deploy.templates import CA_FILE
+
+NEW_CA_FILE: Final = "new-ca.pem"
+OLD_CA_FILE: Final = "old-ca.pem"
+
+
+class Step(IntEnum):
+    """The step of a CA rotation that the administrator's directory has reached."""
+
+    NONE = 0
+    TRUST = 1
+    PRESENT = 2
+    DROP = 3
+
+
+def current_step(admin: Administrator) -> Step:
+    """Return the step of the rotation that is in progress."""
+    trusted = admin.trusted()
+    if len(trusted) == 1:
+        return Step.DROP if (admin.path / OLD_CA_FILE).exists() else Step.NONE
+    return Step.PRESENT if admin.authority().certificate == trusted[-1] else Step.TRUST
+
+
+def advance(admin: Administrator) -> Step:
+    """Begin the next step, write all directories for it, and return it."""
+    step, path = current_step(admin), admin.path
+    signer = admin.authority()
+    if step is Step.NONE:
+        new = new_authority(admin.now, admin.record.ca_days)
+        write_file(path / NEW_CA_FILE, new.certificate_pem + new.key_pem)
+        both = certificates_pem([signer.certificate, new.certificate])
+        write_file(path / CA_FILE, both, PUBLIC_MODE)
+    elif step is Step.TRUST:
+        new = _saved(admin, NEW_CA_FILE)
+        # The last step needs the old key to check that members refuse it.
+        write_file(path / OLD_CA_FILE, signer.certificate_pem + signer.key_pem)
+        write_file(path / CA_KEY_FILE, new.key_pem)
+    elif step is Step.PRESENT:
+        write_file(path / CA_FILE, signer.certificate_pem, PUBLIC_MODE)
+    else:
+        (path / OLD_CA_FILE).unlink()
+    if step is not Step.NONE:
+        (path / NEW_CA_FILE).unlink(missing_ok=True)
+    admin.refresh()
+    return current_step(admin)
+
+
+def check_membership(admin: Administrator, probe: Probe) -> None:
+    """
+    Compare the record with the cluster's members, and drop removed members from it.
+
+    @raise DeployError: no member answers, or a member is not in the record and so would
+        be shut out by a rotation.
+    """
+    urls: set[str] = set()
+    reasons = []
+    # A lagging member may not know of the newest one, so all lists are combined.
+    for machine in admin.record.machines:
+        try:
+            urls.update(
+                probe.peer_urls(machine.host, admin.record.port, admin.authority())
+            )
+        except NoAnswer as error:
+            reasons.append(f"{machine.host}: {error}")
+    if not urls:
+        raise DeployError(f"no member can be asked ({'; '.join(reasons)})")
+    for url in sorted(urls):
+        if not admin.machines_among([url]):
+            raise DeployError(
+                f"the member at {url} is not in {admin.path / RECORD_FILE}, and would"
+                ' get no new certificate: add it there, or use "member replace"'
+            )
+    admin.keep_machines(urls)
+
+
+def unfinished(admin: Administrator, probe: Probe) -> list[tuple[Machine, str]]:
+    """Return the machines that have not finished the current step, with the reasons."""
+    step = current_step(admin)
+    found = []
+    for machine in admin.record.machines:
+        try:
+            reason = _why_unfinished(admin, probe, step, machine.host)
+        except NoAnswer as error:
+            reason = f"cannot be asked ({error})"
+        if reason:
+            found.append((machine, reason))
+    return found
+
+
+def _why_unfinished(
+    admin: Administrator, probe: Probe, step: Step, host: str
+) -> str | None:
+    port = admin.record.port
+    if step is Step.TRUST:
+        if not probe.trusts(host, port, _saved(admin, NEW_CA_FILE)):
+            return "does not trust the new CA yet"
+    elif step is Step.PRESENT:
+        if probe.presented(host, port).issuer != admin.authority().certificate.subject:
+            return "still presents a certificate from the old CA"
+    elif step is Step.DROP:
+        old = _saved(admin, OLD_CA_FILE)
+        has_expired = old.certificate.not_valid_after_utc <= admin.now
+        if not has_expired and probe.trusts(host, port, old):
+            return "still trusts the old CA"
+    return None
+
+
+def _saved(admin: Administrator, name: str) -> KeyPair:
+    return read_pair(admin.path / name, admin.path / name)

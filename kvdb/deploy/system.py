@@ -1,0 +1,92 @@
+"""What `install` needs from the operating system: users, addresses and systemd."""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import shlex
+import socket
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+from kvdb.deploy.errors import DeployError
+
+
+def running_bin_dir() -> str:
+    """Return the directory with the programs of the installation that is running."""
+    program = Path(sys.argv[0]).resolve()
+    if program.name == "kvdbctl" and program.with_name("kvdb").exists():
+        return str(program.parent)
+    return sysconfig.get_path("scripts")
+
+
+class System:
+    """
+    This machine.
+
+    @ivar root: the directory in which `etc` and `var` are.
+    """
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self.root = root
+
+    def is_superuser(self) -> bool:
+        """Whether this process runs as root."""
+        return os.geteuid() == 0
+
+    def run(self, *command: str) -> None:
+        """
+        Run a program to its end.
+
+        @raise DeployError: it is missing or has failed.
+        """
+        try:
+            done = subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                errors="replace",
+                check=False,
+            )
+        except FileNotFoundError:
+            raise DeployError(f"{command[0]} is not installed") from None
+        if done.returncode:
+            why = done.stderr.strip().rstrip(".") or f"status {done.returncode}"
+            raise DeployError(f'"{shlex.join(command)}" failed: {why}')
+
+    def user_ids(self, name: str) -> tuple[int, int] | None:
+        """Return the user and group ids of a user, or None if there is no such user."""
+        try:
+            found = pwd.getpwnam(name)
+        except KeyError:
+            return None
+        return found.pw_uid, found.pw_gid
+
+    def own_addresses(self, host: str) -> list[str]:
+        """
+        Return those IP addresses of `host` that belong to this machine.
+
+        @raise DeployError: the name cannot be resolved.
+        """
+        try:
+            found = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+        except socket.gaierror as error:
+            raise DeployError(
+                f"{host} cannot be resolved on this machine ({error.strerror}): add it"
+                " to DNS or to /etc/hosts"
+            ) from None
+        own = []
+        for family, kind, _, _, address in found:
+            try:
+                with socket.socket(family, kind) as trial:
+                    trial.bind(address)
+            except OSError as error:
+                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                    raise
+            else:
+                own.append(str(address[0]))
+        return own

@@ -1,0 +1,70 @@
+"""The output of `kvdbctl init` and `kvdbctl cert` where no member runs."""
+
+import json
+import shlex
+import sys
+
+import pytest
+
+from kvdb.cli.main import StandardStreams, read
+
+
+@pytest.fixture
+def kvdbctl(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def run(*words):
+        status = read(words, StandardStreams(None, None, sys.stderr, False))
+        return status, *capsys.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize("directory", ["it's $(here)", "-r", "a:b"])
+def test_printed_commands_survive_both_shells(kvdbctl, tmp_path, directory):
+    options = [f"--output-dir={directory}", "--bin-dir=/my kvdb;/bin", "--json"]
+    status, output, _ = kvdbctl("init", "[fd00::1]", *options)
+    assert status == 0
+    copy, install, put = map(shlex.split, json.loads(output)["commands"])
+    assert (tmp_path / copy[2] / "kvdb.toml").is_file()
+    assert not copy[2].startswith("-")
+    assert ":" not in copy[2].partition("/")[0]
+    assert copy[3] == "[fd00::1]:"
+    assert install[:3] == ["ssh", "-t", "fd00::1"]
+    remote = shlex.split(" ".join(install[3:]))
+    assert remote == ["sudo", "/my kvdb;/bin/kvdbctl", "install", "kvdb-fd00__1"]
+    assert (tmp_path / put[2] / "ca.key").is_file()
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        (["init", "a", "A"], "twice"),
+        (["init", "a", "--port", "12379"], "must differ"),
+        (["init", "a", "--port", "443"], "from 1024"),
+        (["init", "a", "--days", "0"], "from 1"),
+        (["init", "a", "--listen-host", "x"], "not an IP address"),
+        (["init", "a", "--bin-dir", "bin"], "absolute path"),
+        (["init", "a", "--output-dir", "a\nb"], "cannot be shown"),
+        (["cert", "renew"], "needs the CA's key"),
+        (["install", "missing"], "machine.toml is missing"),
+    ],
+)
+def test_a_refusal_is_one_line_and_writes_nothing(kvdbctl, tmp_path, words, reason):
+    status, output, errors = kvdbctl(*words)
+    assert (status, output, errors.count("\n")) == (2, "", 1)
+    assert reason in errors
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_an_even_number_of_hosts_gets_a_warning(kvdbctl):
+    status, _, errors = kvdbctl("init", "a", "b")
+    assert status == 0
+    assert "odd number" in errors
+
+
+def test_a_certificate_that_ends_with_its_ca_gets_a_warning(kvdbctl):
+    kvdbctl("init", "a", "--ca-days", "30")
+    status, _, errors = kvdbctl("--profile", "kvdb-cluster/admin", "cert", "renew")
+    assert status == 0
+    assert "rotate-ca" in errors

@@ -1,0 +1,160 @@
+"""Installing a machine's directory, on a machine that only records the commands."""
+
+import os
+import shutil
+import subprocess
+from datetime import UTC, datetime
+
+import pytest
+
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Installer
+from kvdb.deploy.record import read_toml
+from kvdb.deploy.system import System
+from kvdb.deploy.templates import UNIT_FILES, unit_text
+from kvdb.server.options import Options
+from tests.support import ROOT
+
+
+class FakeSystem(System):
+    def __init__(self, root):
+        super().__init__(root)
+        (root / "etc/systemd/system").mkdir(parents=True)
+        self.commands = []
+        self.is_root = self.has_systemd = True
+        self.addresses = ["10.0.0.1"]
+
+    def is_superuser(self):
+        return self.is_root
+
+    def run(self, *command):
+        if not self.has_systemd:
+            raise DeployError("systemctl is not installed")
+        self.commands.append(" ".join(command))
+
+    def user_ids(self, name):
+        exists = any(one.startswith("useradd") for one in self.commands)
+        return (os.getuid(), os.getgid()) if exists else None
+
+    def own_addresses(self, host):
+        return self.addresses
+
+    def install(self, source, replace=False):
+        now = datetime.now(UTC)
+        Installer(source, self, "/srv/my kvdb/bin", now, print).install(replace)
+
+
+@pytest.fixture
+def system(tmp_path):
+    return FakeSystem(tmp_path / "root")
+
+
+@pytest.fixture
+def source(admin):
+    return admin.machine_path(admin.record.machines[0])
+
+
+def test_the_first_installation(system, source):
+    system.install(source)
+    options = Options()
+    options.parseOptions(["--config", str(system.root / "etc/kvdb/kvdb.toml")])
+    settings = options.settings()
+    assert settings.data_dir == "/var/lib/kvdb/data"
+    assert settings.peer_tls.client_cert_auth
+    for path in (*settings.tls.paths, *settings.peer_tls.paths):
+        mode = (system.root / path[1:]).stat().st_mode & 0o777
+        assert mode == (0o600 if path.endswith(".key") else 0o644)
+    unit = (system.root / "etc/systemd/system/kvdb.service").read_text()
+    assert 'ExecStart="/srv/my kvdb/bin/kvdb" --config' in unit
+    assert system.commands[-1] == "systemctl restart kvdb.service"
+
+
+def test_a_renewal_keeps_edits_and_does_not_restart(admin, system, source):
+    system.install(source)
+    etc = system.root / "etc/kvdb"
+    (etc / "kvdb.toml").write_text("# edited")
+    admin.renew(5)
+    system.install(source)
+    assert (etc / "kvdb.toml").read_text() == "# edited"
+    assert (etc / "member.key").read_text() == (source / "member.key").read_text()
+    assert system.commands[-1] == "systemctl kill --signal=HUP kvdb.service"
+
+
+def test_a_replacement_moves_the_data_aside_once(admin, system, source):
+    system.install(source)
+    state = system.root / "var/lib/kvdb"
+    (state / "data/old").mkdir(parents=True)
+    first, *others = admin.record.founders
+    admin.add_machine(4, first, others)
+    with pytest.raises(DeployError, match="add --replace"):
+        system.install(source)
+    system.install(source, replace=True)
+    assert "systemctl stop kvdb.service" in system.commands
+    assert read_toml(system.root / "etc/kvdb/kvdb.toml")["join"] is True
+    (state / "data/new").mkdir(parents=True)
+    system.install(source, replace=True)
+    assert sorted(one.name for one in state.glob("*/*")) == ["new", "old"]
+    assert os.listdir(state / "data") == ["new"]
+
+
+def test_a_name_that_is_a_loopback_address_here(admin, system):
+    system.addresses = ["127.0.1.1"]
+    system.install(admin.machine_path(admin.record.machines[2]))
+    config = read_toml(system.root / "etc/kvdb/kvdb.toml")
+    assert config["listen-host"] == config["listen-peer-host"] == "0.0.0.0"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("is_root", False, "requires root.* --config kvdb.toml$"),
+        ("has_systemd", False, "systemd is not available.* --config kvdb.toml$"),
+        ("addresses", [], "not an address of this machine"),
+    ],
+)
+def test_an_unsuitable_machine_is_not_changed(system, source, name, value, reason):
+    setattr(system, name, value)
+    with pytest.raises(DeployError, match=reason):
+        system.install(source)
+    assert not (system.root / "etc/kvdb").exists()
+    assert system.user_ids("kvdb") is None
+
+
+@pytest.mark.parametrize("name", ["member.key", "ca.crt", "kvdb.toml", "machine.toml"])
+def test_a_truncated_copy_is_refused(system, source, name):
+    text = (source / name).read_text()
+    (source / name).write_text(text[: 100 if name.endswith("toml") else 50])
+    with pytest.raises(DeployError, match=name):
+        system.install(source)
+    assert not (system.root / "etc/kvdb").exists()
+
+
+def test_the_sandbox_does_not_hide_the_installation():
+    assert "ProtectHome=read-only" in unit_text("kvdb.service", "/home/ann/bin")
+    assert "PrivateTmp=no" in unit_text("kvdb.service", "/opt/bin", ["/tmp/python"])
+
+
+@pytest.mark.parametrize("name", UNIT_FILES)
+def test_the_units_differ_from_the_examples_only_in_where_files_are(name):
+    def settings(text):
+        skipped = ("#", "Description=", "Environment")
+        return [one for one in text.splitlines() if one and not one.startswith(skipped)]
+
+    example = (ROOT / "examples" / name.replace("kvdb.", "kvdb@.")).read_text()
+    example = example.replace("%i.toml", "kvdb.toml").replace("/%i", "")
+    assert settings(unit_text(name, "/opt/kvdb/bin")) == settings(example)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+def test_systemd_accepts_the_units(tmp_path):
+    programs = tmp_path / "100% kvdb"
+    programs.mkdir()
+    for name in ("kvdb", "kvdbctl"):
+        (programs / name).symlink_to(shutil.which("true"))
+    for name in UNIT_FILES:
+        (tmp_path / name).write_text(unit_text(name, str(programs)))
+    units = [tmp_path / name for name in UNIT_FILES]
+    command = ["systemd-analyze", "verify", "--man=no", *units]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert [line for line in done.stderr.splitlines() if "kvdb" in line] == []
