@@ -44,6 +44,10 @@
     readdress          readdress
     inspect            fsck, dump
     check              check disk
+    init               init
+    install            install
+    cert               cert
+    next_steps         prints the commands to run next, for init and cert
 
     user               user
     passwords          reads or generates a new password, for user

@@ -21,6 +21,7 @@ from kvdb.cli.options import Group, is_json
 COMMANDS: Final = {
     "auth": ("auth:auth", "Enable and disable accounts, and show which rules apply."),
     "bench": ("bench:bench", "Measure puts, then gets, for --seconds each."),
+    "cert": ("cert:cert", "Issue, renew and list certificates, and rotate the CA."),
     "check": ("check:check", "Check whether a machine is suitable for a member."),
     "compact": ("transactions:compact", "Discard the history before REVISION."),
     "completion": ("completion:completion", "Print the completion script for SHELL."),
@@ -39,6 +40,14 @@ COMMANDS: Final = {
     "import": (
         "import_keys:import_keys",
         "Copy the keys of etcd, or of any server of its v3 API, into this cluster.",
+    ),
+    "init": (
+        "init:init",
+        "Write the files of a new secured cluster with a member on each HOST.",
+    ),
+    "install": (
+        "install:install",
+        "Install a machine's DIRECTORY on this machine, and start its member.",
     ),
     "leader": ("cluster:leader", "Show the leader, and transfer leadership."),
     "lease": ("leases:lease", "Create, show, renew and end leases."),
@@ -102,6 +111,7 @@ SECTIONS: Final = {
     "Keys": "get put delete list watch txn lease lock elect import compact",
     "Cluster": "status health member leader bench",
     "Access": "user role auth",
+    "Machines": "init install cert",
     "Files": "snapshot fsck dump recover readdress check",
     "Other commands": "shell completion version",
 }

@@ -45,6 +45,7 @@ from kvdb.cli.console import (
     printable,
 )
 from kvdb.cli.progress import label_column
+from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory
 from kvdb.server.options import parse_cluster
 from kvdb.store.backup import BadBackup
@@ -94,6 +95,8 @@ def offline_command(work: Work) -> Work:
                 return work(*args, **more)
         except BAD as error:
             return _fail(FAILED, str(error))
+        except DeployError as error:
+            return _fail(USAGE, str(error))
         except BrokenPipeError:
             return PIPE_CLOSED  # there is no reader for a message
         except OUT_OF_REACH as error:
