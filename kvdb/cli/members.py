@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Final
 
 import click
@@ -12,11 +11,13 @@ from attrs import asdict
 
 from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.cli.console import DONE, FAILED
+from kvdb.cli.join_instructions import MAX_PORT, NewMember, print_instructions
+from kvdb.cli.member_changes import add_at, refuse_client_url, replace_member
 from kvdb.cli.options import Amount, Count, Group
-from kvdb.cli.session import Session, reactor_job, short_job
-from kvdb.client.addresses import endpoint_url
-from kvdb.client.errors import Forbidden, NotFound, Refused
+from kvdb.cli.session import Job, Session, ShortJob, reactor_job, short_job
+from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
+from kvdb.store.peer_urls import url_problem
 
 MEMBER_POLL_SECONDS: Final = 0.5
 """Seconds between two polls of the cluster by `member promote` and `health --wait`."""
@@ -26,7 +27,7 @@ ID: Final = Count(1, MAX_MEMBER_ID)
 
 @click.group("member", cls=Group)
 def member() -> None:
-    """List, add, update, remove and promote members."""
+    """List, add, replace, update, remove and promote members."""
 
 
 @member.command("list")
@@ -45,67 +46,98 @@ async def list_members(session: Session) -> None:
     session.table(heads, rows, ("ID", "LAG"), ("CONNECTED", "LAG", "PEERS"))
 
 
-def _peer_url(context: click.Context, parameter: click.Parameter, url: str) -> str:
-    try:
-        if "://" in url and endpoint_url(url).rpartition(":")[2].isdigit():
-            return url
-    except ValueError:
-        pass
-    raise click.UsageError(
-        "invalid peer URL: use http://HOST:PORT or https://HOST:PORT"
-    )
-
-
-def _address(url: str) -> str:
-    """
-    Return a URL's host and port for comparisons, with loopback addresses as
-    `localhost`.
-    """
-    host, _, port = url.lower().partition("://")[2].rstrip("/").rpartition(":")
-    return f"{'localhost' if host in ('127.0.0.1', '[::1]') else host}:{port}"
-
-
-async def _refuse_client_url(session: Session, url: str) -> None:
-    """
-    Check that a URL given as a peer URL is not a member's client URL.
-
-    @raise Refused: a member serves clients at `url`.
-    """
-    owners = {
-        _address(one): "a member in --endpoints" for one in session.client.endpoints
-    }
-    with suppress(Forbidden):
-        for one in await session.client.members():
-            if one.client_url:
-                owners[_address(one.client_url)] = f"member {one.id}"
-    if owner := owners.get(_address(url)):
-        raise Refused(
-            f"{url} is where {owner} serves clients",
-            hint="Use the member's own peer URL, as in its --cluster.",
+def _checked_url(url: str) -> str:
+    if problem := url_problem(url):
+        # The reason quotes the URL, in which a password must not be repeated.
+        has_reason = "is not a peer URL" in problem and "@" not in url
+        raise click.UsageError(
+            "invalid peer URL: use http://HOST:PORT or https://HOST:PORT"
+            + (f"; {problem}" if has_reason else "")
         )
+    return url.rstrip("/")
+
+
+def _peer_url(
+    context: click.Context, parameter: click.Parameter, url: str | None
+) -> str | None:
+    return None if url is None else _checked_url(url)
+
+
+def _id_or_url(
+    context: click.Context, parameter: click.Parameter, text: str
+) -> int | str:
+    if ":" in text:
+        return _checked_url(text)
+    return int(ID.convert(text, parameter, context))
+
+
+_PORT_OPTION: Final = click.option(
+    "--port",
+    type=Count(1, MAX_PORT),
+    help="The new member's port for clients, in the printed command.",
+)
 
 
 @member.command("add")
-@click.argument("node", metavar="ID", type=ID)
-@click.argument("url", callback=_peer_url)
+@click.argument("first", metavar="[ID] URL", callback=_id_or_url)
+@click.argument("url", metavar="", required=False, callback=_peer_url)
 @click.option("--idempotency-key", help="Requests with this key are applied once.")
-@short_job
-async def add(
-    session: Session, node: int, url: str, idempotency_key: str | None
-) -> None:
+@_PORT_OPTION
+def add(
+    first: int | str, url: str | None, idempotency_key: str | None, port: int | None
+) -> Job:
     """
-    Add member ID as a learner.  URL is its peer URL.
+    Add a member with the peer URL URL, and print the command that starts it.
 
-    The leader promotes it to a voter once it has caught up; "member promote" waits for
+    Without ID, it gets an id that was never used.  It begins as a learner, and the
+    leader promotes it to a voter once it has caught up; "member promote" waits for
     that.
     """
-    await _refuse_client_url(session, url)
-    await session.client.add_member(node, url, idempotency_key=idempotency_key)
-    if session.as_json:
-        session.json({"id": node, "url": url})
-    else:
-        session.line(f"member {node} is added, as a learner")
-        session.note(f"start it with --id {node} --join, and an empty --data-dir")
+    if isinstance(first, int) == (url is None):
+        raise click.UsageError("expected a peer URL, or an id and a peer URL")
+    if url is None and idempotency_key is not None:
+        raise click.UsageError(
+            "--idempotency-key requires ID; without it, the command can be repeated"
+            " until the member has started"
+        )
+    peer_url = url or str(first)
+
+    async def job(session: Session) -> None:
+        await refuse_client_url(session, peer_url)
+        if isinstance(first, int):
+            client = session.client
+            others = [one for one in await client.members() if one.id != first]
+            await client.add_member(first, peer_url, idempotency_key=idempotency_key)
+            new = NewMember(first, peer_url, others, port, has_chosen_id=True)
+        else:
+            new = await add_at(session, peer_url, port)
+        await print_instructions(session, new, [_added(new)])
+
+    return ShortJob(job)
+
+
+def _added(new: NewMember) -> str:
+    return f"member {new.id} is added, as a learner"
+
+
+@member.command("replace")
+@click.argument("target", metavar="ID_OR_URL", callback=_id_or_url)
+@click.argument("url", metavar="[NEW_PEER_URL]", required=False, callback=_peer_url)
+@_PORT_OPTION
+@click.option("--force", is_flag=True, help="Replace the member even if it is healthy.")
+@short_job
+async def replace(
+    session: Session, target: int | str, url: str | None, port: int | None, force: bool
+) -> None:
+    """
+    Replace a dead or damaged member, and print the command that starts the new one.
+
+    The old member is given by its id or its peer URL.  The new one gets an id that was
+    never used, and by default the same peer URL.  A majority of the voters must run.
+    """
+    new = await replace_member(session, target, url, port, force)
+    lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
+    await print_instructions(session, new, [*lines, _added(new)], removed=new.replaces)
 
 
 @member.command("update")
@@ -119,7 +151,7 @@ async def update(session: Session, node: int, url: str) -> None:
     The member listens there from its next start.  To move all members at once, see
     "readdress".
     """
-    await _refuse_client_url(session, url)
+    await refuse_client_url(session, url)
     await session.client.update_member(node, url)
     if session.as_json:
         session.json({"id": node, "url": url})
