@@ -25,6 +25,8 @@
     locks              lock, elect
     cluster            leader, status, health
     members            member
+    member_changes     the checks and steps of member add and member replace
+    join_instructions  the command that starts a new member, which those two print
     snapshot_save      snapshot save
     backup_directory   a directory of backups, for snapshot save
     import_keys        import

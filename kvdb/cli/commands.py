@@ -56,7 +56,10 @@ COMMANDS: Final = {
         "Print all keys, or those that begin with PREFIX, in order, one per line.",
     ),
     "lock": ("locks:lock", "Wait for the lock NAME, and run COMMAND while it is held."),
-    "member": ("cluster:member", "List, add, update, remove and promote members."),
+    "member": (
+        "members:member",
+        "List, add, replace, update, remove and promote members.",
+    ),
     "put": ("keys:put", "Write a key."),
     "readdress": (
         "readdress:readdress",

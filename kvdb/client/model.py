@@ -197,6 +197,7 @@ class Member:
     @ivar match_index: the last log entry it is known to hold; only the leader knows.
     @ivar lag: entries that it is behind the leader; only the leader knows.
     @ivar connected: whether the responding member is connected to it; None for itself.
+    @ivar started: whether it is known to have ever run; None from earlier releases.
 
     The other fields are from the member's own last report, `age_seconds` ago; None if
     there is no recent report.
@@ -224,6 +225,7 @@ class Member:
     links: Sequence[int] | None = None
     age_seconds: float | None = None
     conditions: Sequence[str] = ()
+    started: bool | None = None
 
 
 @frozen(slots=True)
@@ -494,6 +496,7 @@ def _member_of(value: Any, endpoint: str) -> Member:
         links=links if isinstance(links, list) else None,
         age_seconds=None if age is None else fields.seconds("age_seconds"),
         conditions=_conditions_in(fields),
+        started=fields.maybe_flag("started"),
     )
 
 

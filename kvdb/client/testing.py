@@ -571,7 +571,8 @@ class MemoryCluster:
     def remove(self, node: int) -> None:
         """Remove a member, and stop it."""
         if node not in self.members:
-            raise UnknownMember(f"member {node} is not in the cluster")
+            was = " any more" if node in self._removed else ""
+            raise UnknownMember(f"member {node} is not in the cluster{was}")
         if len(self.members) == 1:
             raise MembershipRefused("the last voter cannot be removed")
         self._removed.add(node)
