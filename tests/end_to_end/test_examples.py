@@ -229,11 +229,17 @@ def test_backups_on_a_schedule(tmp_path: Path) -> None:
     program, *words = shlex.split(from_cron.replace("/var/lib", str(tmp_path)))
     assert program == "/opt/kvdb/bin/kvdbctl"
     (tmp_path / directory).mkdir()
+    assert "\nKVDB_" not in crontab
+    assert "Environment" not in unit("kvdb-backup.service")
+    machine = {"KVDB_CONFIG_DIR": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)}
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("KVDB_")}
     with local_cluster(tmp_path, 1) as cluster:
+        url = cluster.nodes[1].url
+        (tmp_path / "1.toml").write_text(f'listen-client-urls = ["{url}"]')
         for _ in range(2):
             subprocess.run(
                 [sys.executable, "-m", "kvdb.cli", *words],
-                env={**os.environ, "KVDB_ENDPOINTS": cluster.nodes[1].url},
+                env=inherited | machine,
                 timeout=PATIENCE,
                 check=True,
             )
