@@ -430,7 +430,7 @@ MUTANTS: Final = (
         "rest/keys.py",
         "    if linearizable:\n",
         "    if linearizable and request.args:\n",
-        seed=5,
+        seed=25,
     ),
     # Membership.
     Mutant(
@@ -613,7 +613,7 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=12,
+        seed=3,
     ),
     Mutant(
         "the log keeps overwritten entries",
@@ -650,7 +650,7 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost or bad:\n",
-        seed=16,
+        seed=22,
     ),
     Mutant(
         "corruption is treated as a torn end",
@@ -1075,7 +1075,7 @@ MUTANTS: Final = (
         "node/applier.py",
         "        start = max(0, self.store.applied_index + 1 - entries[0].index)\n",
         "        start = 0\n",
-        seed=7,
+        seed=34,
     ),
     Mutant(
         "a commit update is delayed forever",
@@ -1443,7 +1443,7 @@ MUTANTS: Final = (
         "store/range_view.py",
         "            if RECORD.unpack_from(record)[1] <= self.revision:\n",
         "            if RECORD.unpack_from(record)[0] <= self.revision:\n",
-        seed=20,
+        seed=8,
     ),
     Mutant(
         "a range of the past lacks keys that were deleted since",
@@ -1452,7 +1452,7 @@ MUTANTS: Final = (
         "                if past[1]:\n"
         "                    yield past\n",
         "            while past is not None and past[0] < key:\n",
-        seed=8,
+        seed=110,
     ),
     Mutant(
         "the first kept revision cannot be read",
