@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from kvdb.cli.account_calls import Accounts, UsesAccessFile
+from kvdb.cli.account_calls import Accounts, NotEnabled, UsesAccessFile
 from kvdb.cli.session import Session
 from kvdb.client.errors import ClientError
 from kvdb.client.model import Member
@@ -84,6 +84,8 @@ async def _uses_access_file(session: Session) -> bool | None:
         await Accounts(session).are_enabled()
     except UsesAccessFile:
         return True
+    except NotEnabled:
+        return False
     except ClientError:
         return None
     return False
