@@ -188,7 +188,8 @@ def options_of(command):
 
 def test_every_option_on_the_page_of_kvdbctl_exists():
     text = (DOCS / "kvdbctl.md").read_text()
-    of_other_programs = {"--all", "--join"}  # of a locked job, and of the server
+    # Of a locked job, and of the server.
+    of_other_programs = {"--all", "--join", "--peer-url"}
     known = {name for _, command in commands(tree) for name in options_of(command)}
     shown = set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", text))
     assert shown - of_other_programs <= {*known, "--help"}
