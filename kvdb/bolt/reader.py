@@ -4,6 +4,10 @@ Reads a file of bbolt.
 Rules: a file that is damaged or truncated gets an error that says where, never a
 result; a tree with more pages than the file ends with an error, so that none is read
 for ever.  One page is kept in memory for each level of a tree.
+
+Pages have no checksums.  The reader checks what bbolt guarantees instead: the elements
+of a page and their data follow each other without gaps, and keys are in order.  Damage
+within a value is not detected.
 """
 
 from __future__ import annotations
@@ -38,6 +42,14 @@ MAX_TREE_DEPTH: Final = 32
 """The most levels that a bucket's tree may have; a deeper tree counts as damaged."""
 
 
+MAX_BOLT_PAGE_BYTES: Final = 128 << 20
+"""
+The longest page of a bbolt file, with its overflow pages; a longer one counts as
+damaged.  Such a page holds at most four long values, and etcd advises against values
+of more than 10 MiB.
+"""
+
+
 class BadBoltFile(Exception):
     """The file is not a bbolt file, or is damaged or truncated."""
 
@@ -49,6 +61,7 @@ class BoltReader:
 
     @ivar page_bytes: the size of the file's pages.
     @ivar pages: the number of pages in the file.
+    @ivar bytes_read: the bytes of all pages that were read so far.
     """
 
     _file: BinaryIO
@@ -56,6 +69,7 @@ class BoltReader:
     pages: int
     _root: int
     _pages_left: int = 0
+    bytes_read: int = 0
 
     @classmethod
     def open(cls, file: BinaryIO) -> BoltReader:
@@ -107,7 +121,14 @@ class BoltReader:
                     elements = self._elements(root, 0)
                 else:
                     elements = self._leaf_elements(value[BUCKET.size :], 0)
+                before = None
                 for _, key, content in elements:
+                    if before is not None and key <= before:
+                        raise BadBoltFile(
+                            f"the bucket {bucket.decode('latin-1')!r} is damaged: its"
+                            " keys are out of order"
+                        )
+                    before = key
                     yield key, content
                 return
         raise BadBoltFile(f"it has no bucket {bucket.decode('latin-1')!r}")
@@ -121,36 +142,46 @@ class BoltReader:
         if kind == Kind.LEAF:
             yield from self._leaf_elements(page, number)
         elif kind == Kind.BRANCH and depth < MAX_TREE_DEPTH:
-            count = PAGE_HEADER.unpack_from(page)[2]
-            for place in range(count):
-                try:
-                    _, _, child = BRANCH_ELEMENT.unpack_from(
-                        page, PAGE_HEADER.size + place * BRANCH_ELEMENT.size
-                    )
-                except struct.error:
-                    raise self._damaged(number) from None
+            for child in self._children(page, number):
                 yield from self._elements(child, depth + 1)
         else:
             raise self._damaged(number)
 
+    def _children(self, page: bytes, number: int) -> Iterator[int]:
+        """Yield the numbers of the pages under the branch `page`."""
+        table = self._table(page, number, BRANCH_ELEMENT)
+        if not table:
+            raise self._damaged(number)
+        start, end = PAGE_HEADER.size, PAGE_HEADER.size + len(table)
+        for offset, length, child in BRANCH_ELEMENT.iter_unpack(table):
+            if start + offset != end:
+                raise self._damaged(number)
+            start, end = start + BRANCH_ELEMENT.size, end + length
+            yield child
+
     def _leaf_elements(
         self, page: bytes, number: int
     ) -> Iterator[tuple[bool, bytes, bytes]]:
-        try:
-            for place in range(PAGE_HEADER.unpack_from(page)[2]):
-                start = PAGE_HEADER.size + place * LEAF_ELEMENT.size
-                flags, offset, length, rest = LEAF_ELEMENT.unpack_from(page, start)
-                middle = start + offset + length
-                end = middle + rest
-                if end > len(page):
-                    raise self._damaged(number)
-                yield (
-                    flags == IS_BUCKET,
-                    page[start + offset : middle],
-                    page[middle:end],
-                )
-        except struct.error:
-            raise self._damaged(number) from None
+        table = self._table(page, number, LEAF_ELEMENT)
+        start, end = PAGE_HEADER.size, PAGE_HEADER.size + len(table)
+        for flags, offset, length, rest in LEAF_ELEMENT.iter_unpack(table):
+            first, middle = end, end + length
+            end = middle + rest
+            if start + offset != first or end > len(page):
+                raise self._damaged(number)
+            start += LEAF_ELEMENT.size
+            yield flags == IS_BUCKET, page[first:middle], page[middle:end]
+
+    def _table(self, page: bytes, number: int, element: struct.Struct) -> bytes:
+        """The elements at the start of `page`, each of the layout `element`."""
+        if len(page) < PAGE_HEADER.size:
+            raise self._damaged(number)
+        end = PAGE_HEADER.size + PAGE_HEADER.unpack_from(page)[2] * element.size
+        # bbolt zeroes a page before filling it, so one without elements has no data.
+        has_lost_count = end == PAGE_HEADER.size and any(page[end : end + element.size])
+        if end > len(page) or has_lost_count:
+            raise self._damaged(number)
+        return page[PAGE_HEADER.size : end]
 
     def _page(self, number: int) -> tuple[int, bytes]:
         """Read page `number` with its overflow pages; return its type and its bytes."""
@@ -165,6 +196,9 @@ class BoltReader:
         self._pages_left -= more
         if written != number or number + more >= self.pages or self._pages_left < 0:
             raise self._damaged(number)
+        if more * self.page_bytes >= MAX_BOLT_PAGE_BYTES:
+            raise self._damaged(number)
+        self.bytes_read += (more + 1) * self.page_bytes
         if more:
             page += self._file.read(more * self.page_bytes)
             if len(page) < (more + 1) * self.page_bytes:

@@ -8,25 +8,29 @@ from typing import Any
 import click
 
 from kvdb.cli.console import DONE, utc
+from kvdb.cli.etcd_notes import needed_options, restore_notes, source_notes
 from kvdb.cli.offline_command import (
     NODE_ID,
     accounts_option,
     cluster_option,
     is_json,
     json_option,
+    note,
     offline_command,
     print_result,
     progress_bar,
-    step_option,
     warn_owner,
     warn_unlocked,
 )
 from kvdb.cli.options import FILE_NAME
 from kvdb.offline import archive
 from kvdb.offline.directory import other_owner, real_disk
+from kvdb.offline.etcd_files import Source, open_source
+from kvdb.offline.etcd_restore import EtcdContents, restore_etcd, verify_etcd
 from kvdb.offline.restore import NewCluster
 from kvdb.offline.restore import restore as make
 from kvdb.store.backup import BackupHeader
+from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 
 
 def _file(context: click.Context, parameter: click.Parameter, name: str) -> str:
@@ -34,23 +38,30 @@ def _file(context: click.Context, parameter: click.Parameter, name: str) -> str:
 
 
 file_argument = click.argument("file", type=FILE_NAME, callback=_file)
+hash_option = click.option(
+    "--skip-hash-check",
+    is_flag=True,
+    help="Accept a copy of etcd's member/snap/db, which has no checksum.",
+)
 
 
 @click.command("verify")
 @file_argument
+@hash_option
 @json_option
 @offline_command
-def verify(file: str, as_json: bool) -> int:
+def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
     """
     Verify all checksums of a backup, and print a summary of its contents.
 
-    With - as FILE, it is read from standard input.  The exit status is 0 if the backup
-    is complete, otherwise 1.
+    FILE may also be a snapshot or a data directory of etcd.  With - as FILE, it is read
+    from standard input.  The exit status is 0 if the backup is complete, otherwise 1.
     """
-    with progress_bar(
-        f"reading {os.path.basename(file)}", archive.size_of(file)
-    ) as progress:
-        contents = archive.verify(file, progress)
+    with open_source(file) as source:
+        if source.is_of_etcd:
+            return _verify_etcd(source, skip_hash_check, is_json(as_json))
+        with progress_bar(_label("reading", source), source.size) as progress:
+            contents = archive.verify(source, progress)
     print_result(
         {
             **_header_fields(contents.header),
@@ -64,6 +75,40 @@ def verify(file: str, as_json: bool) -> int:
         is_json(as_json),
     )
     return DONE
+
+
+def _verify_etcd(source: Source, skip_hash_check: bool, as_json: bool) -> int:
+    with progress_bar(_label("reading", source), source.size) as progress:
+        contents = verify_etcd(
+            real_disk(), source, progress, skip_hash_check=skip_hash_check
+        )
+    print_result(
+        {
+            "source": "etcd",
+            "revision": contents.revision,
+            "compacted": contents.compacted,
+            **_etcd_fields(contents, with_accounts=True),
+        },
+        as_json,
+    )
+    for text in source_notes(contents, source.member is not None):
+        note(text)
+    return DONE
+
+
+def _label(action: str, source: Source) -> str:
+    return f"{action} {os.path.basename(source.name.rstrip('/'))}"
+
+
+def _etcd_fields(contents: EtcdContents, with_accounts: bool) -> dict[str, Any]:
+    return {
+        "keys": contents.keys,
+        "leases": contents.leases,
+        "users": len(contents.accounts.users) if with_accounts else 0,
+        "roles": len(contents.accounts.roles) if with_accounts else 0,
+        "digest": contents.digest,
+        "needed_options": needed_options(contents),
+    }
 
 
 def _header_fields(header: BackupHeader) -> dict[str, Any]:
@@ -89,7 +134,12 @@ def _header_fields(header: BackupHeader) -> dict[str, Any]:
 @click.option(
     "--cluster-token", default="", help="Distinguishes clusters from the same backup."
 )
-@step_option
+@click.option(
+    "--revision-step",
+    type=click.IntRange(0, MAX_FIRST_REVISION),
+    help=f"How far to advance revisions.  [default: {REVISION_STEP}; from etcd: 0]",
+)
+@hash_option
 @accounts_option
 @json_option
 @offline_command
@@ -99,37 +149,60 @@ def restore(
     node: int,
     cluster: dict[int, str],
     cluster_token: str,
-    revision_step: int,
+    revision_step: int | None,
+    skip_hash_check: bool,
     without_accounts: bool,
     as_json: bool,
 ) -> int:
     """
     Create the data directory of one member of a new cluster from a backup.
 
+    FILE may also be a snapshot or a data directory of etcd 3.4 to 3.6.  Its revisions,
+    history, leases, users and roles are kept.
+
     Run it for each member, with the same file and the same options except --id and
     --data-dir; then start the members.
     """
-    new = NewCluster(
-        members=cluster,
-        token=cluster_token,
-        revision_step=revision_step,
-        without_accounts=without_accounts,
-    )
     owner = other_owner(data_dir)
-    with progress_bar(
-        f"restoring {os.path.basename(file)}", archive.size_of(file)
-    ) as progress:
-        made = make(real_disk(), file, data_dir, node, new, progress)
+    with open_source(file) as source:
+        if revision_step is None:
+            revision_step = 0 if source.is_of_etcd else REVISION_STEP
+        elif not revision_step and not source.is_of_etcd:
+            raise click.BadParameter(
+                "0 is only for a source from etcd; a backup of kvdb needs at least 1",
+                param_hint="'--revision-step'",
+            )
+        new = NewCluster(
+            members=cluster,
+            token=cluster_token,
+            revision_step=revision_step,
+            without_accounts=without_accounts,
+        )
+        with progress_bar(_label("restoring", source), source.size) as progress:
+            arguments = real_disk(), source, data_dir, node, new, progress
+            made = (
+                restore_etcd(*arguments, skip_hash_check=skip_hash_check)
+                if source.is_of_etcd
+                else make(*arguments)
+            )
+    contents = made.contents
+    notes: list[str] = []
+    fields = {"keys": contents.keys, "digest": contents.digest}
+    if isinstance(contents, EtcdContents):
+        fields = _etcd_fields(contents, not without_accounts)
+        notes += source_notes(contents, source.member is not None)
+        notes += restore_notes(contents, not without_accounts)
     print_result(
         {
             "data_dir": data_dir,
             "cluster_id": f"{made.cluster_id:016x}",
             "revision": made.revision,
-            "keys": made.contents.keys,
-            "digest": made.contents.digest,
+            **fields,
         },
         is_json(as_json),
     )
+    for text in notes:
+        note(text)
     warn_unlocked(made.was_locked, without_accounts)
     warn_owner(data_dir, owner)
     return DONE

@@ -9,11 +9,14 @@ import os
 import re
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import chain
 from typing import Final
 
 from attrs import define, evolve, field, frozen
 
 from kvdb.offline.directory import Progress
+from kvdb.offline.etcd_files import Source
 from kvdb.store.backup import (
     BackupHeader,
     BackupReader,
@@ -167,7 +170,7 @@ class _BackupState:
                 )
 
 
-def verify(path: str, progress: Progress) -> Contents:
+def verify(path: str | Source, progress: Progress) -> Contents:
     """
     Read the whole backup at `path`, verify its checksums, and return its summary.
 
@@ -178,7 +181,7 @@ def verify(path: str, progress: Progress) -> Contents:
 
 
 def read_through(
-    path: str, sink: Callable[[Sequence[Pair]], None], progress: Progress
+    path: str | Source, sink: Callable[[Sequence[Pair]], None], progress: Progress
 ) -> Contents:
     """
     Read and verify the whole backup at `path`, pass its engine records to `sink` in
@@ -187,32 +190,38 @@ def read_through(
     @raise BadBackup: the backup is damaged or incomplete; discard what `sink` received.
     @raise StoreFormatError: a later release wrote the store in it.
     """
+    if isinstance(path, str):
+        with open(path, "rb") as file:
+            return read_through(Source(path, file, b"", None), sink, progress)
     try:
         return _read_through(path, sink, progress)
     except (EtcdBackup, LaterBackup) as error:  # the text says what to do
-        raise type(error)(f"{path}: {error}") from error
+        raise type(error)(f"{path.name}: {error}") from error
     except BadBackup as error:
-        raise BadBackup(f"{path}: {error}.  What to do: {ARCHIVE_REMEDY}") from error
+        raise BadBackup(
+            f"{path.name}: {error}.  What to do: {ARCHIVE_REMEDY}"
+        ) from error
 
 
 def _read_through(
-    path: str, sink: Callable[[Sequence[Pair]], None], progress: Progress
+    source: Source, sink: Callable[[Sequence[Pair]], None], progress: Progress
 ) -> Contents:
     reader, snapshot = BackupReader(), SnapshotReader()
     digest, state = ContentDigest(), _BackupState()
-    with open(path, "rb") as file:
-        while data := file.read(ARCHIVE_READ_BYTES):
-            for chunk in reader.feed(data):
-                pairs = _pairs_of(snapshot, chunk)
-                try:
-                    state.add(pairs)
-                except (struct.error, ValueError) as error:
-                    raise BadBackup(f"its members are invalid: {error}") from error
-                try:
-                    sink(pairs)
-                except (struct.error, ValueError) as error:
-                    raise BadBackup(f"its data is invalid: {error}") from error
-                digest.add(pairs)
+    rest = iter(partial(source.file.read, ARCHIVE_READ_BYTES), b"")
+    for data in chain([source.start], rest):
+        for chunk in reader.feed(data):
+            pairs = _pairs_of(snapshot, chunk)
+            try:
+                state.add(pairs)
+            except (struct.error, ValueError) as error:
+                raise BadBackup(f"its members are invalid: {error}") from error
+            try:
+                sink(pairs)
+            except (struct.error, ValueError) as error:
+                raise BadBackup(f"its data is invalid: {error}") from error
+            digest.add(pairs)
+        if data:
             progress(reader.size)
     header = reader.finish()
     if not snapshot.whole:

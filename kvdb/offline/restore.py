@@ -29,6 +29,7 @@ from kvdb.offline.directory import (
     new_directory,
     write_log,
 )
+from kvdb.offline.etcd_files import Source
 from kvdb.store.backup import BadBackup
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP, Member
 from kvdb.store.engine.base import FULL_BACKLOG, Engine, Pair
@@ -68,6 +69,17 @@ class NewCluster:
             text += "\nwithout accounts"
         return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") | 1
 
+    def check_member(self, node_id: int) -> None:
+        """
+        Check that the member that is being restored belongs to the new cluster.
+
+        @raise UnusableDirectory: it does not.
+        """
+        if node_id not in self.members:
+            raise UnusableDirectory(
+                f"member {node_id} is not in --cluster, which requires all members"
+            )
+
     def founders(self) -> list[Member]:
         """Return the initial members of the restored cluster, ordered by id."""
         return [Member(node, self.members[node]) for node in sorted(self.members)]
@@ -93,22 +105,20 @@ class Restored:
 
 def restore(
     disk: OfflineDisk,
-    path: str,
+    path: str | Source,
     directory: str,
     node_id: int,
     cluster: NewCluster,
     progress: Progress,
 ) -> Restored:
     """
-    Create the data directory of member `node_id` from the backup at `path`.
+    Create the data directory of member `node_id` from the backup at `path`, which may
+    already be open.
 
     @raise BadBackup: the backup is damaged or incomplete; nothing was created.
     @raise UnusableDirectory: the directory is not empty, or an option is invalid.
     """
-    if node_id not in cluster.members:
-        raise UnusableDirectory(
-            f"member {node_id} is not in --cluster, which requires all members"
-        )
+    cluster.check_member(node_id)
     with new_directory(disk.filesystem, directory) as made:
         engines = disk.engines(f"{made}/store")
         engine = engines.open()

@@ -194,6 +194,14 @@ class AccountTable:
 
     # Writing.
 
+    def write_all(self, batch: WriteBatch) -> None:
+        """Add the whole table to `batch`, for a new store."""
+        self._set_state(batch, self.state)
+        for name, user in self.users.items():
+            self._put_user(batch, name, user)
+        for name, grants in self.roles.items():
+            self._put_role(batch, name, grants)
+
     def _set_state(self, batch: WriteBatch, state: AccountState) -> None:
         self.state = state
         batch.changes[_STATE_KEY] = encode_accounts(state)
@@ -334,7 +342,7 @@ class AccountTable:
         others = _grants_except(grants, command.grant.keys)
         if len(others) >= MAX_GRANTS:
             return Reason.TOO_MANY_ACCOUNTS
-        changed = tuple(sorted((*others, command.grant), key=_grant_order))
+        changed = tuple(sorted((*others, command.grant), key=grant_order))
         self._put_role(batch, command.name, changed)
         # The grant may replace a wider permission on the same keys.
         self._advance_revision(batch, revokes=len(others) < len(grants))
@@ -360,7 +368,7 @@ def _grants_except(
     return tuple([grant for grant in grants if grant.keys != keys])
 
 
-def _grant_order(grant: KeyGrant) -> tuple[bytes, bool, bytes]:
+def grant_order(grant: KeyGrant) -> tuple[bytes, bool, bytes]:
     """The sort key of a grant: its first key, then the end of its range."""
     keys = grant.keys
     return keys.low, keys.high is None, keys.high or b""

@@ -59,7 +59,7 @@ class BadBackup(Exception):
 
 
 class EtcdBackup(BadBackup):
-    """The file is a backup of etcd."""
+    """A file of etcd cannot be used; the message says why, and what to do."""
 
 
 class LaterBackup(BadBackup):

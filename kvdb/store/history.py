@@ -180,6 +180,24 @@ class History:
         event = Event(CommandType.DELETE, previous, time_ms, key, joins)
         self._events.append(encode_event(event))
 
+    def keep_record(
+        self, batch: WriteBatch, key: bytes, revision: int, record: bytes
+    ) -> None:
+        """
+        Add the past `record` that `key` got at `revision` to a history that is copied
+        from etcd.  The record is empty for a deletion.
+        """
+        batch.changes[history_key(key, revision)] = record
+        self._records_bytes += len(key) + len(record)
+
+    def add_events(self, events: bytes) -> int:
+        """
+        Add the encoded `events` of one revision to a history that is copied from etcd,
+        and return the bytes of all events that wait for `end_entry`.
+        """
+        self._events[:] = [b"".join((*self._events, events))]
+        return len(self._events[0])
+
     def end_entry(self, batch: WriteBatch, revision: int) -> None:
         """
         Add the put and delete events of the log entry being applied to the write batch,
@@ -226,12 +244,14 @@ class History:
     def time_of(self, batch: WriteBatch, revision: int) -> int | None:
         """
         When the changes at `revision` were proposed, in milliseconds since 1970; None
-        if compaction has discarded them.  The revision must have changes.
+        if compaction has discarded them.  The time is 0 for changes that were restored
+        from etcd, which does not record it.
         """
         if revision <= self.start:
             return None
-        _, events = next(self.events(batch, revision - 1))
-        return events[0].time_ms
+        for _, events in self.events(batch, revision - 1):
+            return events[0].time_ms
+        return 0  # a transaction of etcd created a key and deleted it again
 
     def events(
         self, batch: WriteBatch, after: int, *, just_applied: bool = False

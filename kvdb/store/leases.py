@@ -50,7 +50,7 @@ count of elapsed time from which a restarted member learns the age of leases.  T
 must be equal on all members, so changing it requires a new store format.
 """
 
-_CLOCK_KEY: Final = b"mt"
+CLOCK_KEY: Final = b"mt"
 _LEASE: Final = struct.Struct(">QQQB")
 _U64: Final = struct.Struct(">Q")
 
@@ -118,7 +118,7 @@ class LeaseTable:
         for key, data in engine.scan(b"l", b"m"):
             lease_id = _U64.unpack(key[1:])[0]
             found[lease_id] = decode_lease(lease_id, data)
-        clock = engine.get(_CLOCK_KEY)
+        clock = engine.get(CLOCK_KEY)
         clock_ms = 0 if clock is None else _U64.unpack(clock)[0]
         return cls(found, dict.fromkeys(found), clock_ms)
 
@@ -165,7 +165,7 @@ class LeaseTable:
         elapsed time by which the age of leases is measured.
         """
         self.clock_ms += min(milliseconds, MAX_CLOCK_STEP_MS)
-        batch.changes[_CLOCK_KEY] = _U64.pack(self.clock_ms)
+        batch.changes[CLOCK_KEY] = _U64.pack(self.clock_ms)
         return Outcome(OutcomeStatus.DONE)
 
     def ms_since_renewal(self, lease: Lease) -> int:

@@ -276,7 +276,12 @@ class Store(StoreReads):
         self.count_keys()
 
     def begin_anew(
-        self, cluster_id: int, members: Sequence[Member], revision: int
+        self,
+        cluster_id: int,
+        members: Sequence[Member],
+        revision: int,
+        *,
+        keeps_history: bool = False,
     ) -> bool:
         """
         Turn data that was restored from another cluster (`kvdb.store.pair_kinds`) into
@@ -285,11 +290,17 @@ class Store(StoreReads):
         @param revision: the first revision of the new cluster.  All history up to that
             revision counts as compacted, so that clients that watched the other cluster
             learn that they missed changes.
+        @param keeps_history: whether the history was restored too, and stays readable.
+            `revision` must then be the store's revision.
         @return: whether users and roles were disabled, as there was no user `root`.
         """
         assert revision >= self.revision, "the revision decreases"
         assert not self.members, "the membership of another cluster was taken over"
-        was_locked = adopt_restored_data(self._keys, self.accounts, revision)
+        if keeps_history:
+            assert revision == self.revision, "a gap in the history"
+            was_locked = self.accounts.open_if_locked(self._batch)
+        else:
+            was_locked = adopt_restored_data(self._keys, self.accounts, revision)
         self._start_cluster(cluster_id, members)
         return was_locked
 

@@ -1,0 +1,179 @@
+"""
+Opens the source of a restore, and checks the files of etcd as a whole.
+
+A source is a backup of kvdb, a snapshot of etcd, or a data directory of etcd::
+
+    member/snap/db       the database; a snapshot is a copy of it, and its SHA-256
+    member/wal/*.wal     the log, which may be ahead of the database
+
+Rules:
+
+* nothing in a source is changed;
+* a database that a running etcd has locked is refused, and no etcd can start on a
+  database while it is read;
+* outside a data directory, a file without a checksum is refused unless the user allows
+  it: it may be a truncated snapshot, or a database that lags behind its log.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import BinaryIO, Final
+
+from attrs import frozen
+
+from kvdb.bolt.pages import begins_bolt_file
+from kvdb.bolt.reader import BadBoltFile, BoltReader
+from kvdb.offline.directory import Progress, UnusableDirectory
+from kvdb.offline.files import exists, is_directory
+from kvdb.store.backup import HEADER_BYTES, EtcdBackup
+from kvdb.wal.filesystem import DirectoryInUse
+
+ETCD_READ_BYTES: Final = 1 << 20
+"""The number of bytes of an etcd snapshot that are hashed or copied at a time."""
+
+_SECTOR_BYTES: Final = 512
+_CHECKSUM_BYTES: Final = 32
+
+
+@frozen(slots=True)
+class Source:
+    """
+    The open file from which a cluster is restored.
+
+    @ivar name: the path that the user gave.
+    @ivar start: the first bytes of the file, which have already been read from it.
+    @ivar member: etcd's directory `member` if the file is the database in it.
+    """
+
+    name: str
+    file: BinaryIO
+    start: bytes
+    member: str | None
+
+    @property
+    def is_of_etcd(self) -> bool:
+        """Whether the source comes from etcd, and is not a backup of kvdb."""
+        return self.member is not None or begins_bolt_file(self.start)
+
+    @property
+    def size(self) -> int:
+        """The size of the file in bytes; 0 for a pipe."""
+        return os.fstat(self.file.fileno()).st_size
+
+
+@contextmanager
+def open_source(path: str) -> Iterator[Source]:
+    """
+    Open a backup, a snapshot of etcd, or the database in a data directory of etcd.
+
+    @raise DirectoryInUse: etcd is running on the database.
+    @raise OSError: the file cannot be read.
+    @raise UnusableDirectory: the path is a directory, but not one of etcd.
+    """
+    member = _member_directory(path)
+    with open(path if member is None else f"{member}/snap/db", "rb") as file:
+        source = Source(path, file, file.read(HEADER_BYTES), member)
+        if source.is_of_etcd and file.seekable():
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise DirectoryInUse(
+                    f"{path} is in use by a running etcd: stop it, or restore a"
+                    " snapshot from `etcdctl snapshot save`"
+                ) from None
+        yield source
+
+
+def _member_directory(path: str) -> str | None:
+    """
+    Find etcd's directory `member`, given that directory, its parent, or its database.
+    Return None for any other file.
+    """
+    if not is_directory(path):
+        real = os.path.realpath(path)
+        return real.removesuffix("/snap/db") if real.endswith("/snap/db") else None
+    for member in (f"{path}/member", path):
+        if exists(f"{member}/snap/db"):
+            return member
+    raise UnusableDirectory(
+        f"{path} is a directory, but not a data directory of etcd: it has no"
+        " member/snap/db"
+    )
+
+
+@contextmanager
+def seekable_file(source: Source, scratch: str) -> Iterator[BinaryIO]:
+    """
+    Yield the file of `source` for random access.  A pipe is first copied to a file
+    without a name in the directory `scratch`.
+    """
+    if source.file.seekable():
+        yield source.file
+        return
+    with tempfile.TemporaryFile(dir=scratch) as copy:
+        copy.write(source.start)
+        shutil.copyfileobj(source.file, copy, ETCD_READ_BYTES)
+        yield copy
+
+
+def check_file(file: BinaryIO, reader: BoltReader, progress: Progress) -> bool:
+    """
+    Check the length of an etcd file, and the SHA-256 at its end if it has one.  As in
+    etcd, the length shows whether it has one.
+
+    @return: whether the file has a checksum.
+    @raise BadBoltFile: the file is damaged or truncated.
+    """
+    size = file.seek(0, os.SEEK_END)
+    rest = size % _SECTOR_BYTES
+    if size < reader.pages * reader.page_bytes or rest not in (0, _CHECKSUM_BYTES):
+        raise BadBoltFile(
+            f"it is truncated, or has surplus bytes: it has {size} bytes, and a"
+            " snapshot of its pages would have"
+            f" {reader.pages * reader.page_bytes + _CHECKSUM_BYTES}"
+        )
+    if not rest:
+        return False
+    file.seek(0)
+    digest, left = hashlib.sha256(), size - rest
+    while left and (part := file.read(min(left, ETCD_READ_BYTES))):
+        digest.update(part)
+        left -= len(part)
+        progress(size - left)
+    if file.read() != digest.digest():
+        raise BadBoltFile("its SHA-256 does not match, so it is damaged")
+    return True
+
+
+def find_log(source: Source, has_checksum: bool, may_be_bare: bool) -> str | None:
+    """
+    Return the directory of the log that belongs to etcd's database; None if there is no
+    log to compare the database with.
+
+    @param may_be_bare: whether to accept a database that has neither log nor checksum.
+    @raise EtcdBackup: nothing shows that the database is complete.
+    """
+    if source.member is not None and is_directory(f"{source.member}/wal"):
+        return f"{source.member}/wal"
+    if has_checksum or may_be_bare:
+        return None
+    if source.member is not None:
+        raise EtcdBackup(
+            f"{source.name}: etcd's log, member/wal, is missing, so the database may"
+            " lack the latest writes.  What to do: if etcd ran with --wal-dir, make"
+            " member/wal a link to that directory; or restore a snapshot; or accept the"
+            " risk with --skip-hash-check"
+        )
+    raise EtcdBackup(
+        f"{source.name}: the SHA-256 at its end is missing, so it is a truncated"
+        " snapshot, or a copy of etcd's member/snap/db, which may lack the latest"
+        " writes.  What to do: name a complete snapshot or etcd's whole data directory,"
+        " or accept the risk with --skip-hash-check"
+    )
