@@ -4,6 +4,8 @@ Stored secrets: scrypt hashes (RFC 7914), as `$scrypt$ln=14,r=8,p=1$SALT$HASH`.
 The salt and the hash are Base64 without padding.  Each entry has its own parameters, so
 that later entries can be more expensive to check.  They are bounded, since a check uses
 `128 * r * 2**ln` bytes of memory.
+
+The bcrypt hashes of users from etcd have the same form (`kvdb.access.bcrypt_hashes`).
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ import re
 from typing import Final
 
 from attrs import field, frozen
+
+from kvdb.access.bcrypt_hashes import bcrypt_cost, bcrypt_hash
 
 LOG_N: Final = 14
 BLOCK: Final = 8
@@ -47,6 +51,8 @@ class Hashed:
         Whether this is the hash of `secret`.  The check takes tens of milliseconds and
         16 MiB of memory.
         """
+        if bcrypt_cost(self.salt) is not None:
+            return hmac.compare_digest(self.hash, bcrypt_hash(self.salt, secret))
         return hmac.compare_digest(self.hash, _scrypt(self, secret))
 
     def __str__(self) -> str:

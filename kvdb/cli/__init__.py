@@ -42,6 +42,7 @@
 
     offline_command    shared by the commands that work on files, not on a cluster
     snapshot_restore   snapshot verify, snapshot restore
+    etcd_notes         what those two tell about data from etcd
     recover            recover
     readdress          readdress
     inspect            fsck, dump
