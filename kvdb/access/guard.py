@@ -194,8 +194,10 @@ class Guard:
     @ivar has_initial_accounts: whether this member must serve nobody until accounts
         have been enabled for the first time.
     @ivar awaits_accounts: whether that has yet to happen.
-    @ivar file_accepts_certificates: whether a certificate can log in as a user of the
-        access file.  It can always log in as an account.
+    @ivar certificates_are_optional: whether clients may present a certificate, but need
+        not.  Such a certificate logs in on every API.  A required one logs in only in
+        gRPC and only as an account, because it may be that of a proxy, which must not
+        lend its user to all its clients.
     @ivar confirm: waits until the rules include every change committed before the
         request, see `kvdb.etcd.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
@@ -216,7 +218,7 @@ class Guard:
     _changed: Callable[[], None] = lambda: None
     revoked: Callable[[str], None] = field(kw_only=True)
     has_initial_accounts: bool = field(default=False, kw_only=True)
-    file_accepts_certificates: bool = field(default=False, kw_only=True)
+    certificates_are_optional: bool = field(default=False, kw_only=True)
     awaits_accounts: bool = field(default=False, init=False)
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
@@ -282,7 +284,7 @@ class Guard:
         Return the principal of a client whose only credential is a verified certificate
         with the common name `name`: that user, or else the anonymous principal.
         """
-        if name is None or (self.has_file and not self.file_accepts_certificates):
+        if name is None or (self.has_file and not self.certificates_are_optional):
             return self.anonymous
         user = self._users.get(name)
         return self.anonymous if user is None else user.principal

@@ -41,8 +41,13 @@ def advice(
     except ProfileError:  # it has changed while the command ran
         return hint
     if isinstance(error, errors.Unauthorized):
-        if profile.user or profile.token_file or profile.cert:
+        if profile.user or profile.token_file:
             return f"Check the credentials in {profile.path}."
+        if profile.cert:
+            return (
+                f"Check the certificate in {profile.path}. A member with"
+                " --client-cert-auth also needs a password or a token."
+            )
         parts = [hint, _unused_profile(kept, profile, environment)]
     elif type(error) in (errors.Unavailable, errors.NotTrusted):
         is_refused = hint == START_A_MEMBER

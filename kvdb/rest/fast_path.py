@@ -286,7 +286,11 @@ class KeyFastPath:
             return None
         if self._enforced is not None:
             principal = self._principals.get(section)
-            if principal is not None and principal.name is None:
+            if (
+                principal is not None
+                and principal.name is None
+                and self._enforced.certificates_are_optional
+            ):
                 # The cache is shared by all connections, so it must not hold the user
                 # of a certificate.
                 name = getattr(transport, "certificate_name", None)

@@ -151,14 +151,15 @@ class API:
         self.origins.check(request)
         if request.method == b"OPTIONS":
             return self._options(request)
-        name = getattr(raw.transport, "certificate_name", None)
-        if name is not None and self.origins.may_use_certificate(request):
-            request = evolve(request, certificate_name=name)
         refuse = partial(_refuse, self.has_probes)
         handle = refuse if endpoint is None else partial(self._call, endpoint)
         guard = self.guard
         if guard is None:
             return handle(request)
+        if guard.certificates_are_optional:
+            name = getattr(raw.transport, "certificate_name", None)
+            if name is not None and self.origins.may_use_certificate(request):
+                request = evolve(request, certificate_name=name)
         is_read = request.method in (b"GET", b"HEAD")
         health = self.context.database.health
         generation = guard.generation

@@ -94,6 +94,7 @@ def make_site(
         turns,
         limit_hits,
         max_message_bytes(settings.max_request_bytes),
+        certificates_are_optional=guard is not None and guard.certificates_are_optional,
     )
 
     def make_http2(site: Site) -> HTTP2Server[HTTP2Connection]:

@@ -202,9 +202,7 @@ class Security(Service):
             host.entropy,
             revoked=self._revoked,
             has_initial_accounts=self._settings.initial_accounts is not None,
-            # Where certificates are required, deployments rely on their holders getting
-            # the roles of the file's anonymous clients.
-            file_accepts_certificates=tls is not None and not tls.client_cert_auth,
+            certificates_are_optional=tls is not None and not tls.client_cert_auth,
         )
 
     def access_digest(self) -> int:

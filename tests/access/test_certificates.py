@@ -1,9 +1,11 @@
-"""A client's certificate logs it in, on every API."""
+"""An optional certificate logs in on every API, and a required one only in gRPC."""
 
 import json
 
 import pytest
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from kvdb.access.guard import Guard
@@ -13,6 +15,8 @@ from kvdb.client.errors import ClientError, Unauthorized, Unavailable
 from kvdb.client.exchange import HTTPRequest
 from kvdb.client.tls import TLS
 from kvdb.etcd.framing import frame
+from kvdb.etcd.rpc import GrpcService
+from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.key_range import with_prefix
 from kvdb.rest.context import RestSettings
@@ -33,10 +37,15 @@ GRANTS = {"ann": [(KeyRight.READ_WRITE, with_prefix(b"/app/"))], "bob": []}
 
 
 class Member:
-    def __init__(self, rules=None, origins=(), **more):
+    def __init__(self, rules=None, origins=(), are_optional=True):
         self.server = server = Server(RestSettings(origins=Origins(origins)))
         server.guard = Guard(
-            rules, server.clock, Beside().run, bytes, revoked=lambda why: None, **more
+            rules,
+            server.clock,
+            Beside().run,
+            bytes,
+            revoked=lambda why: None,
+            certificates_are_optional=are_optional,
         )
         self.site = server.site()
         enable_accounts(server.database, GRANTS)
@@ -76,6 +85,17 @@ def test_other_credentials_take_precedence():
         )
 
 
+@pytest.mark.parametrize("name", ["root", "ann", "eve"])
+def test_a_required_certificate_gives_a_proxys_clients_no_rights(name):
+    member = Member(are_optional=False)
+    for _ in range(2):
+        assert member.status(name) == 401
+        assert member.status(name, "GET /app/k", body="") == 401
+        assert member.status(name, "POST /v3/auth/user/list", body="{}") == 400
+        assert member.status(name, "PUT /app/k", "Authorization: Bearer ann.ann") == 204
+    assert member.server.guard.by_certificate("ann").name == "ann"  # as gRPC asks
+
+
 def test_the_gateway():
     member = Member()
     for name, status in (("root", 200), ("ann", 403), ("eve", 403), (None, 400)):
@@ -107,7 +127,7 @@ def test_foreign_pages_cannot_use_the_certificate(header, status):
 
 @pytest.mark.parametrize(("accepts", "status"), [(True, 204), (False, 401)])
 def test_users_of_an_access_file(accepts, status):
-    member = Member(access('"reader"'), file_accepts_certificates=accepts)
+    member = Member(access('"reader"'), are_optional=accepts)
     assert member.status("writer") == status
     assert member.status("unknown", "GET /app/absent", body="") == 404
 
@@ -152,19 +172,33 @@ async def test_certificates_are_optional_but_verified(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("more", "name"), [([], "ann"), ([(b"origin", b"https://other")], None)]
+    ("are_optional", "more", "name"),
+    [
+        (True, [], "ann"),
+        (True, [(b"origin", b"https://other")], None),
+        (False, [(b"origin", b"https://other")], "ann"),  # from a gRPC-Web proxy
+    ],
 )
-def test_pages_cannot_use_the_certificate_in_grpc(more, name):
-    server = test_rpc.Server()
+def test_pages_cannot_use_an_optional_certificate_in_grpc(are_optional, more, name):
+    callers = []
+
+    def put(request, caller):
+        callers.append(caller)
+        return Deferred()
+
+    clock = Clock()
+    grpc = GrpcService(
+        {test_rpc.PUT: put}, clock, Turns(clock), certificates_are_optional=are_optional
+    )
     headers = [
         (b":method", b"POST"),
         (b":path", b"/" + test_rpc.PUT.encode()),
         (b"content-type", b"application/grpc"),
     ]
-    handler = server.grpc.begin(MemoryStream(headers + more, certificate_name="ann"))
+    handler = grpc.begin(MemoryStream(headers + more, certificate_name="ann"))
     handler.received(frame(b""))
     handler.half_closed()
-    assert [caller.certificate_name for caller in server.callers] == [name]
+    assert [caller.certificate_name for caller in callers] == [name]
 
 
 @pytest.mark.parametrize(

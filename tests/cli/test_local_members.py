@@ -161,6 +161,8 @@ def test_advice_when_a_login_is_refused(etc):
     assert hint() == f"Check the credentials in {etc}/profile.toml."
     assert hint(user="bob") == "Log in."
     assert "does not list these endpoints: use --profile" in hint(endpoints="d:1")
+    (etc / "profile.toml").write_text('endpoints = ["c:1"]\ncert = "c"')
+    assert "--client-cert-auth also needs a password" in hint()
     (etc / "profile.toml").write_text("tiemout = 1")
     assert "was not used" in hint(endpoints="d:1")
 
