@@ -31,6 +31,15 @@ from kvdb.json_fields import parse_json
 ROOT_NAME: Final = "root"
 """The name of the role that has every permission, and of the user that must have it."""
 
+NO_PASSWORD: Final = (
+    "the user {user!r} was added without a password, and cannot get one",
+    "Delete the user, and add it again.",
+)
+"""The text and the hint of the error for a password that cannot be changed."""
+
+_HEADERS: Final = {"Content-Type": "application/json", "Kvdb-Require-Password": "1"}
+"""The second header makes `user/changepw` fail for a user without a password."""
+
 
 class UsesAccessFile(Refused):
     """The member takes its users and roles from an access file."""
@@ -82,6 +91,7 @@ _ERRORS: Final[Mapping[str, tuple[type[ClientError], str, str]]] = {
         "the user root and its role root must remain while accounts are enabled",
         "",
     ),
+    "the user was added without a password": (Refused, *NO_PASSWORD),
     "authentication is not enabled": (NotEnabled, "accounts are disabled", ""),
     "authentication failed, invalid user ID or password": (
         WrongPassword,
@@ -154,8 +164,8 @@ class Accounts:
     async def _call(
         self, path: str, fields: Mapping[str, Any], is_change: bool
     ) -> dict[str, Any]:
-        body, headers = json.dumps(fields), {"Content-Type": "application/json"}
-        request = HTTPRequest("POST", f"/v3/auth/{path}", body.encode(), headers)
+        body = json.dumps(fields).encode()
+        request = HTTPRequest("POST", f"/v3/auth/{path}", body, dict(_HEADERS))
         attempts = _GatewayAttempts(request, repeatable=False, is_change=is_change)
         try:
             # The client library has no public methods for accounts.

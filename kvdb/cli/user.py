@@ -12,6 +12,7 @@ import click
 from kvdb.access.rules import USER_NAME
 from kvdb.access.secrets import MAX_SECRET_BYTES, SALT_BYTES, hash_secret
 from kvdb.cli.account_calls import (
+    NO_PASSWORD,
     ROOT_NAME,
     Accounts,
     NotEnabled,
@@ -151,7 +152,7 @@ def passwd(name: str, generate: bool) -> Job:
 
 async def _check_password(accounts: Accounts, password: str) -> str:
     """
-    Log in with a changed password, because etcd's API also reports success for a user
+    Log in with a changed password, because kvdb 0.2.0 also reports success for a user
     that cannot have one.  Return a remark for the administrator, or an empty string.
 
     @raise Refused: the user was added without a password.
@@ -161,10 +162,8 @@ async def _check_password(accounts: Accounts, password: str) -> str:
         await accounts.read("authenticate", name=name, password=password)
         await accounts.read("user/get", name=name)
     except WrongPassword:
-        raise Refused(
-            f"the user {name!r} was added without a password, and cannot get one",
-            hint="Delete the user, and add it again.",
-        ) from None
+        text, hint = NO_PASSWORD
+        raise Refused(text.format(user=name), hint=hint) from None
     except Unauthorized:
         return "that is your own password: update your password file or KVDB_PASSWORD"
     except NotEnabled:

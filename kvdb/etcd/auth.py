@@ -69,7 +69,7 @@ from kvdb.key_range import KeyRange
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.accounts import AccountTable
 from kvdb.store.commands import Reason
-from kvdb.store.first_enabling import WAS_ENABLED
+from kvdb.store.first_enabling import RECORD_ENABLING, WAS_ENABLED, is_unrecorded
 from kvdb.store.limits import MAX_NAME_BYTES
 
 TOKEN_KEY_BYTES: Final = 32
@@ -224,12 +224,12 @@ class Auth:
         request: Any,
         caller: Caller,
     ) -> _Steps:
-        self._require_stored_accounts()
+        guard = self._require_stored_accounts()
         command = to_command(request)
         if command.kind is AccountChange.GRANT_KEYS and command.grant is not None:
             self.backend.check_range(command.grant.keys)
         yield self.backend.linearize(caller, [ADMIN])
-        if command.kind is AccountChange.DISABLE:
+        if command.kind is AccountChange.DISABLE and guard.has_initial_accounts:
             yield from self._record_enabling()
         yield from self._propose(command)
         return response(header=self.backend.header())
@@ -240,11 +240,8 @@ class Auth:
         the cluster for a new one after they are disabled.
         """
         database = self.backend.database
-        accounts = database.store.accounts
-        if accounts.state.is_enabled and WAS_ENABLED not in accounts.roles:
-            outcome = yield database.write(
-                ChangeAccounts(AccountChange.ADD_ROLE, WAS_ENABLED)
-            )
+        if is_unrecorded(database.store.accounts):
+            outcome = yield database.write(RECORD_ENABLING)
             if outcome.reason is not Reason.ROLE_EXISTS:
                 check_outcome(outcome)
 
@@ -274,12 +271,18 @@ class Auth:
     ) -> _Steps:
         """
         Serve `UserChangePassword`.  A user that was created without a password stays
-        without one.
+        without one.  As in etcd, that is no error, unless the call has the metadata
+        `kvdb-require-password`.
         """
         guard = self._require_stored_accounts()
         yield self.backend.linearize(caller, [ADMIN])
         secret = yield from self._hash(guard, request)
         name = request.name.encode()
+        user = self.backend.database.store.accounts.users.get(name)
+        is_futile = user is not None and not user.secret
+        if is_futile and caller.metadata.get("kvdb-require-password") is not None:
+            text = "etcdserver: the user was added without a password"
+            raise EtcdError(Code.FAILED_PRECONDITION, text)
         command = ChangeAccounts(AccountChange.SET_SECRET, name, secret=secret)
         yield from self._propose(command)
         return AuthUserChangePasswordResponse(header=self.backend.header())

@@ -29,7 +29,7 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.store.account_change import AccountChange, ChangeAccounts
 from kvdb.store.accounts import ROOT, AccountTable
 from kvdb.store.commands import OutcomeStatus
-from kvdb.store.first_enabling import was_ever_enabled
+from kvdb.store.first_enabling import RECORD_ENABLING, is_unrecorded, was_ever_enabled
 from kvdb.store.store import Store
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
@@ -40,10 +40,13 @@ def missing_changes(
     accounts: AccountTable, users: Sequence[InitialUser]
 ) -> Iterator[ChangeAccounts]:
     """
-    Yield the commands that give `accounts` the initial `users`, and then enable them.
+    Yield the commands that give `accounts` the initial `users`, enable them, and record
+    that they were enabled.
 
     A user that exists already, as after a restore, gets the password in the file.
     """
+    if is_unrecorded(accounts):
+        yield RECORD_ENABLING
     if was_ever_enabled(accounts):
         return
     if not any(user.name.encode() == ROOT for user in users):
@@ -64,6 +67,7 @@ def missing_changes(
         if user.is_root and (record is None or ROOT not in record.roles):
             yield ChangeAccounts(AccountChange.GRANT_ROLE, name, ROOT)
     yield ChangeAccounts(AccountChange.ENABLE)
+    yield RECORD_ENABLING
 
 
 @define(slots=True, eq=False)

@@ -153,6 +153,20 @@ def test_passwords(root):
     assert root.run("user delete machine") == 0
 
 
+def test_a_user_without_a_password_gets_none_while_accounts_are_disabled(operator):
+    assert operator.run("user add machine --no-password") == 0
+    assert operator.run("user passwd machine --generate") == 4
+    assert "'machine' was added without a password" in operator.error
+    assert not operator.out
+
+
+def test_disabling_adds_no_role_without_initial_accounts(root):
+    accounts = root.database.store.accounts
+    revision = accounts.state.revision
+    assert root.run("auth disable") == 0
+    assert (list(accounts.roles), accounts.state.revision) == ([b"app"], revision + 1)
+
+
 def test_enabling_and_disabling(operator):
     assert operator.run("auth enable") == 4
     assert "user add root --role root" in operator.error

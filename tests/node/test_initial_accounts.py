@@ -9,14 +9,15 @@ from kvdb.store.account_change import AccountChange, ChangeAccounts
 from kvdb.store.accounts import ROOT, AccountTable, UserRecord
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.memory import MemoryEngine
-from kvdb.store.first_enabling import WAS_ENABLED
+from kvdb.store.first_enabling import RECORD_ENABLING, WAS_ENABLED
 from tests.node.cluster import Cluster
 from tests.support.access_files import cheap
 
 SECRET = cheap(b"apple")
 USERS = [InitialUser(name, parse_hashed(SECRET), True) for name in ("root", "ann")]
 ADMIN = UserRecord(SECRET.encode(), (ROOT,))
-STEPS = len(list(missing_changes(AccountTable(), USERS)))
+STEPS = list(missing_changes(AccountTable(), USERS)).index(RECORD_ENABLING)
+"""The number of commands until accounts are enabled."""
 
 
 def leader_after(cluster, changes):
@@ -56,8 +57,8 @@ def test_a_deposed_leader_does_not_undo_later_changes(changes):
     old = leader_after(cluster, changes)
     cluster.isolate(old.pump.node_id)
     new = successor(cluster, old)
+    cluster.until(lambda: WAS_ENABLED in new.store.accounts.roles)
     for command in (
-        ChangeAccounts(AccountChange.ADD_ROLE, WAS_ENABLED),
         ChangeAccounts(AccountChange.DISABLE),
         ChangeAccounts(AccountChange.DELETE_USER, ROOT),
         ChangeAccounts(AccountChange.DELETE_USER, b"ann"),
@@ -78,7 +79,7 @@ def test_restored_users_get_the_password_in_the_file(before):
     other = UserRecord(b"kept")
     accounts = AccountTable({b"ann": UserRecord(before), b"bob": other})
     batch = WriteBatch(MemoryEngine())
-    for _ in range(STEPS + 1):
+    for _ in range(STEPS + 2):
         if command := next(missing_changes(accounts, USERS[1:]), None):
             accounts.change(batch, command)
     root = UserRecord(b"", (ROOT,))
