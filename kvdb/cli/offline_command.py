@@ -217,15 +217,16 @@ def warn_unlocked(was_locked: bool, without_accounts: bool) -> None:
     if without_accounts:
         note(
             "WARNING: the new cluster has no users and roles: all who reach it may read"
-            " and write.  To enable them again, run: etcdctl user add root; etcdctl"
+            " and write.  To enable them again, start the members with"
+            " --initial-accounts, or run: kvdbctl user add root --role root; kvdbctl"
             " auth enable"
         )
     elif was_locked:
         note(
             "WARNING: users and roles were enabled, but without a user root, so nobody"
             " could log in.  They are disabled in the new cluster: all who reach it may"
-            " read and write.  To enable them again, run: etcdctl user add root;"
-            " etcdctl auth enable"
+            " read and write.  To enable them again, run: kvdbctl user add root --role"
+            " root; kvdbctl auth enable"
         )
 
 

@@ -160,6 +160,8 @@ class GrpcService:
         responses.
     @param limit_hits: counts the calls that a limit ends; by default, a new counter.
     @param max_message_bytes: the longest accepted message, after decompression.
+    @param certificates_are_optional: see `Guard`.  An optional certificate does
+        not log in a call from a web page, for which a browser presents it by itself.
     """
 
     def __init__(
@@ -169,8 +171,11 @@ class GrpcService:
         turns: Turns,
         limit_hits: LimitHits | None = None,
         max_message_bytes: int = MAX_MESSAGE_BYTES,
+        *,
+        certificates_are_optional: bool = False,
     ) -> None:
         self._max_message_bytes = max_message_bytes
+        self._certificates_are_optional = certificates_are_optional
         self.limit_hits = limit_hits or LimitHits(clock)
         self.clock = clock
         self.turns = turns
@@ -218,8 +223,8 @@ class GrpcService:
             stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
             self.counts[name, error.code] += 1
             return _ENDED
-        # Only browsers send Origin, and they present certificates for any web page.
-        user = None if b"origin" in head else stream.certificate_name
+        is_ignored = self._certificates_are_optional and b"origin" in head
+        user = None if is_ignored else stream.certificate_name
         caller = Caller(Metadata(head), stream.address, user, deadline)
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method

@@ -30,7 +30,8 @@ class ApiRequest:
     @ivar principal_now: returns the client's user and permissions under the current
         access rules; see `Guard.known`.
     @ivar certificate_name: the common name in the client's verified certificate; None
-        if it has none, or if a browser presented it for a foreign web page.
+        if it has none, if certificates are required, or if a browser presented it for a
+        foreign web page.
     """
 
     method: bytes

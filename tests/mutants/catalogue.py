@@ -1182,8 +1182,8 @@ MUTANTS: Final = (
     Mutant(
         "access: a member that has not caught up grants everything",
         "etcd/accounts.py",
-        "        may_lag = now.is_enabled or not self._has_caught_up\n",
-        "        may_lag = now.is_enabled\n",
+        "        may_lag = is_closed or not self._has_caught_up\n",
+        "        may_lag = is_closed\n",
         tests="tests/etcd/test_auth.py",
     ),
     Mutant(
