@@ -210,9 +210,8 @@ def rotate_ca(clients_updated: bool, wait: float, force: bool) -> int:
     """
     with _administrator() as admin:
         step = rotation.current_step(admin)
-        if step is not Step.NONE:
-            admin.refresh()  # the last call may have been interrupted
         if not force:
+            admin.refresh()  # the last call may have been interrupted
             if behind := _await_members(admin, wait):
                 for machine, reason in behind:
                     note(f"step {int(step)} is not finished: {machine.host} {reason}")

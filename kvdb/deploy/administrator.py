@@ -147,8 +147,13 @@ class Administrator:
         return read_certificates(self.path / CA_FILE)
 
     def machine_path(self, machine: Machine) -> Path:
-        """Return the directory of `machine`.  `scp` would misread a colon in it."""
-        return self.path.parent / f"kvdb-{machine.host.replace(':', '_')}"
+        """Return the directory of `machine`."""
+        return self._host_path(machine.host)
+
+    def has_had_member(self, host: str) -> bool:
+        """Whether a member of this cluster may be installed on `host`."""
+        is_recorded = any(one.host == host for one in self.record.machines)
+        return is_recorded or self._host_path(host).exists()
 
     def client_path(self, user: str) -> Path:
         """Return the directory with the certificate and profile of `user`."""
@@ -239,6 +244,10 @@ class Administrator:
             except DeployError:
                 continue  # no recorded machine has such a URL
         return [m for m in self.record.machines if (m.host, m.peer_port) in addresses]
+
+    def _host_path(self, host: str) -> Path:
+        # scp would misread the colons of an IPv6 address.
+        return self.path.parent / f"kvdb-{host.replace(':', '_')}"
 
     def _save(self, record: Record) -> None:
         write_file(self.path / RECORD_FILE, record_text(record), PUBLIC_MODE)

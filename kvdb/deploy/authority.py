@@ -43,6 +43,10 @@ class KeyPair:
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey = field(repr=False)
 
+    def has_expired(self, now: datetime) -> bool:
+        """Whether the certificate's validity has ended at `now`."""
+        return self.certificate.not_valid_after_utc <= now
+
     @property
     def certificate_pem(self) -> str:
         """The certificate in PEM."""
@@ -143,7 +147,7 @@ def _issue(
     days: int,
 ) -> KeyPair:
     last = authority.certificate.not_valid_after_utc
-    if last <= now:
+    if authority.has_expired(now):
         raise DeployError(
             f"the CA expired on {last:%Y-%m-%d}: replace it with"
             ' "kvdbctl cert rotate-ca --force"'

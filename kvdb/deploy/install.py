@@ -113,6 +113,13 @@ class Installer:
                 needed = [sys.base_prefix]
                 texts[path] = templates.unit_text(name, self._bin_dir, needed)
         texts[marker] = read_text(self._source / MACHINE_FILE)
+        # A member that was set up by hand has no machine.toml, but may use these files.
+        foreign = [path for path in texts if is_new and _differs(path, texts[path])]
+        if foreign and not replace:
+            raise DeployError(
+                f"{foreign[0]} exists, and is not from this directory: add --replace to"
+                " move it aside"
+            )
 
         owner = self._service_user()
         if is_new and replace:
@@ -144,7 +151,7 @@ class Installer:
                     f"{source / certificate} is not from a CA in {CA_FILE}: copy the"
                     " whole directory again"
                 )
-            if pair.certificate.not_valid_after_utc < self._now:
+            if pair.has_expired(self._now):
                 raise DeployError(
                     f"{source / certificate} has expired: check this machine's clock,"
                     ' or run "kvdbctl cert renew" and copy the directory again'
@@ -241,8 +248,7 @@ class Installer:
             self._etc.mkdir(parents=True)
             self._etc.chmod(0o755)  # whatever root's umask is, the service must enter
         for path, text in texts.items():
-            differs = keep_previous and path.exists() and read_text(path) != text
-            if differs and path.name != MACHINE_FILE:
+            if keep_previous and _differs(path, text) and path.name != MACHINE_FILE:
                 aside = move_aside(path, self._now)
                 if path.name in (CONFIG_FILE, *UNIT_FILES):
                     self._report(f"Kept the previous {path.name} as {aside}.")
@@ -276,3 +282,7 @@ class Installer:
         except DeployError:
             return False
         return True
+
+
+def _differs(path: Path, text: str) -> bool:
+    return path.exists() and path.read_bytes() != text.encode()

@@ -60,18 +60,19 @@ class Probe:
         except (OSError, ValueError) as error:
             raise NoAnswer(_reason(error)) from None
 
-    def trusts(self, host: str, port: int, authority: KeyPair) -> bool:
+    def trusts(self, host: str, port: int, authority: KeyPair, known: KeyPair) -> bool:
         """
         Whether a member accepts a client certificate from `authority`.
 
-        @raise NoAnswer: the member does not respond to a client without a certificate.
+        @param known: a CA that the member trusts in any case.
+        @raise NoAnswer: the member does not respond to a client of `known` either.
         """
         try:
             self._get(host, port, "/_/live", authority)
         except NoAnswer:
             # A refusal may arrive as a TLS alert or as a reset.  It differs from an
-            # outage in that the member serves a client without a certificate.
-            self._get(host, port, "/_/live", None)
+            # outage in that the member serves another client.
+            self._get(host, port, "/_/live", known)
             return False
         return True
 
@@ -87,12 +88,11 @@ class Probe:
         except (ValueError, KeyError, TypeError):
             raise NoAnswer("its response is not a list of members") from None
 
-    def _get(self, host: str, port: int, path: str, authority: KeyPair | None) -> bytes:
+    def _get(self, host: str, port: int, path: str, authority: KeyPair) -> bytes:
         context = new_context(False, self._trusted)
         context.check_hostname = True
-        if authority is not None:
-            pair = issue_client(authority, ADMIN_USER, self._now, 1)
-            present(context, [pair.certificate], pair.key)
+        pair = issue_client(authority, ADMIN_USER, self._now, 1)
+        present(context, [pair.certificate], pair.key)
         try:
             with closing(_connection(host, port, context)) as connection:
                 connection.request("GET", path)

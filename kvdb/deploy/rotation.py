@@ -68,7 +68,9 @@ def advance(admin: Administrator) -> Step:
         (path / OLD_CA_FILE).unlink()
     if step is not Step.NONE:
         (path / NEW_CA_FILE).unlink(missing_ok=True)
-    admin.refresh()
+    # An expired CA could not sign what is missing.  The next step writes it.
+    if not admin.authority().has_expired(admin.now):
+        admin.refresh()
     return current_step(admin)
 
 
@@ -117,17 +119,16 @@ def unfinished(admin: Administrator, probe: Probe) -> list[tuple[Machine, str]]:
 def _why_unfinished(
     admin: Administrator, probe: Probe, step: Step, host: str
 ) -> str | None:
-    port = admin.record.port
+    port, signer = admin.record.port, admin.authority()
     if step is Step.TRUST:
-        if not probe.trusts(host, port, _saved(admin, NEW_CA_FILE)):
+        if not probe.trusts(host, port, _saved(admin, NEW_CA_FILE), signer):
             return "does not trust the new CA yet"
     elif step is Step.PRESENT:
-        if probe.presented(host, port).issuer != admin.authority().certificate.subject:
+        if probe.presented(host, port).issuer != signer.certificate.subject:
             return "still presents a certificate from the old CA"
     elif step is Step.DROP:
         old = _saved(admin, OLD_CA_FILE)
-        has_expired = old.certificate.not_valid_after_utc <= admin.now
-        if not has_expired and probe.trusts(host, port, old):
+        if not old.has_expired(admin.now) and probe.trusts(host, port, old, signer):
             return "still trusts the old CA"
     return None
 

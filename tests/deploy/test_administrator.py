@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
@@ -157,6 +157,15 @@ def test_a_rotation_continues_after_an_interruption(admin, monkeypatch, number):
         before = after
     assert after[0] == after[1] != old
     assert not list(admin.path.glob("*.pem"))
+
+
+def test_an_expired_ca_is_replaced_even_if_directories_are_missing(admin):
+    old, _ = issuers_and_trust(admin)
+    shutil.rmtree(admin.machine_path(admin.record.machines[0]))
+    later = Administrator(admin.path, NOW + timedelta(days=4000))
+    assert [rotation.advance(later) for _ in range(4)] == [1, 2, 3, 0]
+    issuers, trust = issuers_and_trust(later)
+    assert issuers == trust != old
 
 
 def test_a_deleted_directory_is_written_again_for_the_same_member(admin):

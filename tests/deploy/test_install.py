@@ -158,3 +158,13 @@ def test_systemd_accepts_the_units(tmp_path):
     command = ["systemd-analyze", "verify", "--man=no", *units]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert [line for line in done.stderr.splitlines() if "kvdb" in line] == []
+
+
+def test_the_files_of_a_member_that_was_set_up_by_hand_stay(system, source):
+    etc = system.root / "etc/kvdb"
+    etc.mkdir()
+    (etc / "member.key").write_text("mine")
+    with pytest.raises(DeployError, match="add --replace"):
+        system.install(source)
+    system.install(source, replace=True)
+    assert [one.read_text() for one in etc.glob("member.key.old-*")] == ["mine"]
