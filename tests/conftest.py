@@ -52,7 +52,12 @@ SLOW: Final = (
 )
 """Packages of tests that are marked `slow` as a whole."""
 
-LONGEST: Final = ("test_install.py", "test_procedures.py", "test_mixed_versions.py")
+LONGEST: Final = (
+    "test_three_machines.py",
+    "test_install.py",
+    "test_procedures.py",
+    "test_mixed_versions.py",
+)
 """They run first: other processes would wait for them at the end."""
 
 

@@ -50,6 +50,7 @@
     init               init
     install            install
     cert               cert
+    recorded_machines  updates the directories from init, for member
     next_steps         prints the commands to run next, for init and cert
 
     user               user

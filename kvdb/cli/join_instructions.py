@@ -6,13 +6,16 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvdb.cli.account_calls import Accounts, NotEnabled, UsesAccessFile
 from kvdb.cli.session import Session
 from kvdb.client.errors import ClientError
 from kvdb.client.model import Member
 from kvdb.store.peer_urls import read_url
+
+if TYPE_CHECKING:
+    from kvdb.cli.recorded_machines import RecordedMachines
 
 MAX_PORT: Final = 65535
 
@@ -57,18 +60,24 @@ async def instructions_for(session: Session, new: NewMember) -> Instructions:
 
 
 async def print_instructions(
-    session: Session, new: NewMember, lines: Sequence[str], **fields: object
+    session: Session,
+    new: NewMember,
+    lines: Sequence[str],
+    machines: RecordedMachines | None,
+    **fields: object,
 ) -> None:
     """
     Print the result of adding `new`, followed by the instructions for starting it.
 
     @param lines: the result as text.
+    @param machines: where to write its machine's directory; None to print a `kvdb`
+        command instead.
     @param fields: further fields of the result with `--json`.
     """
     if not session.as_json:
         for line in lines:
             session.line(line)
-    found = await instructions_for(session, new)
+    found = machines.add(new) if machines else await instructions_for(session, new)
     if session.as_json:
         session.json({"id": new.id, "url": new.url, **fields, **found._asdict()})
         return

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from attrs import asdict
@@ -13,11 +13,14 @@ from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.cli.console import DONE, FAILED
 from kvdb.cli.join_instructions import MAX_PORT, NewMember, print_instructions
 from kvdb.cli.member_changes import add_at, refuse_client_url, replace_member
-from kvdb.cli.options import Amount, Count, Group
+from kvdb.cli.options import Amount, Count, Group, profile_path
 from kvdb.cli.session import Job, Session, ShortJob, reactor_job, short_job
 from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
 from kvdb.store.peer_urls import url_problem
+
+if TYPE_CHECKING:
+    from kvdb.cli.recorded_machines import RecordedMachines
 
 MEMBER_POLL_SECONDS: Final = 0.5
 """Seconds between two polls of the cluster by `member promote` and `health --wait`."""
@@ -71,6 +74,19 @@ def _id_or_url(
     return int(ID.convert(text, parameter, context))
 
 
+def _recorded_machines() -> RecordedMachines | None:
+    """Return the record of machines, if the profile is an administrator's from init."""
+    profile = profile_path(click.get_current_context().ensure_object(dict))
+    if profile is None:
+        return None
+    # These load cryptography, which a command without a profile should not pay for.
+    from kvdb.cli.recorded_machines import RecordedMachines
+    from kvdb.deploy.administrator import administrator_path
+
+    path = administrator_path(profile)
+    return None if path is None else RecordedMachines(path)
+
+
 _PORT_OPTION: Final = click.option(
     "--port",
     type=Count(1, MAX_PORT),
@@ -101,9 +117,12 @@ def add(
             " until the member has started"
         )
     peer_url = url or str(first)
+    machines = _recorded_machines()
 
     async def job(session: Session) -> None:
         await refuse_client_url(session, peer_url)
+        if machines:
+            await machines.check(session, peer_url, port)
         if isinstance(first, int):
             client = session.client
             others = [one for one in await client.members() if one.id != first]
@@ -111,7 +130,7 @@ def add(
             new = NewMember(first, peer_url, others, port, has_chosen_id=True)
         else:
             new = await add_at(session, peer_url, port)
-        await print_instructions(session, new, [_added(new)])
+        await print_instructions(session, new, [_added(new)], machines)
 
     return ShortJob(job)
 
@@ -125,19 +144,24 @@ def _added(new: NewMember) -> str:
 @click.argument("url", metavar="[NEW_PEER_URL]", required=False, callback=_peer_url)
 @_PORT_OPTION
 @click.option("--force", is_flag=True, help="Replace the member even if it is healthy.")
-@short_job
-async def replace(
-    session: Session, target: int | str, url: str | None, port: int | None, force: bool
-) -> None:
+def replace(target: int | str, url: str | None, port: int | None, force: bool) -> Job:
     """
     Replace a dead or damaged member, and print the command that starts the new one.
 
     The old member is given by its id or its peer URL.  The new one gets an id that was
     never used, and by default the same peer URL.  A majority of the voters must run.
     """
-    new = await replace_member(session, target, url, port, force)
-    lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
-    await print_instructions(session, new, [*lines, _added(new)], removed=new.replaces)
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        if machines:
+            await machines.check(session, url, port, old=target)
+        new = await replace_member(session, target, url, port, force)
+        lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
+        lines.append(_added(new))
+        await print_instructions(session, new, lines, machines, removed=new.replaces)
+
+    return ShortJob(job)
 
 
 @member.command("update")
@@ -162,11 +186,18 @@ async def update(session: Session, node: int, url: str) -> None:
 
 @member.command("remove")
 @click.argument("node", metavar="ID", type=ID)
-@short_job
-async def remove(session: Session, node: int) -> None:
+def remove(node: int) -> Job:
     """Remove member ID.  Its process stops by itself."""
-    await session.client.remove_member(node)
-    session.result({"id": node}, f"member {node} is removed")
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        before = await session.client.members(of_leader=True) if machines else []
+        await session.client.remove_member(node)
+        if machines:
+            machines.keep([one.url for one in before if one.id != node])
+        session.result({"id": node}, f"member {node} is removed")
+
+    return ShortJob(job)
 
 
 @member.command("promote")
