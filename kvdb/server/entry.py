@@ -16,15 +16,22 @@ from typing import NoReturn
 
 def main() -> NoReturn:
     """
-    Run the command `kvdb`.  The signal handlers are set before the slow import of the
-    server.
+    Run the command `kvdb`, or `kvdb etcd` if the program was invoked through a link
+    named `etcd`.  The signal handlers are set before the slow import of the server.
     """
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, terminate)
-    from kvdb.server.foreground import run
+    arguments = sys.argv[1:]
+    is_named_etcd = os.path.basename(sys.argv[0]) == "etcd"
+    if is_named_etcd or arguments[:1] == ["etcd"]:
+        from kvdb.server.etcd_command.main import run as run_as_etcd
 
-    run(sys.argv[1:])
+        run_as_etcd(arguments if is_named_etcd else arguments[1:])
+    else:
+        from kvdb.server.foreground import run
+
+        run(arguments)
     sys.exit()
 
 

@@ -18,12 +18,16 @@ PLUGIN: Final = "twisted.plugins.kvdb_plugin.kvdb"
 
 
 class Foreground(twistd.ServerOptions):  # type: ignore[name-defined, misc]
-    """The options of twistd, with kvdb as the only plugin."""
+    """The options of twistd, with `plugin` as the only plugin."""
+
+    def __init__(self, plugin: Any = None) -> None:
+        self._plugin = plugin
+        super().__init__()
 
     @property
     def subCommands(self) -> Iterator[tuple[str, None, Any, str]]:
         """Yield kvdb's plugin as the only subcommand, without searching for plugins."""
-        plugin = namedAny(PLUGIN)
+        plugin = self._plugin or namedAny(PLUGIN)
         self.loadedPlugins = {plugin.tapname: plugin}
         yield plugin.tapname, None, plugin.options, plugin.description
 
@@ -34,13 +38,18 @@ class Foreground(twistd.ServerOptions):  # type: ignore[name-defined, misc]
         return "Usage:"
 
 
-def run(arguments: Sequence[str]) -> None:
+def run(
+    arguments: Sequence[str], plugin: Any = None, logfile: str | None = None
+) -> None:
     """
     Run a member in the foreground until it is stopped.
 
     @param arguments: the options of the plugin.
+    @param plugin: an `IServiceMaker` to use instead of kvdb's own plugin.
+    @param logfile: where to write the log instead of standard output.
     @raise SystemExit: an option is invalid, or only help was asked for.
     """
-    options = Foreground()
-    options.parseOptions(["--nodaemon", "--pidfile=", "kvdb", *arguments])
+    options = Foreground(plugin)
+    log = [] if logfile is None else [f"--logfile={logfile}"]
+    options.parseOptions(["--nodaemon", "--pidfile=", *log, "kvdb", *arguments])
     twistd.runApp(options)

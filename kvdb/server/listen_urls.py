@@ -158,10 +158,15 @@ def advertised_url(listeners: Sequence[Listener], own_host: str) -> str:
 def _parse_all(urls: Sequence[str], option: str) -> list[Listener]:
     if len(urls) > MAX_LISTENERS:
         raise ValueError(f"has {len(urls)} URLs; the limit is {MAX_LISTENERS}")
-    return [_parse(url, f"{url} in {option}") for url in urls]
+    return [parse_listen_url(url, f"{url} in {option}") for url in urls]
 
 
-def _parse(url: str, origin: str) -> Listener:
+def parse_listen_url(url: str, origin: str) -> Listener:
+    """
+    Parse one URL to listen at; `origin` names it in later messages.
+
+    @raise ValueError: the URL is invalid.
+    """
     scheme, _, rest = url.partition("://")
     scheme = scheme.lower()
     if scheme in ("unix", "unixs") and rest and rest.isprintable():

@@ -1,0 +1,300 @@
+"""
+Translates etcd's flags to the options of kvdb, which then validates them as usual.
+
+Rules: a flag of etcd takes precedence over a `KVDB_*` variable, and such a variable
+over etcd's default.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from attrs import frozen
+from twisted.python.usage import UsageError
+
+from kvdb.saved_text import typed_path
+from kvdb.server.etcd_command.flags import (
+    ETCD_FLAGS,
+    FlagError,
+    Ignored,
+    Kind,
+    Refused,
+    Translated,
+    duration_seconds,
+)
+from kvdb.server.etcd_command.peer_flags import PeerFlags, listeners_in
+from kvdb.server.etcd_command.sources import Configuration, Given
+from kvdb.server.listen_urls import is_unspecified
+from kvdb.server.option_sources import OptionSources, variable_name
+from kvdb.server.options import Options
+from kvdb.store.peer_urls import read_url
+from kvdb.wal.data_directory import RealDirectories, has_log
+
+Values = dict[str, str | bool]
+"""Options of kvdb by name.  An option that takes no value is True or False."""
+
+_KVDB_OPTIONS: Final = [
+    str(row[0]) for row in (*Options.optParameters, *Options.optFlags)
+]
+
+_COPIED_FLAGS: Final = (
+    "name",
+    "data-dir",
+    "max-request-bytes",
+    "cert-file",
+    "key-file",
+    "trusted-ca-file",
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-trusted-ca-file",
+    "cors",
+    "host-whitelist",
+)
+"""The flags whose value is passed to their first option unchanged."""
+
+_ETCD_DEFAULTS: Final[Mapping[str, str | bool]] = {
+    "name": "default",
+    "listen-client-urls": "http://127.0.0.1:2379",
+    "history": "0",
+    "watch-progress-interval": "600",
+    "log-format": "json",
+    "etcd-probes": True,
+    "etcd-metrics": True,
+}
+"""The values that make kvdb's options behave as etcd does without flags."""
+
+_LOG_LEVELS: Final = dict.fromkeys(("dpanic", "panic", "fatal"), "critical")
+"""kvdb's names for those of etcd's log levels that it does not have."""
+
+_UNSAFE_SYNC_MILLISECONDS: Final = 1000
+"""The `--sync-interval` that stands in for `--unsafe-no-fsync`."""
+
+
+@frozen(kw_only=True)
+class Translation:
+    """
+    What a member is started with.
+
+    @ivar log_output: `stdout`, `stderr` or the path of a file.
+    @ivar has_peer_tls: whether the URL in `--listen-peer-urls` is https.
+    @ivar certificate_is_login: False if clients need a certificate that does not log
+        them in, as in etcd with `--trusted-ca-file` and no `--client-cert-auth`.
+    @ivar option_names: for messages, what the user calls each option of kvdb.
+    """
+
+    options: Mapping[str, str | bool]
+    warnings: Sequence[str]
+    log_output: str
+    has_peer_tls: bool
+    certificate_is_login: bool
+    option_names: Mapping[str, str]
+
+    @property
+    def arguments(self) -> list[str]:
+        """The options as a command line of `kvdb`."""
+        return [
+            f"--{name}" if value is True else f"--{name}={value}"
+            for name, value in self.options.items()
+            if value is not False
+        ]
+
+
+def translate(
+    configuration: Configuration, environment: Mapping[str, str]
+) -> Translation:
+    """
+    Translate the flags of one start.
+
+    @param environment: has the `KVDB_*` variables.
+    @raise FlagError: a flag is refused, or its value is invalid.
+    """
+    flags, warnings = configuration.flags, list(configuration.warnings)
+    warnings += _without_equivalent(flags)
+    options: Values = {
+        _options_of(name)[0]: flags[name].value
+        for name in _COPIED_FLAGS
+        if name in flags
+    }
+    options |= _client_urls(flags, warnings.append)
+    for part in (_client_certificates, _timing, _storage, _logging):
+        options |= part(flags)
+    own = _own_options(environment)
+    options = {k: v for k, v in _ETCD_DEFAULTS.items() if k not in own} | options
+    name = str((own | options)["name"])
+    if "data-dir" not in own:
+        options.setdefault("data-dir", f"{name}.etcd")
+    peers = PeerFlags(flags, name, warnings.append)
+    options |= peers.options(_has_data(str((own | options)["data-dir"])))
+    log_output = _log_output(flags, warnings.append)
+    return Translation(
+        options=options,
+        warnings=warnings,
+        log_output=log_output,
+        has_peer_tls=peers.listener.has_tls,
+        certificate_is_login="trusted-ca-file" not in flags
+        or _is_on(flags, "client-cert-auth"),
+        option_names=_option_names(set(own) - set(options)),
+    )
+
+
+def _options_of(name: str) -> tuple[str, ...]:
+    flag = ETCD_FLAGS[name]
+    return flag.options if isinstance(flag, Translated) else ()
+
+
+def _option_names(from_variables: set[str]) -> dict[str, str]:
+    """Map each option of kvdb to etcd's flag for it, or else to its variable."""
+    names = {name: variable_name(name) for name in _KVDB_OPTIONS}
+    for flag in reversed(list(ETCD_FLAGS)):  # the first flag for an option wins
+        names |= dict.fromkeys(set(_options_of(flag)) - from_variables, f"--{flag}")
+    return names | {
+        "join": "--initial-cluster-state existing",
+        "listen-host": "--listen-client-urls",
+    }
+
+
+def _own_options(environment: Mapping[str, str]) -> Values:
+    """Return the options that are set by `KVDB_*` variables, or in `KVDB_CONFIG`."""
+    try:
+        sources = OptionSources(Options(environment), [], environment)
+        words = [word[2:].partition("=") for word in sources.merged_arguments()]
+    except UsageError as error:
+        raise FlagError(str(error).replace("--config", "KVDB_CONFIG", 1)) from None
+    merged = {name: value for name, _, value in words}
+    return {name: merged.get(name, False) for name in _KVDB_OPTIONS if sources.of(name)}
+
+
+def _has_data(directory: str) -> bool:
+    try:
+        return has_log(RealDirectories(), typed_path(directory))
+    except OSError:
+        return True  # so that the error about the directory is the one reported
+
+
+def _without_equivalent(flags: Mapping[str, Given]) -> Iterator[str]:
+    """Yield a warning for each ignored flag; raise `FlagError` for a refused one."""
+    for name, given in flags.items():
+        flag = ETCD_FLAGS[name]
+        if isinstance(flag, Refused) and not flag.accepts(given.value):
+            raise FlagError(f"{given.origin} is not supported: {flag.why}")
+        if isinstance(flag, Ignored):
+            yield f"{given.origin} is ignored: kvdb has no equivalent"
+
+
+def _is_on(flags: Mapping[str, Given], name: str) -> bool:
+    assert ETCD_FLAGS[name].kind is Kind.BOOLEAN, "only such values are normalized"
+    return name in flags and flags[name].value == "true"
+
+
+def _client_urls(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Values:
+    def urls(given: Given) -> str:
+        return ",".join(one.url(one.host) for one in listeners_in(given))
+
+    options: Values = {
+        name: urls(flags[name])
+        for name in ("listen-client-urls", "listen-metrics-urls")
+        if name in flags
+    }
+    if more := flags.get("listen-client-http-urls"):
+        first = {**_ETCD_DEFAULTS, **options}["listen-client-urls"]
+        options["listen-client-urls"] = f"{first},{urls(more)}"
+    if given := flags.get("advertise-client-urls"):
+        # Without a URL that a client could use, kvdb advertises a listener.
+        usable = [
+            url
+            for url in map(str.strip, given.value.split(","))
+            if not url.startswith("unix")
+            and not is_unspecified(read_url(url)[1])
+            and read_url(url)[2] != "0"
+        ]
+        if usable:
+            options["advertise-client-url"] = usable[0]
+        if len(usable) > 1:
+            warn(f"{given.origin}: only the first URL is advertised")
+    return options
+
+
+def _client_certificates(flags: Mapping[str, Given]) -> Values:
+    # To etcd, a trusted CA alone makes certificates mandatory, even with
+    # --client-cert-auth=false: see ServerConfig in its client/pkg/transport.
+    return {
+        f"{side}client-cert-auth": True
+        for side in ("", "peer-")
+        if _is_on(flags, f"{side}client-cert-auth") or f"{side}trusted-ca-file" in flags
+    }
+
+
+def _timing(flags: Mapping[str, Given]) -> Values:
+    options: Values = {}
+    if flags.keys() & {"heartbeat-interval", "election-timeout"}:
+        heartbeat = int(flags.get("heartbeat-interval", Given("100", "")).value)
+        election = int(flags.get("election-timeout", Given("1000", "")).value)
+        if not 0 < 5 * heartbeat <= election <= 50_000:
+            raise FlagError(
+                f"--election-timeout ({election} ms) must be at least 5 times"
+                f" --heartbeat-interval ({heartbeat} ms), which must be positive, and"
+                " at most 50000 ms"
+            )
+        # A tick has at least 5 ms, and an election timeout at most 1000 ticks.
+        tick = max(heartbeat, 5, math.ceil(election / 1000))
+        options["tick"] = str(tick)
+        options["election-ticks"] = str(max(2, election // tick))
+    given = flags.get("watch-progress-notify-interval")
+    if given and (seconds := duration_seconds(given.value)):
+        options["watch-progress-interval"] = str(min(max(seconds, 0.1), 3600))
+    return options
+
+
+def _storage(flags: Mapping[str, Given]) -> Values:
+    options: Values = {}
+    if "snapshot-count" in flags and (count := int(flags["snapshot-count"].value)):
+        options["snapshot-count"] = str(min(max(count, 10), 10**9))
+    if _is_on(flags, "unsafe-no-fsync"):
+        options["sync-interval"] = str(_UNSAFE_SYNC_MILLISECONDS)
+    mode = flags.get("auto-compaction-mode", Given("periodic", ""))
+    if mode.value not in ("periodic", "revision"):
+        raise FlagError(f"{mode.origin}: {mode.value!r} is not periodic or revision")
+    if retention := flags.get("auto-compaction-retention"):
+        options["history"] = _history(retention, mode.value == "revision")
+    return options
+
+
+def _history(retention: Given, is_by_revision: bool) -> str:
+    text = retention.value
+    is_number = text.isascii() and text.isdigit()
+    if is_by_revision:
+        if is_number:
+            return text
+        raise FlagError(f"{retention.origin}: {text!r} is not a number of revisions")
+    try:
+        seconds = duration_seconds(f"{text}h" if is_number else text)
+    except ValueError:
+        raise FlagError(
+            f"{retention.origin}: {text!r} is neither a number of hours nor"
+            f" {Kind.DURATION.value}"
+        ) from None
+    return f"{math.ceil(seconds)}s" if seconds else "0"
+
+
+def _logging(flags: Mapping[str, Given]) -> Values:
+    options: Values = {}
+    if given := flags.get("log-level"):
+        options["log-level"] = _LOG_LEVELS.get(given.value.lower(), given.value)
+    if _is_on(flags, "debug"):
+        options["log-level"] = "debug"
+    if given := flags.get("log-format"):
+        if given.value not in ("json", "console"):
+            raise FlagError(f"{given.origin}: {given.value!r} is not json or console")
+        options["log-format"] = "json" if given.value == "json" else "text"
+    return options
+
+
+def _log_output(flags: Mapping[str, Given], warn: Callable[[str], None]) -> str:
+    given = flags.get("log-outputs", Given("default", ""))
+    first, *others = given.value.split(",")
+    if others:
+        warn(f"{given.origin}: the log is written only to {first}")
+    # systemd passes standard error on to the journal.
+    return "stderr" if first in ("", "default", "systemd/journal") else first

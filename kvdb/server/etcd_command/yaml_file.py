@@ -1,0 +1,125 @@
+"""
+etcd's configuration file, in YAML.
+
+Its keys are the names of flags, except that the settings of TLS are in two sections.
+
+Rules: errors never quote the file, which may hold a password.  A setting of TLS that
+would have no effect is refused, although etcd ignores it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import yaml
+
+from kvdb.saved_text import decode_text
+from kvdb.server.etcd_command.flags import ETCD_FLAGS, Kind, current_name
+
+MAX_YAML_BYTES: Final = 1 << 20
+"""The maximum size of the file, and of the text of one list in it."""
+
+_SHARED_TLS_KEYS: Final = (
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "auto-tls",
+)
+
+_YAML_SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
+    "client-transport-security": {
+        **{key: key for key in _SHARED_TLS_KEYS},
+        "allowed-hostname": "client-cert-allowed-hostname",
+    },
+    "peer-transport-security": {
+        **{key: f"peer-{key}" for key in _SHARED_TLS_KEYS},
+        "allowed-cn": "peer-cert-allowed-cn",
+        "allowed-hostname": "peer-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+    },
+}
+"""The flag for each key of each section."""
+
+
+def read_yaml(path: str) -> Iterator[tuple[str | None, str, str]]:
+    """
+    Yield, for each setting that is not empty, the name of its flag (None if there is
+    none), its key, and its value as it would be written on the command line.
+
+    @raise ValueError: the file cannot be read, or is invalid.
+    """
+    for key, value in _settings(_load(path), "the file"):
+        if key in _YAML_SECTIONS:
+            yield from _section(key, value)
+        elif key == "discovery-config":
+            yield "discovery-endpoints", key, "set"
+        elif (name := current_name(key)) is None:
+            yield None, key, ""
+        else:
+            if value is not False:
+                _check_place(name, key)
+            yield name, key, _as_flag_value(name, key, value)
+
+
+def _section(section: str, content: Any) -> Iterator[tuple[str, str, str]]:
+    for key, value in _settings(content, section):
+        name, place = _YAML_SECTIONS[section].get(key), f"{section}.{key}"
+        if name is None:
+            raise ValueError(f"{place} is not supported")
+        yield name, place, _as_flag_value(name, place, value)
+
+
+def _check_place(name: str, key: str) -> None:
+    """Refuse a setting of TLS at the top level of the file."""
+    for section, flags in _YAML_SECTIONS.items():
+        for inner, flag in flags.items():
+            if flag == name and not key.startswith("experimental-"):
+                raise ValueError(f"{key} must be written as {inner} under {section}")
+
+
+def _load(path: str) -> Any:
+    try:
+        with open(path, "rb") as file:
+            data = file.read(MAX_YAML_BYTES + 1)
+    except OSError as error:
+        raise ValueError(f"cannot be read ({error.strerror})") from None
+    if len(data) > MAX_YAML_BYTES:
+        raise ValueError(f"is longer than {MAX_YAML_BYTES} bytes")
+    text = decode_text(data)
+    try:
+        found = yaml.safe_load(text)
+    except yaml.MarkedYAMLError as error:
+        line = 1 + (error.problem_mark.line if error.problem_mark else 0)
+        raise ValueError(f"line {line}: invalid YAML: {error.problem}") from None
+    except Exception:
+        # PyYAML lets errors of many types escape, such as for an impossible date.
+        raise ValueError("invalid YAML") from None
+    return {} if found is None else found
+
+
+def _settings(content: Any, what: str) -> Iterator[tuple[str, Any]]:
+    """Yield the keys and values of a mapping, without those that are empty."""
+    if not isinstance(content, dict):
+        raise ValueError(f"{what} must have lines of the form KEY: VALUE")
+    for key, value in content.items():
+        if value not in (None, "", [], {}):
+            name = str(key).lower()  # Go matches the keys without regard to case
+            yield (name if name.isprintable() else repr(name)), value
+
+
+def _as_flag_value(name: str, key: str, value: Any) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int) and ETCD_FLAGS[name].kind is Kind.DURATION:
+        return f"{value}ns"  # how Go stores a duration
+    items = value if isinstance(value, list) else [value]
+    if any(isinstance(item, (dict, list, tuple, set)) for item in items):
+        raise ValueError(f"{key} must be a value or a list of values")
+    # With aliases, a small file can repeat a long text many times.
+    if sum(len(str(item)) for item in items) > MAX_YAML_BYTES:
+        raise ValueError(f"{key} is longer than {MAX_YAML_BYTES} characters")
+    return ",".join(map(str, items))

@@ -1,0 +1,195 @@
+"""kvdb in place of the program etcd, through a link of that name."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+from urllib.request import urlopen
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.certificates import Authority
+from tests.support.etcd_link import PROGRAMS, READY_LINE, linked
+from tests.support.processes import PATIENCE, ask, free_ports, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed"),
+]
+
+ISOLATED = (
+    *("unshare", "--map-root-user", "--net", "--mount"),
+    *("--pid", "--fork", "--kill-child", "--mount-proc"),
+)
+
+
+@pytest.fixture
+def link(tmp_path):
+    with linked(tmp_path) as created:
+        yield created
+
+
+def urls(count, scheme="http"):
+    return [f"{scheme}://127.0.0.1:{port}" for port in free_ports(count)]
+
+
+def listening(client, peer):
+    return "etcd", f"--listen-client-urls={client}", f"--listen-peer-urls={peer}"
+
+
+@pytest.mark.parametrize(
+    ("launcher", "program"),
+    [
+        ("pifpaf_with_one_member", "pifpaf"),
+        ("pifpaf_with_three_members", "pifpaf"),
+        ("kubeadm_manifest", "kubeadm"),
+        ("patroni_compose_file", "mount"),
+    ],
+)
+def test_a_tool_starts_kvdb_unchanged(launcher, program, tmp_path):
+    for name in (program, "unshare", "ip"):
+        if not shutil.which(name) and not (PROGRAMS / name).exists():
+            pytest.skip(f"{name} is not installed")
+    if subprocess.run([*ISOLATED, "true"], check=False).returncode:
+        pytest.skip("namespaces cannot be created")
+    module = "-m", "tests.end_to_end.etcd_launchers"
+    command = [*ISOLATED, sys.executable, *module, launcher, tmp_path]
+    subprocess.run(command, cwd=ROOT, timeout=3 * PATIENCE, check=True)
+
+
+def test_members_join_as_etcdctl_says_also_after_a_removal(link):
+    clients, peers = urls(3), urls(3)
+    founder = (
+        *listening(clients[0], peers[0]),
+        "--initial-advertise-peer-urls",
+        peers[0],
+    )
+    first = link.start(*founder).wait_ready()
+
+    def add(number):
+        words = "member", "add", f"m{number}", f"--peer-urls={peers[number]}"
+        printed = link.etcdctl(clients[0], *words)
+        variables = dict(re.findall(r'(?m)^(ETCD_\w+)="(.*)"$', printed))
+        assert variables["ETCD_INITIAL_CLUSTER_STATE"] == "existing"
+        member = link.start(*listening(clients[number], peers[number]), **variables)
+        member.wait_ready()
+        link.etcdctl(clients[number], "put", "newest", f"m{number}")
+        return member, variables
+
+    def members():
+        listed = link.etcdctl(clients[0], "member", "list", "-w", "json")
+        return json.loads(listed)["members"]
+
+    removed, _ = add(1)
+    until(lambda: not members()[1].get("isLearner"), "the new member votes")
+    link.etcdctl(clients[0], "member", "remove", f"{members()[1]['ID']:x}")
+    assert removed.process.wait(PATIENCE) == 0
+    third, variables = add(2)
+    assert [one["peerURLs"] for one in members()] == [[peers[0]], [peers[2]]]
+
+    first.stop()
+    third.stop()
+    restarted = [
+        link.start(*founder, "--initial-cluster=gone=http://127.0.0.1:1"),
+        link.start(*listening(clients[2], peers[2]), **variables),
+    ]
+    for member in restarted:
+        assert "is ignored" not in member.wait_ready().log
+    assert link.etcdctl(clients[2], "get", "newest") == "newest\nm2\n"
+
+
+def test_only_a_member_with_a_majority_of_its_own_cluster_is_ready(link):
+    clients, peers = urls(2), urls(2)
+
+    def start(number, token, **variables):
+        return link.start(
+            *listening(clients[number], peers[number]),
+            *(f"--name=m{number}", f"--data-dir={token}{number}"),
+            f"--initial-cluster=m0={peers[0]},m1={peers[1]}",
+            f"--initial-cluster-token={token}",
+            **variables,
+        )
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        address = f"kvdb-test-{clients[0]}"
+        systemd.bind(f"\0{address}")
+        systemd.settimeout(PATIENCE)
+        first = start(0, "blue", NOTIFY_SOCKET=f"@{address}")
+        stranger = start(1, "green")
+        # The status is sent after the start, when kvdb itself would have said READY.
+        assert systemd.recv(4096).startswith(b"STATUS=")
+        until(lambda: " of cluster " in first.log, "the stranger is refused")
+        assert READY_LINE not in first.log + stranger.log
+        stranger.stop()
+        start(1, "blue")
+        until(lambda: systemd.recv(4096) == b"READY=1", "systemd is notified")
+    assert ask("PUT", f"{clients[0]}/key", b"value").status == 204
+    first.wait_ready().stop()
+    assert first.process.returncode == -signal.SIGTERM  # as etcd ends
+
+
+def test_a_restored_directory_starts_without_initial_flags(link):
+    client, peer = urls(2)
+    member = link.start(*listening(client, "http://localhost:0")).wait_ready()
+    link.etcdctl(client, "put", "key", "value")
+    link.run("kvdbctl", "--endpoints", client, "snapshot", "save", "backup")
+    member.stop()
+    target = "--id=5", f"--cluster=5={peer}", "--data-dir=restored"
+    link.run("kvdbctl", "snapshot", "restore", "backup", *target)
+    link.start(*listening(client, peer), "--data-dir=restored").wait_ready()
+    assert link.etcdctl(client, "get", "key") == "key\nvalue\n"
+
+
+def test_a_trusted_ca_alone_demands_a_certificate_that_is_no_login(link):
+    [client], [peer] = urls(1, "https"), urls(1)
+    authority = Authority(link.directory / "ca")
+    pair = authority.issue("127.0.0.1")
+    command = *listening(client, peer), f"--trusted-ca-file={authority.path}"
+    command += f"--cert-file={pair.cert}", f"--key-file={pair.key}"
+    member = link.start(*command).wait_ready()
+    context = ssl.create_default_context(cafile=authority.path)
+    with pytest.raises(OSError):
+        urlopen(f"{client}/version", context=context, timeout=PATIENCE)
+    tls = f"--cacert={authority.path}", f"--cert={pair.cert}", f"--key={pair.key}"
+    for words in (
+        "user add root:secret",
+        "role add root",
+        "user grant-role root root",
+        "user add 'kvdb test':secret",  # the common name of the certificate
+        "user grant-role 'kvdb test' root",
+        "auth enable",
+    ):
+        link.etcdctl(client, *tls, *shlex.split(words))
+    assert "user name is empty" in link.etcdctl(client, *tls, "get", "a", status=1)
+    member.stop()
+    link.start(*command, "--client-cert-auth").wait_ready()
+    link.etcdctl(client, *tls, "get", "a")
+
+
+def test_errors_name_the_flags_of_etcd(link):
+    client, peer, secured = *urls(2), *urls(1, "https")
+    (link.directory / "old/member/snap").mkdir(parents=True)
+    (link.directory / "old/member/snap/db").touch()
+    for flags, status, message in (
+        (["--id=1"], 2, "flag provided but not defined: -id"),
+        (["--cors=x"], 1, "--cors: 'x' is not an origin"),
+        (["--data-dir=old"], 1, "holds the data of etcd"),
+        ([f"--listen-peer-urls={client}"], 1, "--listen-peer-urls"),
+        (
+            [f"--listen-peer-urls={secured}", f"--initial-cluster=default={peer}"],
+            1,
+            "--listen-peer-urls must have the scheme",
+        ),
+    ):
+        output = link.run(*listening(client, peer), *flags, status=status)
+        assert message in output
+        assert "Traceback" not in output
+    assert link.run("kvdb", "etcd", "--version") == link.run("etcd", "-version")

@@ -1,0 +1,369 @@
+"""`kvdb etcd`: how it reads etcd's flags, and the options that it makes of them."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from kvdb.server.etcd_command import main
+from kvdb.server.etcd_command.flags import (
+    ETCD_FLAGS,
+    FlagError,
+    Ignored,
+    Refused,
+    Translated,
+    current_name,
+)
+from kvdb.server.etcd_command.service import TranslatedOptions
+from kvdb.server.etcd_command.sources import parse_command_line, read_configuration
+from kvdb.server.etcd_command.translation import translate
+from kvdb.server.options import Options
+from kvdb.server.settings import with_option_names
+from tests.support import ROOT
+
+THREE = "a=http://h3:2380", "b=http://h1:2380", "c=http://h2:2380"
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def translated(line="", **environment):
+    flags = parse_command_line(shlex.split(line))
+    return translate(read_configuration(flags, environment), environment)
+
+
+def parsed(line="", **environment):
+    """kvdb's options, once they have accepted the translation."""
+    options = Options(environment)
+    options.parseOptions(translated(line, **environment).arguments)
+    return options
+
+
+def refusal(line="", **environment):
+    with pytest.raises(FlagError) as caught:
+        translated(line, **environment)
+    return caught.value
+
+
+def test_the_defaults_are_those_of_etcd():
+    options = parsed()
+    assert [one.url("") for one in options["listen-client-urls"]] == [
+        "http://127.0.0.1:2379"
+    ]
+    assert options["cluster"] == {1: "http://localhost:2380"}
+    assert options["listen-peer-host"] == "127.0.0.1"
+    assert (options["name"], options["data-dir"]) == ("default", "default.etcd")
+    assert (options["history"], options["max-request-bytes"]) == (0, 1572864)
+    assert options["etcd-probes"]
+    assert translated().warnings == []
+
+
+@pytest.mark.parametrize(
+    ("line", "option", "value"),
+    [
+        ("-name a", "data-dir", "a.etcd"),
+        ("--name=a --name b --", "name", "b"),
+        ("--name --debug", "name", "--debug"),
+        ("--name= --data-dir ''", "data-dir", "default.etcd"),
+        ("--unsafe-no-fsync", "sync-interval", 1000),
+        ("--unsafe-no-fsync=F", "sync-interval", 0),
+        ("--snapshot-count 0x100", "snapshot-count", 256),
+        ("--snapshot-count 3", "snapshot-count", 10),
+        ("--heartbeat-interval 250 --election-timeout 5000", "election-ticks", 20),
+        ("--heartbeat-interval 1 --election-timeout 50000", "tick", 50),
+        ("--watch-progress-notify-interval 1m30s", "watch-progress-interval", 90),
+        (
+            "--experimental-watch-progress-notify-interval=200ms",
+            "watch-progress-interval",
+            0.2,
+        ),
+        (
+            "--auto-compaction-mode revision --auto-compaction-retention 9",
+            "history",
+            9,
+        ),
+        ("--auto-compaction-retention 0s", "history", 0),
+        ("--log-level fatal", "log-level", "critical"),
+        ("--log-format console", "log-format", "text"),
+        ("--listen-peer-urls http://localhost:0", "listen-peer-port", 0),
+        ("--advertise-client-urls http://0.0.0.0:2379", "advertise-client-url", None),
+        (
+            "--initial-advertise-peer-urls http://0.0.0.0:7",
+            "cluster",
+            {1: "http://127.0.0.1:7"},
+        ),
+        (
+            "--initial-advertise-peer-urls http://localhost:0",
+            "cluster",
+            {1: "http://localhost:2380"},
+        ),
+        (
+            "--listen-peer-urls http://127.0.0.1:2380,http://10.0.0.1:2380",
+            "listen-peer-host",
+            "10.0.0.1",
+        ),
+    ],
+)
+def test_a_flag_sets_an_option(line, option, value):
+    assert parsed(line)[option] == value
+
+
+@pytest.mark.parametrize(("retention", "seconds"), [("8", 28800), ("1h30m", 5400)])
+def test_periodic_compaction_counts_hours(retention, seconds):
+    history = parsed(f"--auto-compaction-retention {retention}")["history"]
+    assert history.total_seconds() == seconds
+
+
+def test_clients_may_use_several_ports_and_sockets(tmp_path):
+    line = "--listen-client-urls http://localhost:1,http://127.0.0.1:1,unix://s:0"
+    options = parsed(f"{line} --listen-client-http-urls http://[::1]:2")
+    assert [one.url("") for one in options["listen-client-urls"]] == [
+        "http://127.0.0.1:1",
+        f"unix://{tmp_path}/s:0",
+        "http://[::1]:2",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "message"),
+    [
+        ("--port 1", 2, "flag provided but not defined: -port"),
+        ("--name", 2, "flag needs an argument: -name"),
+        ("--max-wals many", 2, "--max-wals: 'many' is not a whole number"),
+        ("--corrupt-check-time 5", 2, "'5' is not a duration"),
+        ("--client-cert-auth=yes", 2, "'yes' is not true or false"),
+        ("--client-cert-auth false", 1, "'false' is not a valid flag"),
+        ("grpc-proxy start", 1, "no equivalent of etcd grpc-proxy"),
+        ("--listen-client-urls :2379", 1, "--listen-client-urls: ':2379' is not"),
+        ("--listen-peer-urls unix://peer:0", 1, "cannot use Unix sockets"),
+        ("--election-timeout 400", 1, "at least 5 times --heartbeat-interval"),
+        ("--auto-compaction-retention 1d", 1, "neither a number of hours nor"),
+        ("--initial-cluster-state old", 1, "'old' is not new or existing"),
+        ("--initial-cluster-state existing", 1, "requires the other members"),
+        ("--initial-cluster http://h:1", 1, "is not NAME=URL"),
+        ("--initial-cluster a=http://h:1", 1, "has no member 'default'"),
+        (
+            f"--name a --initial-cluster {','.join(THREE)}"
+            " --initial-advertise-peer-urls http://h1:2380",
+            1,
+            "but --initial-cluster has a=http://h3:2380",
+        ),
+    ],
+)
+def test_invalid_flags(line, status, message):
+    error = refusal(line)
+    assert message in str(error)
+    assert error.status == status
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "--auto-tls",
+        "--peer-auto-tls=1",
+        "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        "--tls-min-version=TLS1.3",
+        "--tls-max-version=TLS1.2",
+        "--client-crl-file=false",
+        "--peer-crl-file=crl",
+        "--peer-cert-allowed-cn=etcd",
+        "--client-cert-allowed-hostname=h",
+        "--peer-client-cert-file=c",
+        "--auth-token=jwt,pub-key=k",
+        "--auth-token-ttl=300",
+        "--bcrypt-cost=12",
+        "--force-new-cluster",
+        "--discovery-srv=example.org",
+        "--proxy=on",
+    ],
+)
+def test_protection_that_kvdb_lacks_is_refused_from_every_source(flag, tmp_path):
+    name, _, value = flag[2:].partition("=")
+    assert str(refusal(flag)).startswith(f"--{name} is not supported: ")
+    variable = "ETCD_" + name.upper().replace("-", "_")
+    assert str(refusal(**{variable: value or "true"})).startswith(variable)
+    (tmp_path / "file").write_text(f"{name}: '{value or 'true'}'")
+    assert name in str(refusal("--config-file file"))
+
+
+def test_values_that_ask_for_what_kvdb_does_are_accepted():
+    suites = ",".join(
+        f"TLS_ECDHE_{key}_WITH_{cipher}"
+        for key in ("RSA", "ECDSA")
+        for cipher in (
+            "AES_128_GCM_SHA256",
+            "AES_256_GCM_SHA384",
+            "CHACHA20_POLY1305_SHA256",
+        )
+    )
+    line = "--auto-tls=false --tls-min-version TLS1.2 --auth-token simple --proxy off"
+    result = translated(f"{line} --client-crl-file= --cipher-suites {suites}")
+    assert result == translated()
+
+
+def test_each_tuning_flag_gets_one_warning():
+    result = translated("--max-wals 1 --max-wals 2", ETCD_QUOTA_BACKEND_BYTES="8")
+    assert [line.split()[0] for line in result.warnings] == [
+        "--max-wals",
+        "ETCD_QUOTA_BACKEND_BYTES",
+    ]
+    assert result.options == translated().options
+
+
+@pytest.mark.parametrize("side", ["", "peer-"])
+def test_a_trusted_ca_alone_requires_certificates(side):
+    line = f"--{side}trusted-ca-file ca --{side}client-cert-auth=false"
+    assert translated(line).options[f"{side}client-cert-auth"] is True
+
+
+@pytest.mark.parametrize(
+    ("flag", "logs_in"), [("", False), ("-client-cert-auth", True)]
+)
+def test_certificates_log_in_only_with_client_cert_auth(flag, logs_in):
+    line = "--listen-client-urls https://h:1 --cert-file c --key-file k"
+    translation = translated(f"{line} --trusted-ca-file ca {flag}")
+    options = TranslatedOptions(translation)
+    options._parse(translation.arguments)
+    assert options.settings().tls.is_login is logs_in
+
+
+def test_variables():
+    result = translated(
+        ETCD_NAME='"a"', ETCD_DATA_DIR="", ETCD_ROOT_PASSWORD="secret", ETCDCTL_API="3"
+    )
+    assert result.options["data-dir"] == "a.etcd"
+    assert result.warnings == ["unrecognized environment variable ETCD_ROOT_PASSWORD"]
+    assert "ETCD_NAME conflicts with --name" in str(refusal("-name a", ETCD_NAME="a"))
+    assert str(refusal(ETCD_MAX_WALS="x")).startswith("ETCD_MAX_WALS: 'x' is not")
+
+
+def test_variables_of_kvdb_rank_between_flags_and_defaults(tmp_path):
+    (tmp_path / "kvdb.toml").write_text("log-format = 'text'")
+    own = {"KVDB_HISTORY": "7", "KVDB_ETCD_PROBES": "0", "KVDB_CONFIG": "kvdb.toml"}
+    options = parsed(KVDB_MAX_KEY_BYTES="99", **own)
+    names = "history", "etcd-probes", "log-format", "max-key-bytes"
+    assert [options[name] for name in names] == [7, False, "text", 99]
+    assert parsed("--auto-compaction-retention 0", **own)["history"] == 0
+
+
+def test_members_agree_whatever_the_order_of_the_initial_cluster():
+    for order, name in itertools.product(itertools.permutations(THREE), "abc"):
+        options = parsed(f"--name {name} --initial-cluster {','.join(order)}")
+        assert options["cluster"] == {n: THREE[n - 1][2:] for n in (1, 2, 3)}
+        assert options["peer-url"] == THREE["abc".index(name)][2:]
+
+
+def test_initial_flags_do_not_stop_a_member_that_has_data(tmp_path):
+    line = "--data-dir data --initial-cluster gone=http://h:1"
+    refusal(line)
+    (tmp_path / "data/log").mkdir(parents=True)
+    (tmp_path / "data/log/lock").touch()
+    assert parsed(line)["data-dir"] == "data"
+
+
+FILE = """\
+name: ä
+data-dir:
+proxy: off
+log-outputs: [stdout]
+watch-progress-notify-interval: 5000000000
+listen-client-urls: https://127.0.0.1:1
+colour: red
+client-transport-security:
+  cert-file: c
+  key-file: k
+  auto-tls: false
+peer-transport-security:
+  trusted-ca-file: ca
+"""
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_file_replaces_flags_and_variables(encoding, tmp_path):
+    (tmp_path / "f").write_text(FILE, encoding, newline="\r\n")
+    result = translated("--name b", ETCD_CONFIG_FILE="f", ETCD_DATA_DIR="d")
+    expected = {
+        "data-dir": "ä.etcd",
+        "cert-file": "c",
+        "peer-trusted-ca-file": "ca",
+        "peer-client-cert-auth": True,
+        "watch-progress-interval": "5.0",
+    }
+    assert {name: result.options[name] for name in expected} == expected
+    assert result.log_output == "stdout"
+    assert result.warnings == [
+        "unrecognized key colour in f",
+        "ignored because of ETCD_CONFIG_FILE: --name, ETCD_DATA_DIR",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("name: a\n\tdata-dir: d", "line 2: invalid YAML"),
+        ("name: !!python/name:os.getcwd", "line 1: invalid YAML"),
+        ("name: 2026-13-45", "invalid YAML"),
+        pytest.param("name: " + "[" * 2000, "invalid YAML", id="deep"),
+        pytest.param("#" * (2 << 20), "is longer than 1048576 bytes", id="long"),
+        ("ETCD_NAME=a", "must have lines of the form KEY: VALUE"),
+        ("name: &a [*a]", "must be a value or a list of values"),
+        ("max-wals: many", "max-wals in f: 'many' is not a whole number"),
+        ("client-cert-auth: true", "under client-transport-security"),
+        ("peer-transport-security: {allowed-cn: [a]}", "is not supported"),
+        ("client-transport-security: {crl-file: a}", "crl-file is not supported"),
+    ],
+)
+def test_invalid_files(text, message, tmp_path):
+    (tmp_path / "f").write_text(text)
+    assert message in str(refusal("--config-file f"))
+
+
+def test_messages_name_what_the_user_can_set():
+    text = "--data-dir: /a--tick; --tick, --cluster, --access-file, kvdbctl --other"
+    assert with_option_names(text, translated().option_names) == (
+        "--data-dir: /a--tick; --heartbeat-interval, --initial-cluster,"
+        " KVDB_ACCESS_FILE, kvdbctl --other"
+    )
+
+
+def test_version_and_help_as_programs_read_them(capsys):
+    main.run(["--version"])
+    assert re.match(r"etcd Version: 3\.\d+\.\d+\n", capsys.readouterr().out)
+    main.run(["-h"])
+    assert re.search(r"(?m)^\s*--unsafe-no-fsync\b", capsys.readouterr().out)
+
+
+@pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")
+def test_every_flag_of_the_installed_etcd_is_known():
+    text = subprocess.run(["etcd", "--help"], capture_output=True, check=True).stdout
+    names = re.findall(r"(?m)^  --([\w-]+)", text.decode())
+    assert len(names) > 60
+    assert [name for name in names if current_name(name) is None] == []
+
+
+@pytest.mark.parametrize(
+    ("heading", "treatment"),
+    [("Supported", Translated), ("Refused", Refused), ("Ignored", Ignored)],
+)
+def test_the_manual_lists_each_flag(heading, treatment):
+    page = (ROOT / "docs/operating/etcd-command.md").read_text()
+    section = page.partition(f"### {heading} flags\n")[2].partition("\n#")[0]
+    rows = [row.split(" | ") for row in re.findall(r"(?m)^\| (`.*) \|$", section)]
+    flags = {k: one for k, one in ETCD_FLAGS.items() if isinstance(one, treatment)}
+
+    def names(text):
+        return re.findall(r"`--([\w-]+)`", text)
+
+    listed = names(" ".join(row[0] for row in rows) or section)
+    assert sorted(listed) == sorted(flags)
+    if treatment is Translated:
+        for row in rows:
+            for name in names(row[0]):
+                assert tuple(names(row[1])) == flags[name].options
