@@ -1,12 +1,12 @@
 """
-kvdb with the options of etcd, for tests that start their servers themselves.
+`kvdb etcd`, adapted to test suites that start their servers themselves.
 
 It becomes (exec) kvdb, so that signals reach it, and ends with the process that started
-it, since a failed test leaves its servers behind.  A second process prints what etcd's
-tests wait for once the member is ready, as etcd does.  Only the standard library is
-imported: it is started several times a test.
+it, since a failed test leaves its servers behind.  A second process prints the lines
+that the tests of etcd 3.4 wait for once the member is ready.
 
-Options of etcd without a counterpart are ignored.
+Some of those tests use flags that `kvdb etcd` refuses, to test something else.  Such
+flags are replaced or omitted here.
 """
 
 from __future__ import annotations
@@ -21,60 +21,27 @@ import time
 import urllib.request
 from pathlib import Path
 
+from kvdb.server.etcd_command.flags import ETCD_FLAGS, Refused
+from kvdb.server.etcd_command.sources import parse_command_line
+
 PR_SET_PDEATHSIG = 1
 """From <linux/prctl.h>."""
 
 READY_SECONDS = 60.0
 """How long the second process waits."""
 
-SAME = ("snapshot-count", "cert-file", "key-file")
-"""Options that are the same in kvdb."""
 
-PEER_TLS = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
-
-
-def read_options(words: list[str]) -> dict[str, str]:
-    """Options as Go's `flag` package reads them: `--name=value` or `--name value`."""
-    options = {}
-    left = list(words)
-    while left:
-        name, equals, value = left.pop(0).lstrip("-").partition("=")
-        if not equals:
-            has_value = bool(left) and not left[0].startswith("--")
-            value = left.pop(0) if has_value else "true"
-        options[name] = value
-    return options
-
-
-def kvdb_options(options: dict[str, str]) -> list[str]:
-    """The options of kvdb for those of etcd."""
-    pairs = [pair.split("=", 1) for pair in options["initial-cluster"].split(",")]
-    names = [name for name, _ in pairs]
-    urls = [url for _, url in pairs]
-    if options.get("peer-auto-tls") == "true":
+def accepted_flags(words: list[str]) -> dict[str, str]:
+    """The flags in `words`, changed so that `kvdb etcd` accepts them."""
+    flags = {name: one.value for name, one in parse_command_line(words).items()}
+    if flags.get("peer-auto-tls") == "true":
         # Certificates that nobody verifies: members of kvdb have none.
-        urls = [url.replace("https:", "http:") for url in urls]
-    client = options["listen-client-urls"].split(",")[0]
-    host, _, port = client.partition("://")[2].rpartition(":")
-    found = {
-        "id": str(names.index(options["name"]) + 1),
-        "name": options["name"],
-        "cluster": ",".join(urls),
-        "listen-host": host,
-        "port": port,
-        "data-dir": options["data-dir"] + "/kvdb",
-        "history": "0",  # etcd never compacts by itself
-    }
-    found |= {name: options[name] for name in (*SAME, *PEER_TLS) if name in options}
-    flags = []
-    if options.get("initial-cluster-state") == "existing":
-        flags.append("--join")
-    if options.get("client-cert-auth") == "true":
-        flags.append("--client-cert-auth")
-        found["trusted-ca-file"] = options["trusted-ca-file"]
-    if options.get("auto-tls") == "true":
-        found |= _own_certificate(Path(options["data-dir"]))
-    return [*flags, *(f"--{name}={value}" for name, value in found.items())]
+        for name in ("initial-cluster", "initial-advertise-peer-urls"):
+            flags[name] = flags[name].replace("https:", "http:")
+        flags["listen-peer-urls"] = flags["listen-peer-urls"].replace("https:", "http:")
+    if flags.get("auto-tls") == "true":
+        flags |= _own_certificate(Path(flags["data-dir"]))
+    return {k: v for k, v in flags.items() if not isinstance(ETCD_FLAGS[k], Refused)}
 
 
 def _own_certificate(directory: Path) -> dict[str, str]:
@@ -107,7 +74,7 @@ def announce(options: dict[str, str], server: int) -> None:
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        if options.get("client-cert-auth") == "true":
+        if "trusted-ca-file" in options:
             context.load_cert_chain(options["cert-file"], options["key-file"])
     deadline = time.monotonic() + READY_SECONDS
     while time.monotonic() < deadline and os.getppid() == server:
@@ -122,16 +89,16 @@ def announce(options: dict[str, str], server: int) -> None:
 
 def main(words: list[str]) -> None:
     """Become a member of kvdb."""
-    options = read_options(words)
-    arguments = kvdb_options(options)
+    options = accepted_flags(words)
+    arguments = [f"--{name}={value}" for name, value in options.items()]
     server = os.getpid()
     if os.fork() == 0:
         announce(options, server)
         sys.stdout.flush()
         os._exit(0)
     end_with_parent()
-    twistd = str(Path(sys.executable).parent / "twistd")
-    os.execv(twistd, [twistd, "-n", "--pidfile=", "kvdb", *arguments])
+    kvdb = str(Path(sys.executable).parent / "kvdb")
+    os.execv(kvdb, [kvdb, "etcd", *arguments])
 
 
 if __name__ == "__main__":
