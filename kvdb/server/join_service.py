@@ -76,12 +76,12 @@ class JoinService(Service):
 
     def _listen(self, factory: IProtocolFactory) -> IListeningPort:
         url = self._settings.peer_url
-        host, port = parse_peer_url(url)
+        host, port = self._settings.peer_listen_address(*parse_peer_url(url))
         try:
             listening = self._host.reactor.listenTCP(
                 port,
                 self._security.for_members(url, factory),
-                interface=self._settings.listen_peer_host or host,
+                interface=host,
             )
         except CannotListenError as error:
             why = cannot_listen(error.socketError)

@@ -110,6 +110,7 @@ class Options(usage.Options):
         "Run one member of a replicated key-value store; without options, the only"
         " one.  Clients use HTTP on --port of any member.  Options can also be set in"
         " the environment (KVDB_DATA_DIR for --data-dir) and in a file, see --config."
+        "  To use etcd's flags instead, see kvdb etcd --help."
     )
     optParameters = [
         _option(
@@ -163,6 +164,18 @@ class Options(usage.Options):
             None,
             "Address at which to listen for members.  [default: host of the peer URL]",
             parse_listen_host,
+        ),
+        _option(
+            "listen-peer-port",
+            None,
+            "Port at which to listen for members.  [default: port of the peer URL]",
+            number_parser(0, MAX_PORT),
+        ),
+        _option(
+            "cluster-token",
+            None,
+            "Text that keeps a new cluster apart from others with the same --cluster.",
+            parse_name,
         ),
         _option(
             "advertise-client-url",
@@ -505,6 +518,8 @@ class Options(usage.Options):
             data_dir=str(Path(data_dir).absolute()),
             listen_host=listen_host,
             listen_peer_host=self["listen-peer-host"],
+            listen_peer_port=self["listen-peer-port"],
+            cluster_token=self["cluster-token"],
             advertise_client_url=self["advertise-client-url"],
             port=self["port"],
             client_urls=self["listen-client-urls"] or (),

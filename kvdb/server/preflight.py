@@ -117,9 +117,11 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
     what = f"the peer URL {settings.peer_url} in --cluster"
     if settings.own_peer_url is not None:
         what = f"--peer-url {settings.peer_url}"
+    peer_host, peer_port = settings.peer_listen_address(peer_host, peer_port)
     if settings.listen_peer_host is not None:
-        peer_host = settings.listen_peer_host
         what = f"port {peer_port} of --listen-peer-host {peer_host}"
+    elif settings.listen_peer_port is not None:
+        what = f"--listen-peer-port {peer_port}"
     host, port = settings.listen_host, settings.port
     if not settings.client_urls and port and (peer_host, peer_port) == (host, port):
         raise StartupError(

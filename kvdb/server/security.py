@@ -341,6 +341,7 @@ class Security(Service):
             protocols,
             limit_hits,
             requests_certificate=named.ca is not None and not named.prefix,
+            certificate_is_login=named.is_login,
         )
 
     def expiries(self) -> Iterator[tuple[str, float]]:

@@ -68,7 +68,7 @@ from kvdb.server.preflight import (
 from kvdb.server.process import COLLECT_AFTER, SWITCH_SECONDS, set_up_process
 from kvdb.server.recent_rates import RecentRates
 from kvdb.server.security import Security
-from kvdb.server.settings import Settings
+from kvdb.server.settings import Settings, with_option_names
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.server.systemd import (
     READY,
@@ -189,7 +189,7 @@ class NodeService(Service):
                 " empty data directory"
             ) from error
         security = self._security
-        address = self._settings.listen_peer_host or address
+        address, port = self._settings.peer_listen_address(address, port)
 
         def listen(factory: IProtocolFactory) -> IListeningPort:
             try:
@@ -240,6 +240,8 @@ class NodeService(Service):
     def _option_warnings(self, url: str, urls: dict[int, str]) -> Iterator[str]:
         """Warn of options that differ from the peer URLs in the member's data."""
         settings = self._settings
+        if settings.is_started_as_etcd:
+            return
         if settings.own_peer_url is not None:
             # --cluster then only serves the first start, and need not be kept current.
             yield from peer_url_warnings(settings.own_peer_url, url)
@@ -261,7 +263,7 @@ class NodeService(Service):
         moves = file.read()
         url = moved_url(moves, node_id, stored_url)
         host, port = parse_peer_url(url)
-        if can_listen(self._settings.listen_peer_host or host, port):
+        if can_listen(*self._settings.peer_listen_address(host, port)):
             return
         # The log may hold earlier moves that the store has not applied yet.
         earlier = moves[node_id].old if node_id in moves else ()
@@ -278,8 +280,9 @@ class NodeService(Service):
             for member in replica.store.members.values()
             if member.id != node.identity.node_id
         ]
-        yield from self._security.warnings(other_urls)
-        yield from self._settings.warnings()
+        settings = self._settings
+        for warning in (*self._security.warnings(other_urls), *settings.warnings()):
+            yield with_option_names(warning, settings.option_names)
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
@@ -482,7 +485,8 @@ class Kvdb(MultiService):
                     if isinstance(other, StatusNotifier):
                         other.startService()
                 break
-        self._host.notify(READY)
+        if not self._settings.is_started_as_etcd:
+            self._host.notify(READY)
 
     def _continue_start(self, result: Failure | None) -> None:
         """Finish the start of a member that has waited for its id, or stop it."""
@@ -504,7 +508,8 @@ class Kvdb(MultiService):
         try:
             yield
         except FATAL as error:
-            self._host.stop(str(error), 1)
+            why = with_option_names(str(error), self._settings.option_names)
+            self._host.stop(why, 1)
         except OSError as error:
             if error.filename is None:
                 raise

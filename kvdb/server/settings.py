@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from attrs import frozen
+from attrs import field, frozen
 
 from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
@@ -12,6 +13,11 @@ from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
 from kvdb.server.listen_urls import Listener
 from kvdb.tls.settings import TLSFiles
+
+
+def with_option_names(text: str, names: Mapping[str, str]) -> str:
+    """Replace each `--option` in a message with its entry in `names`, if it has one."""
+    return re.sub(r"(?<![\w/-])--([a-z-]+)", lambda m: names.get(m[1], m[0]), text)
 
 
 @frozen(slots=True, kw_only=True)
@@ -29,6 +35,12 @@ class Settings:
     @ivar listen_host: name or address at which to listen for clients.
     @ivar listen_peer_host: name or address at which to listen for members; None for the
         host of the peer URL.
+    @ivar listen_peer_port: the port at which to listen for members; None for that of
+        the peer URL.
+    @ivar cluster_token: distinguishes new clusters that have the same peer URLs.
+    @ivar is_started_as_etcd: whether `kvdb etcd` runs the member.  That command tells
+        systemd when the member is ready, and expects outdated peer URLs in its flags.
+    @ivar option_names: what messages call each option, if not `--` and its name.
     @ivar advertise_client_url: where clients reach this member; None for where it
         listens.
     @ivar client_urls: where to listen for clients; if empty, at `listen_host` and
@@ -79,6 +91,15 @@ class Settings:
     has_automatic_peer_port: bool = False
     initial_accounts: str | None = None
     own_peer_url: str | None = None
+    listen_peer_port: int | None = None
+    cluster_token: str | None = None
+    is_started_as_etcd: bool = False
+    option_names: Mapping[str, str] = field(factory=dict)
+
+    def peer_listen_address(self, host: str, port: int) -> tuple[str, int]:
+        """Return where to listen for members, given the peer URL's host and port."""
+        own_port = self.listen_peer_port
+        return self.listen_peer_host or host, port if own_port is None else own_port
 
     @property
     def client_listeners(self) -> Sequence[Listener]:

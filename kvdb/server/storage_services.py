@@ -40,12 +40,14 @@ from kvdb.wal.unsynced import LOST, REMEDY, UnsyncedMarker
 log = Logger(namespace="kvdb.server")
 
 
-def cluster_id_of(cluster: dict[int, str]) -> int:
+def cluster_id_of(cluster: dict[int, str], token: str | None = None) -> int:
     """
-    Derive the id of a new cluster from its peer URLs, so that all of its initial
-    members compute the same id.
+    Derive the id of a new cluster from its peer URLs and its token, so that all of its
+    initial members compute the same id.
     """
     text = ",".join(f"{node}={cluster[node]}" for node in sorted(cluster))
+    if token is not None:
+        text += f" {token}"
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") | 1
 
 
@@ -54,8 +56,8 @@ def _new_cluster_id(settings: Settings) -> int:
     if settings.has_automatic_peer_port:
         # A first start that was interrupted is recognized by this id, and completed.
         # So the id must not depend on a port that differs at the next start.
-        return cluster_id_of({settings.node_id: "automatic"})
-    return cluster_id_of(dict(settings.cluster))
+        return cluster_id_of({settings.node_id: "automatic"}, settings.cluster_token)
+    return cluster_id_of(dict(settings.cluster), settings.cluster_token)
 
 
 class LogService(Service):

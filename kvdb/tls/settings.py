@@ -18,6 +18,7 @@ class TLSFiles:
     @ivar key: the certificate's private key.
     @ivar ca: the trusted CAs; None if no certificate is requested.
     @ivar client_cert_auth: the connecting side must present a certificate.
+    @ivar is_login: whether a client's certificate logs it in.
     """
 
     prefix: str
@@ -25,6 +26,7 @@ class TLSFiles:
     key: str
     ca: str | None
     client_cert_auth: bool
+    is_login: bool = True
 
     @property
     def paths(self) -> list[str]:

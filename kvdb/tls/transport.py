@@ -153,6 +153,8 @@ class AcceptedTLS(Secured):
         self._handshake: IDelayedCall | None = None
         self._has_received_data = False
         self._is_plain = False
+        if not server.certificate_is_login:
+            self.certificate_name = None
 
     def makeConnection(self, transport: Any) -> None:
         """Attach to `transport`, and start the time limit for the TLS handshake."""
@@ -212,6 +214,7 @@ class Server(WrappingFactory[Any]):
     @ivar plain_response: makes the response to a client that begins with these bytes,
         which are not TLS.
     @ivar limit_hits: counts handshakes that take too long; None on the peer port.
+    @ivar certificate_is_login: whether connections report a client's common name.
     @param protocols: what is spoken over TLS, the preferred one first (ALPN, RFC 7301);
         clients that offer none of them are accepted.
     @param requests_certificate: whether clients may present a certificate although
@@ -233,12 +236,14 @@ class Server(WrappingFactory[Any]):
         limit_hits: LimitHits | None = None,
         *,
         requests_certificate: bool = False,
+        certificate_is_login: bool = True,
     ) -> None:
         super().__init__(wrapped)
         self.clock = clock
         self.what = what
         self.limit_hits = limit_hits
         self.plain_response = plain_response
+        self.certificate_is_login = certificate_is_login
         self._material = material
         self._client_cert_auth = client_cert_auth
         self._requests_certificate = requests_certificate
