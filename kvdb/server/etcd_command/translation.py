@@ -151,7 +151,7 @@ def _option_names(from_variables: set[str]) -> dict[str, str]:
         names |= dict.fromkeys(set(_options_of(flag)) - from_variables, f"--{flag}")
     return names | {
         "join": "--initial-cluster-state existing",
-        "listen-host": "--listen-client-urls",
+        "listen-host": "--listen-client-urls with the host",
     }
 
 
