@@ -108,8 +108,8 @@ def decode_header(data: bytes, *, or_later: bool = False) -> BackupHeader:
     """
     if begins_bolt_file(data):
         raise EtcdBackup(
-            "not a kvdb backup, but a file of etcd: `kvdbctl import` copies its keys"
-            " into a running cluster"
+            "not a kvdb backup, but a file of etcd: `kvdbctl snapshot restore`"
+            " accepts it, and `kvdbctl import` copies its keys into a running cluster"
         )
     if len(data) < HEADER_BYTES or not data.startswith(BACKUP_MAGIC):
         raise BadBackup("not a kvdb backup: its header is missing")

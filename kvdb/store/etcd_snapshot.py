@@ -1,11 +1,11 @@
 """
 Writes a store in the snapshot format of etcd, for `etcdctl snapshot`.  The file has the
-current keys and leases, as if all history had been compacted.  It has no members, users
-or roles.
+keys with the history that is not compacted, the leases, and the users and roles
+(`kvdb.store.etcd_accounts`).  It has no members.
 
-etcd orders keys by revision, the store by name.  So the names and lengths of all keys
-are first put in order in an engine beside the current one; it needs some 50 bytes of
-disk for each key, beside its name.
+etcd keeps one record for each change, ordered by revision, and the store orders keys by
+name.  So the names and lengths of all records are first put in order in an engine
+beside the current one; it needs some 50 bytes of disk for each, beside the key's name.
 
 Rules: the file is generated while it is read, in pieces of a bounded size; all of it
 shows the store at one moment; it ends with the SHA-256 of everything before; it takes
@@ -17,24 +17,35 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Callable, Iterator
-from typing import Final
+from enum import IntEnum
+from functools import partial
+from typing import Final, NamedTuple
 
 from attrs import define, field
 
 from kvdb.bolt.records import (
+    AUTH_BUCKET,
     BUCKETS,
+    COMPACTED_NAMES,
+    CONSISTENT_INDEX,
     KEYS,
     LEASES,
     META_BUCKET,
+    ROLES_BUCKET,
+    USERS_BUCKET,
     KeyValue,
     encode_key_value,
     encode_lease,
     revision_key,
 )
 from kvdb.bolt.writer import BoltWriter, Bucket
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, View
+from kvdb.store.accounts import AccountState
+from kvdb.store.command_codec import CommandType
+from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Pair, View
+from kvdb.store.etcd_accounts import auth_pairs, role_pairs, user_pairs
+from kvdb.store.history import decode_entry, history_key
 from kvdb.store.leases import decode_lease
-from kvdb.store.record_codec import decode_record
+from kvdb.store.record_codec import RECORD, decode_record
 from kvdb.wal.filesystem import DiskFull
 
 BOLT_PIECE_BYTES: Final = 8 << 10
@@ -67,26 +78,58 @@ _KEY: Final = b"k"
 _END_OF_KEYS: Final = b"l"
 _AFTER_LEASES: Final = b"m"
 _U64: Final = struct.Struct(">Q")
-_LENGTH: Final = struct.Struct(">I")
+_POSITION: Final = struct.Struct(">QI")
+_DETAILS: Final = struct.Struct(">BI")
+
+
+class _Place(IntEnum):
+    """Where the store has the content of one record of etcd's bucket `key`."""
+
+    CURRENT = 0
+    HISTORY = 1
+    NOWHERE = 2  # the record is a deletion
+
+
+class _Change(NamedTuple):
+    """
+    One record of etcd's bucket `key`, as it is sorted.
+
+    @ivar number: orders the changes of one revision; their keys decide among equals.
+    @ivar length: the bytes of the encoded `KeyValue`.
+    """
+
+    revision: int
+    number: int
+    key: bytes
+    place: _Place
+    length: int
 
 
 @define(slots=True, eq=False)
 class EtcdSnapshot:
     """
-    The keys and leases of a store at one moment, to be streamed in etcd's file format.
+    The data of a store at one moment, to be streamed in etcd's file format.
 
     The argument `room` returns the bytes of free space that may be used to sort the
     keys by revision, as etcd's format requires, and raises `DiskFull` if there are
     none.
 
+    The two views show the same moment: one is scanned while the other looks up records.
+
+    @ivar compacted: the compacted revision.
+    @ivar history_start: the revision after which the history has all events.
     @ivar index, term: the position of the last applied entry.
     @ivar size: the bytes of the file without its checksum; 0 until they are known.
     """
 
     _view: View
+    _lookup: View
     _engines: Engines
     _room: Callable[[], int]
+    _accounts: AccountState
     revision: int
+    compacted: int
+    history_start: int
     index: int
     term: int
     size: int = 0
@@ -117,31 +160,35 @@ class EtcdSnapshot:
 
     def close(self) -> None:
         """
-        Release the point-in-time view of the store, and remove the temporary database
+        Release the point-in-time views of the store, and remove the temporary database
         in which keys were sorted by revision.
         """
         self._view.close()
+        self._lookup.close()
         if self._order is not None:
             self._engines.discard(self._order)
             self._order = None
 
     def _sort(self, order: Engine) -> Iterator[bytes]:
         """
-        Write the revision, name and encoded length of each key into the temporary
+        Write the revision, name and encoded length of each change into the temporary
         engine `order`, which sorts them by revision.  Yields `b""` after each batch of
-        keys, so that the caller can let the event loop run.
+        changes, so that the caller can let the event loop run.
 
         @raise DiskFull: the disk has no free space for the temporary engine.
         """
         batch: dict[bytes, bytes | None] = {}
         size = names = 0
-        for key, data in self._view.scan(_KEY, _END_OF_KEYS):
-            entry = _key_value(key[1:], data)
-            length = _LENGTH.pack(len(encode_key_value(entry)))
-            batch[_U64.pack(entry.mod_revision) + entry.key] = length
-            size += len(data)
-            names += len(key)
-            if len(batch) >= SORTED_KEYS or size >= SORTED_BYTES:
+        for count, change in enumerate(self._changes(), 1):
+            # Skipped records count too, so that each step stays short.
+            if isinstance(change, int):
+                size += change
+            else:
+                position = _POSITION.pack(change.revision, change.number) + change.key
+                batch[position] = _DETAILS.pack(change.place, change.length)
+                size += change.length
+                names += len(change.key) + 1
+            if count % SORTED_KEYS == 0 or size >= SORTED_BYTES:
                 if names > UNCHECKED_BYTES and self._room() < order.unflushed_bytes:
                     raise DiskFull("no space on the disk to put the keys in order")
                 order.write(batch)
@@ -152,39 +199,80 @@ class EtcdSnapshot:
         order.write(batch)
         order.begin_flush()  # otherwise closing it would wait for that
 
+    def _changes(self) -> Iterator[_Change | int]:
+        """
+        Yield what etcd would have after the same changes and compaction: each key as it
+        was before the history starts, and each event since.  For a record that was read
+        but is not needed, yield its length.
+        """
+        start, newest = self.history_start, max(self.compacted, 1)
+        for name, data in self._view.scan(_KEY, _END_OF_KEYS):
+            revision = RECORD.unpack_from(data)[1]
+            if revision <= start:
+                length = len(_encode(name[1:], data))
+                yield _Change(revision, 0, name[1:], _Place.CURRENT, length)
+            else:
+                yield len(data)
+        for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
+            for revision, events in decode_entry(name, data):
+                for number, event in enumerate(events if revision > start else ()):
+                    key, newest = event.key, revision
+                    if revision > self.compacted and 0 < event.previous <= start:
+                        yield self._find(event.previous, 0, key)
+                    if event.operation is CommandType.PUT:
+                        yield self._find(revision, number, key)
+                    else:
+                        length = len(_encode(key, b""))
+                        yield _Change(revision, number, key, _Place.NOWHERE, length)
+        if newest < self.revision:
+            # etcd takes its revision from its last record, and ignores this deletion.
+            yield _Change(self.revision, 0, b"", _Place.NOWHERE, 0)
+
+    def _find(self, revision: int, number: int, key: bytes) -> _Change:
+        """Look up the record that `key` got at `revision`, and describe it."""
+        place, data = _Place.CURRENT, self._get(_KEY + key)
+        if not data or RECORD.unpack_from(data)[1] != revision:
+            data = self._get(history_key(key, revision))
+            place = _Place.HISTORY if data else _Place.NOWHERE
+        return _Change(revision, number, key, place, len(_encode(key, data)))
+
+    def _get(self, name: bytes) -> bytes:
+        """The engine record `name`; empty if there is none."""
+        return b"".join([data for _, data in self._lookup.scan(name, name + b"\0")])
+
     def _bucket(self, name: bytes, order: Engine) -> Bucket:
         if name == KEYS:
             return Bucket(
                 name,
-                lambda: ((key, length) for key, _, length in _keys_by_revision(order)),
-                lambda: (
-                    (key, self._value(stored))
-                    for key, stored, _ in _keys_by_revision(order)
-                ),
+                lambda: ((key, one.length) for key, one in _by_revision(order)),
+                lambda: ((key, self._value(one)) for key, one in _by_revision(order)),
             )
-        if name == LEASES:
-            return Bucket(
-                name,
-                lambda: ((key, len(lease)) for key, lease in self._leases()),
-                self._leases,
-            )
-        if name == META_BUCKET:
-            compacted = revision_key(self.revision)
-            return Bucket.of(
-                name,
-                (b"consistent_index", _U64.pack(self.index)),
-                (b"finishedCompactRev", compacted),
-                (b"scheduledCompactRev", compacted),
-                (b"term", _U64.pack(self.term)),
-            )
-        return Bucket.of(name)
+        sources: dict[bytes, Callable[[], Iterator[Pair]]] = {
+            AUTH_BUCKET: partial(auth_pairs, self._accounts),
+            ROLES_BUCKET: partial(role_pairs, self._view),
+            USERS_BUCKET: partial(user_pairs, self._view),
+            LEASES: self._leases,
+            META_BUCKET: self._meta,
+        }
+        if name not in sources:
+            return Bucket.of(name)
+        pairs = sources[name]
+        return Bucket(name, lambda: ((key, len(one)) for key, one in pairs()), pairs)
 
-    def _value(self, key: bytes) -> bytes:
-        """
-        The current record of `key`, which must exist, encoded as etcd's `KeyValue`.
-        """
-        [(_, data)] = self._view.scan(_KEY + key, _KEY + key + b"\0")
-        return encode_key_value(_key_value(key, data))
+    def _value(self, change: _Change) -> bytes:
+        """The record of `change`, encoded as etcd's `KeyValue`."""
+        key, data = change.key, b""
+        if change.place is _Place.CURRENT:
+            data = self._get(_KEY + key)
+        elif change.place is _Place.HISTORY:
+            data = self._get(history_key(key, change.revision))
+        return _encode(key, data)
+
+    def _meta(self) -> Iterator[Pair]:
+        yield CONSISTENT_INDEX, _U64.pack(self.index)
+        if self.compacted:
+            yield from ((one, revision_key(self.compacted)) for one in COMPACTED_NAMES)
+        yield b"term", _U64.pack(self.term)
 
     def _leases(self) -> Iterator[tuple[bytes, bytes]]:
         for key, data in self._view.scan(_END_OF_KEYS, _AFTER_LEASES):
@@ -192,31 +280,35 @@ class EtcdSnapshot:
             yield key[1:], encode_lease(lease_id, decode_lease(lease_id, data).ttl)
 
 
-def _keys_by_revision(order: Engine) -> Iterator[tuple[bytes, bytes, int]]:
+def _by_revision(order: Engine) -> Iterator[tuple[bytes, _Change]]:
     """
-    Yield each key of the temporary database `order` in order of revisions: its key in
-    etcd's file format (revision and sub-revision), its name, and the length of its
-    encoded `KeyValue`.
+    Yield each change in the temporary database `order`, in order of revisions, after
+    its key in etcd's file format (revision, sub-revision, and the mark of a deletion).
     """
-    before, change = 0, 0
-    for key, length in order.scan(b"", b"\xff"):
-        (revision,) = _U64.unpack_from(key)
-        change = change + 1 if revision == before else 0
+    before, number = 0, 0
+    for position, details in order.scan(b"", b"\xff"):
+        revision = _POSITION.unpack_from(position)[0]
+        place, length = _DETAILS.unpack(details)
+        number = number + 1 if revision == before else 0
         before = revision
-        yield (
-            revision_key(revision, change),
-            key[_U64.size :],
-            _LENGTH.unpack(length)[0],
-        )
+        mark = b"t" if place == _Place.NOWHERE else b""
+        key = position[_POSITION.size :]
+        change = _Change(revision, number, key, _Place(place), length)
+        yield revision_key(revision, number) + mark, change
 
 
-def _key_value(key: bytes, data: bytes) -> KeyValue:
+def _encode(key: bytes, data: bytes) -> bytes:
+    """Encode the record `data` of `key`, empty for a deletion, as etcd's `KeyValue`."""
+    if not data:
+        return encode_key_value(KeyValue(key)) if key else b""
     record = decode_record(data)
-    return KeyValue(
-        key,
-        record.create_revision,
-        record.mod_revision,
-        record.version,
-        record.value,
-        record.lease,
+    return encode_key_value(
+        KeyValue(
+            key,
+            record.create_revision,
+            record.mod_revision,
+            record.version,
+            record.value,
+            record.lease,
+        )
     )

@@ -104,6 +104,21 @@ def decode_history_key(name: bytes) -> tuple[bytes, int]:
     return unescape_key(b"v" + prefix), _MAX_REVISION - _U64.unpack(revision)[0]
 
 
+def decode_entry(name: bytes, data: bytes) -> list[tuple[int, list[Event]]]:
+    """
+    Decode the engine record `name`, which holds the events of one log entry, into the
+    entry's revisions with their events.
+    """
+    groups: list[list[Event]] = []
+    for event in decode_events(data):
+        if event.joins:
+            groups[-1].append(event)
+        else:
+            groups.append([event])
+    first = _U64.unpack(name[1:])[0] - len(groups) + 1
+    return [(first + i, events) for i, events in enumerate(groups)]
+
+
 @define(slots=True, eq=False)
 class History:
     """
@@ -282,14 +297,7 @@ class History:
         """
         low, high = b"h" + _U64.pack(after + 1), b"h" + _U64.pack(to) + b"\0"
         for key, data in batch.engine.scan(low, high):
-            groups: list[list[Event]] = []
-            for event in decode_events(data):
-                if event.joins:
-                    groups[-1].append(event)
-                else:
-                    groups.append([event])
-            first = _U64.unpack(key[1:])[0] - len(groups) + 1
-            yield [(first + i, events) for i, events in enumerate(groups)]
+            yield decode_entry(key, data)
 
     def replaced(self, batch: WriteBatch, event: Event) -> Record | None:
         """

@@ -75,7 +75,7 @@ def check_record(found: tuple[bytes, Record], beside: Beside) -> None:
     if beside.get(b"l" + lease) is None:
         raise WrongPair(
             f"a key has outlived its lease {record.lease:016x}: an earlier release of"
-            " kvdb restored it without attaching it",
+            " kvdb restored it without attaching it, or it came so from etcd",
             "delete such keys, or write them again; `kvdbctl dump --show-keys` lists"
             " them with their leases",
             is_error=False,

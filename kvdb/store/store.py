@@ -692,17 +692,21 @@ class Store(StoreReads):
 
     def open_etcd_snapshot(self, room: Callable[[], int]) -> EtcdSnapshot:
         """
-        Open a snapshot of the current keys and leases, to be streamed in the file
-        format of etcd.
+        Open a snapshot of the keys, history, leases and accounts, to be streamed in the
+        file format of etcd.
 
         @param room: returns the bytes of free space that may be used to sort the keys
             by revision, as etcd's format requires.
         """
         return EtcdSnapshot(
             self.engine.open_view(),
+            self.engine.open_view(),
             self.engines,
             room,
+            self.accounts.state,
             self.revision,
+            self.compacted_revision,
+            self.history_start,
             self.applied_index,
             self.applied_term,
         )

@@ -38,7 +38,12 @@ def test_a_random_history(seed, tmp_path):
     assert verify(etcd.directory).output == summary.output
     with restored_member(etcd.directory, tmp_path / "kvdb") as api:
         assert api.view(compacted) == expected
+        compacted = write_history(api, seed + 1000, steps=60)
+        expected = api.view(compacted)
+        snapshot = api.save(tmp_path / "back.db")
     assert status(run("fsck", tmp_path / "kvdb/data")) == 0
+    with Etcd(tmp_path / "back").restore(snapshot).running() as api:
+        assert api.view(compacted) == expected
 
 
 LONG_PASSWORD = "x" * 72
@@ -93,4 +98,34 @@ def test_accounts(tmp_path):
             basic = "Basic " + base64.b64encode(b"root:" + password).decode()
             answer = ask("GET", f"{api.url}/a", headers={"Authorization": basic})
             assert answer.status == expected
+        root = api.login("root", "secret")
+        root("UserAdd", name="new", password="scrypt")
+        snapshot = root.save(tmp_path / "back.db")
     assert status(run("fsck", tmp_path / "kvdb/data")) == 0
+    with Etcd(tmp_path / "back").restore(snapshot).running() as api:
+        check_accounts(api)
+        with pytest.raises(grpc.RpcError, match="authentication failed"):
+            api.login("new", "scrypt")
+        api.login("root", "secret")("UserChangePassword", name="new", password="again")
+        assert api.login("new", "again").metadata
+
+
+def test_a_database_that_lags_behind_its_log(tmp_path):
+    etcd = Etcd(tmp_path / "etcd", "--backend-batch-interval=1h")
+    with etcd.running(crashes=True) as api:
+        api("Put", key=b"acknowledged")
+    refusal = verify(etcd.directory)
+    assert status(refusal) == 1
+    assert "start etcd once and stop it cleanly" in refusal.stderr
+    assert status(verify(etcd.directory / "member/snap/db")) == 1
+    with etcd.running() as api:
+        # etcd 3.4 records none of these in its database's index.
+        absent = {"key": b"acknowledged", "target": "VERSION", "version": 0}
+        api("Txn", compare=[absent], success=[{"request_put": {"key": b"other"}}])
+        api("DeleteRange", key=b"missing")
+        api("LeaseGrant", ID=1, TTL=1000)
+        api("LeaseGrant", ID=2, TTL=1000)
+        api("LeaseRevoke", ID=2)
+        with pytest.raises(grpc.RpcError, match="lease not found"):
+            api("Put", key=b"other", lease=2)
+    assert "keys            1\nleases          1\n" in verify(etcd.directory).output
