@@ -222,7 +222,7 @@ class Maintenance:
 
     def snapshot(self, responses: Responses, caller: Caller) -> PacedCall:
         """
-        Serve `Snapshot`: stream a backup of keys and leases in etcd's file format.
+        Serve `Snapshot`: stream the store's data in etcd's file format.
         """
         allow = partial(self.backend.allow_stale, caller, [ADMIN])
         return PacedCall(self.backend, responses, lambda _: allow(), self._snapshot)

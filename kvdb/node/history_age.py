@@ -22,4 +22,8 @@ def revision_at(store: Store, time_ms: int) -> int:
     first = max(store.compacted_revision, FIRST_REVISION) + 1
     revisions = range(first, store.revision + 1)
     older = bisect_right(revisions, time_ms, key=lambda one: store.time_of(one) or 0)
-    return revisions[older - 1] if older else store.compacted_revision
+    # Changes that were restored from etcd have the time 0.  They count as old as the
+    # first change after them, or the first check would discard all of them.
+    if not older or not store.time_of(revisions[older - 1]):
+        return store.compacted_revision
+    return revisions[older - 1]

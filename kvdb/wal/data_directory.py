@@ -84,9 +84,10 @@ def etcd_refusal(filesystem: DirectoryReader, directory: str) -> str | None:
         is_private = member == inside and _is_private(filesystem, member)
         if is_private or filesystem.exists(database):
             return (
-                f"{directory} holds the data of etcd, which kvdb cannot open: start"
-                " kvdb with another --data-dir, and then copy the keys with: kvdbctl"
-                f" import {shlex.quote(database)}"
+                f"{directory} holds the data of etcd, which kvdb cannot open: convert"
+                " it into another --data-dir with `kvdbctl snapshot restore`, which"
+                " keeps revisions and leases.  To copy only the keys into a running"
+                f" cluster, use: kvdbctl import {shlex.quote(database)}"
             )
     return None
 

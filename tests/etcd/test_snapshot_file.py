@@ -22,7 +22,7 @@ from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
     RangeRequest,
 )
-from kvdb.store.commands import Delete, GrantLease, Put
+from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.transaction import PutKey, Transaction
 from tests.etcd.real_etcd import etcd_member
 from tests.support.grpc_methods import method
@@ -46,6 +46,7 @@ def database() -> LocalDatabase:
     database.write(Put(b"1", b"second", lease=LEASE))
     database.write(Put(b"long", bytes(1_000_000)))
     database.write(Transaction(success=[PutKey(b"%d" % n, b"both") for n in TOGETHER]))
+    database.write(Compact(database.store.revision))
     database.write(Put(b"last", b""))
     database.write(Delete(b"last"))
     return database
@@ -78,9 +79,9 @@ def test_its_status(file: Path, database: LocalDatabase) -> None:
     )
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
-    # The last change is a deletion, and the one before it the key that it deleted.
-    assert found["revision"] == database.store.revision - 2
-    assert found["totalKey"] == 2 * MANY // 3 + 1 + 1 + 4
+    assert found["revision"] == database.store.revision
+    # The keys, the two changes of `last`, the lease, and the bucket `meta`.
+    assert found["totalKey"] == 2 * MANY // 3 + 1 + 2 + 1 + 4
     assert found["totalSize"] == file.stat().st_size - 32
 
 
@@ -107,7 +108,8 @@ def test_etcd_starts_with_it(file: Path, database: LocalDatabase) -> None:
         assert {one.value for one in both} == {b"both"}
         assert len({one.mod_revision for one in both}) == 1
         with pytest.raises(grpc.RpcError, match="compacted"):
-            ask(key=b"1", revision=database.store.revision - 1)
+            ask(key=b"1", revision=database.store.revision - 3)
+        assert ask(key=b"last", revision=database.store.revision - 1).count == 1
         left = method(channel, "etcdserverpb.Lease/LeaseTimeToLive")(
             LeaseTimeToLiveRequest(ID=LEASE, keys=True)
         )
