@@ -18,9 +18,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
-from tests.judges import control_plane, coredns, dynamo, kubernetes, patroni, traefik
+from tests.judges import (
+    control_plane,
+    coredns,
+    dynamo,
+    kubernetes,
+    move,
+    patroni,
+    traefik,
+)
 from tests.judges.checks import Checks
 from tests.judges.cluster import running_cluster
 from tests.judges.environments import environment, source
@@ -185,14 +193,27 @@ def with_dynamo(bench: Bench) -> Checks:
     return bench.on_cluster(dynamo.judge, programs / "python")
 
 
-def with_kubernetes(bench: Bench) -> Checks:
-    """A control plane."""
+def kubernetes_programs(bench: Bench) -> dict[str, str]:
+    """For both judges with a control plane."""
     packages = ("kubernetes-server=1.34", "kubernetes-client=1.34")
-    programs = {
+    return {
         name: from_conda_forge(name, bench.kept / "kubernetes-1.34", *packages)
         for name in control_plane.PROGRAMS
     }
-    return bench.on_cluster(kubernetes.judge, programs)
+
+
+def with_kubernetes(bench: Bench) -> Checks:
+    """A control plane."""
+    return bench.on_cluster(kubernetes.judge, kubernetes_programs(bench))
+
+
+def moving_kubernetes(bench: Bench) -> Checks:
+    """A control plane whose store moves from etcd to kvdb and back."""
+    installed("etcdctl", "etcd-client")
+    to_kvdb = Path(bench.program).is_relative_to(bench.kept)  # not with --program
+    if to_kvdb:
+        bench = evolve(bench, program=installed("etcd", "etcd-server"))
+    return bench.on_cluster(move.judge, kubernetes_programs(bench), to_kvdb)
 
 
 def patroni_programs(bench: Bench) -> Path:
@@ -258,6 +279,7 @@ JUDGES: Final = (
     Judge("patroni-etcd3", patroni_client, 26, 26),
     Judge("patroni", with_patroni, 13, 13),
     Judge("kubernetes", with_kubernetes, 56, 56),
+    Judge("move", moving_kubernetes, 20, 20),
     Judge(
         "clientv3",
         partial(go, package="clientv3/integration", pattern=".", seconds=120),

@@ -47,28 +47,40 @@ class Cluster:
     def urls(self) -> list[str]:
         return [f"http://{address}" for address in self.addresses]
 
+    def command(self, member: int) -> list[str]:
+        """The command that starts a member."""
+        name, peer = list(self.peers.items())[member]
+        options = {
+            "name": name,
+            "data-dir": self.directory / name,
+            "listen-client-urls": self.urls[member],
+            "advertise-client-urls": self.urls[member],
+            "listen-peer-urls": peer,
+            "initial-advertise-peer-urls": peer,
+            "initial-cluster": ",".join(map("=".join, self.peers.items())),
+            "log-level": "error",
+        }
+        return [self.program, *flags(options)]
+
     def start(self, *members: int) -> None:
         """Start members, and wait until each answers a linearizable read."""
         for member in members:
-            name, peer = list(self.peers.items())[member]
+            name = list(self.peers)[member]
             data = self.directory / name
             data.mkdir(mode=0o700, exist_ok=True)
-            options = {
-                "name": name,
-                "data-dir": data,
-                "listen-client-urls": self.urls[member],
-                "advertise-client-urls": self.urls[member],
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
-                "initial-cluster": ",".join(map("=".join, self.peers.items())),
-                "log-level": "error",
-            }
             process = self._running[member] = self._stack.enter_context(
-                running([self.program, *flags(options)], self.directory / f"{name}.log")
+                running(self.command(member), self.directory / f"{name}.log")
             )
             (data / "pid").write_text(f"{process.pid}\n")
         for member in members:
             self._call(member, "kv/range", key="a")
+
+    def stop(self, *, gently: bool = True) -> None:
+        """Stop all running members at the same time, or kill them."""
+        for process in self._running.values():
+            (process.terminate if gently else process.kill)()
+        while self._running:
+            self._running.popitem()[1].wait(60)
 
     @contextmanager
     def without(self, *members: int, gently: bool = False) -> Iterator[None]:

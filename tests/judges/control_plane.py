@@ -84,8 +84,12 @@ class ControlPlane:
     def is_ready(self) -> bool:
         return self.kubectl("get --raw /readyz") == "ok"
 
-    def start(self, stack: ExitStack) -> None:
-        """Start all; they end with `stack`."""
+    def start(self, stack: ExitStack, more: Mapping[str, Any] | None = None) -> None:
+        """
+        Start all; they end with `stack`.
+
+        @param more: options of the API server that add to or replace the usual ones.
+        """
 
         def start(name: str, options: dict[str, Any]) -> None:
             command = [self.programs[name], *flags(options)]
@@ -119,7 +123,7 @@ class ControlPlane:
             "service-account-signing-key-file": pair.key,
             "service-cluster-ip-range": "198.51.100.0/24",
         }
-        start("kube-apiserver", server)
+        start("kube-apiserver", {**server, **(more or {})})
         wait(self.is_ready, "the API server is ready", 120)
         # They exit when they lose their election, and nothing here restarts them.
         both = {
