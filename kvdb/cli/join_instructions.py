@@ -69,22 +69,30 @@ async def print_instructions(
     """
     Print the result of adding `new`, followed by the instructions for starting it.
 
+    If the operator chose the id, the instructions go to standard error: scripts for
+    earlier releases read the standard output of `member add ID URL`.
+
     @param lines: the result as text.
     @param machines: where to write its machine's directory; None to print a `kvdb`
         command instead.
     @param fields: further fields of the result with `--json`.
     """
+    result = {"id": new.id, "url": new.url, **fields}
     if not session.as_json:
         for line in lines:
             session.line(line)
+    elif new.has_chosen_id:
+        session.json(result)
     found = machines.add(new) if machines else await instructions_for(session, new)
-    if session.as_json:
-        session.json({"id": new.id, "url": new.url, **fields, **found._asdict()})
-        return
-    for note in found.notes:
-        session.note(note)
-    for command in found.commands:
-        session.line(command)
+    if not session.as_json:
+        for note in found.notes:
+            session.note(note)
+        for command in found.commands:
+            (session.note if new.has_chosen_id else session.line)(command)
+    elif new.has_chosen_id:
+        session.note(f"start member {new.id}", **found._asdict())
+    else:
+        session.json(result | found._asdict())
 
 
 async def _uses_access_file(session: Session) -> bool | None:

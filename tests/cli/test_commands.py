@@ -289,7 +289,7 @@ def lines(out: bytes) -> list[list[str]]:
 
 def test_member_list_add_and_remove(shell: Shell) -> None:
     status, out = shell.run("member", "add", "4", "http://h:4")
-    assert (status, out.splitlines()[0]) == (0, b"member 4 is added, as a learner")
+    assert (status, out) == (0, b"member 4 is added, as a learner\n")
     assert "--id 4 --join" in shell.error
     found = lines(shell.run("member", "list")[1])
     assert found[0] == ["ID", "ROLE", "PEERS", "CLIENTS", "LAG", "CONNECTED"]
@@ -302,7 +302,7 @@ def test_member_list_add_and_remove(shell: Shell) -> None:
     assert shell.run("member", "add", "4", "http://h:4") == (4, b"")
     assert "was removed" in shell.error
     added = shell.json("member", "add", "5", "http://h:5")
-    assert (added["id"], added["url"]) == (5, "http://h:5")
+    assert added == {"id": 5, "url": "http://h:5"}
     assert shell.json("member", "remove", "5") == {"id": 5}
     members = shell.json("member", "list")["members"]
     assert [member["id"] for member in members] == [1, 2, 3]

@@ -1,5 +1,6 @@
 """`member add` and `member replace`, on a cluster in memory."""
 
+import json
 import shlex
 
 import pytest
@@ -42,6 +43,16 @@ def test_add_chooses_an_id_that_was_never_used(shell):
     found = parsed(command)
     assert (found.peer_url, found.join, found.port) == ("http://[::1]:7", True, 9)
     assert THIRD in found.cluster.values()
+
+
+def test_add_with_an_id_prints_the_command_to_standard_error(shell):
+    shell.run("member", "add", "7", "http://h:7")
+    command = shell.error.splitlines()[-1].removeprefix("kvdbctl: ")
+    assert parsed(command).node_id == 7
+    shell.run("member", "remove", "7")
+    shell.run("member", "add", "8", "http://h:8", "--json")
+    [command] = json.loads(shell.error)["commands"]
+    assert parsed(command).node_id == 8
 
 
 @pytest.mark.parametrize("target", ["3", THIRD, THIRD.upper() + "/"])
