@@ -8,19 +8,19 @@ metadata:
   name: kvdb
 data:
   kvdb-0.toml: |
-    id = 1
+    peer-url = "http://kvdb-0.kvdb:12379"
     [cluster]
     1 = "http://kvdb-0.kvdb:12379"
     2 = "http://kvdb-1.kvdb:12379"
     3 = "http://kvdb-2.kvdb:12379"
   kvdb-1.toml: |
-    id = 2
+    peer-url = "http://kvdb-1.kvdb:12379"
     [cluster]
     1 = "http://kvdb-0.kvdb:12379"
     2 = "http://kvdb-1.kvdb:12379"
     3 = "http://kvdb-2.kvdb:12379"
   kvdb-2.toml: |
-    id = 3
+    peer-url = "http://kvdb-2.kvdb:12379"
     [cluster]
     1 = "http://kvdb-0.kvdb:12379"
     2 = "http://kvdb-1.kvdb:12379"

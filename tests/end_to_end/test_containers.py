@@ -70,7 +70,7 @@ class Member:
             "KVDB_LISTEN_PEER_HOST": "127.0.0.1",
             "KVDB_PORT": str(self.port),
         }
-        assert set(own) - set(image) == {"KVDB_PORT"}
+        assert set(own) - set(image) == {"KVDB_PORT", "KVDB_PROFILE"}
         with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "kvdb", *self.arguments],
@@ -243,11 +243,15 @@ def test_kubernetes(tmp_path: Path) -> None:
 
         members[1].stop()
         shutil.rmtree(members[1].directory)
-        assert ask("DELETE", members[0].url + "/2").status == 204
         [replacement] = new
         (tmp_path / "kvdb-1.toml").write_text(replacement)
-        [peer] = re.findall(r'^ *4 = "(.*)"', replacement, re.MULTILINE)
-        assert ask("POST", members[0].url + "/4", peer.encode()).status == 204
+        [peer] = re.findall(r'peer-url = "(.*)"', replacement)
+        replace = [Path(sys.executable).with_name("kvdbctl"), "member", "replace", peer]
+        replace += ["--endpoints", members[0].url]
+        until(
+            lambda: subprocess.run(replace, check=False).returncode == 0,
+            "the cluster notices the loss, and replaces the member",
+        )
         members[1].start()
         until(lambda: members[1].answers("/_/ready"), "the new member is ready")
         assert ask("GET", members[1].url + "/k").body == b"v"
