@@ -106,6 +106,25 @@ def test_members_join_as_etcdctl_says_also_after_a_removal(link):
     assert link.etcdctl(clients[2], "get", "newest") == "newest\nm2\n"
 
 
+def test_a_learner_joins_in_the_steps_of_kubeadm(link):
+    clients, peers = urls(2), urls(2)
+    cluster = f"--initial-cluster=m0={peers[0]}"
+    link.start(*listening(clients[0], peers[0]), "--name=m0", cluster).wait_ready()
+    words = "member", "add", "m1", "--learner", f"--peer-urls={peers[1]}", "-w", "json"
+    learner = json.loads(link.etcdctl(clients[0], *words))["member"]["ID"]
+    promote = "member", "promote", f"{learner:x}"
+    assert "in sync with leader" in link.etcdctl(clients[0], *promote, status=1)
+
+    joining = (
+        "--name=m1",
+        f"{cluster},m1={peers[1]}",
+        "--initial-cluster-state=existing",
+    )
+    link.start(*listening(clients[1], peers[1]), *joining).wait_ready()
+    until(lambda: ask("GET", f"{clients[1]}/readyz").status == 200, "it is a voter")
+    link.etcdctl(clients[0], *promote)
+
+
 def test_only_a_member_with_a_majority_of_its_own_cluster_is_ready(link):
     clients, peers = urls(2), urls(2)
 

@@ -208,6 +208,14 @@ def test_values_that_ask_for_what_kvdb_does_are_accepted():
     assert result == translated()
 
 
+def test_a_request_size_above_the_maximum_is_lowered():
+    line = f"--max-request-bytes={32 * 2**20}"
+    assert parsed(line)["max-request-bytes"] == 15 * 2**20
+    [warning] = translated(line).warnings
+    assert warning.startswith("--max-request-bytes is lowered")
+    assert not translated(f"--max-request-bytes={15 * 2**20}").warnings
+
+
 def test_each_tuning_flag_gets_one_warning():
     result = translated("--max-wals 1 --max-wals 2", ETCD_QUOTA_BACKEND_BYTES="8")
     assert [line.split()[0] for line in result.warnings] == [

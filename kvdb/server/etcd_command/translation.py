@@ -29,6 +29,7 @@ from kvdb.server.etcd_command.sources import Configuration, Given
 from kvdb.server.listen_urls import is_unspecified
 from kvdb.server.option_sources import OptionSources, variable_name
 from kvdb.server.options import Options
+from kvdb.store.limits import MAX_STORED_BYTES
 from kvdb.store.peer_urls import read_url
 from kvdb.wal.data_directory import RealDirectories, has_log
 
@@ -42,7 +43,6 @@ _KVDB_OPTIONS: Final = [
 _COPIED_FLAGS: Final = (
     "name",
     "data-dir",
-    "max-request-bytes",
     "cert-file",
     "key-file",
     "trusted-ca-file",
@@ -118,6 +118,7 @@ def translate(
         if name in flags
     }
     options |= _client_urls(flags, warnings.append)
+    options |= _request_size(flags, warnings.append)
     for part in (_client_certificates, _timing, _storage, _logging):
         options |= part(flags)
     own = _own_options(environment)
@@ -214,6 +215,16 @@ def _client_urls(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Val
         if len(usable) > 1:
             warn(f"{given.origin}: only the first URL is advertised")
     return options
+
+
+def _request_size(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Values:
+    given = flags.get("max-request-bytes")
+    if given is None:
+        return {}
+    # etcd only warns of a large value, and 32 MiB is common in deployments.
+    if int(given.value) > MAX_STORED_BYTES:
+        warn(f"{given.origin} is lowered to kvdb's maximum, {MAX_STORED_BYTES}")
+    return {"max-request-bytes": str(min(int(given.value), MAX_STORED_BYTES))}
 
 
 def _client_certificates(flags: Mapping[str, Given]) -> Values:
