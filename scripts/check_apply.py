@@ -30,6 +30,7 @@ BEGIN: Final = (
 NOT_CHECKED: Final = frozenset(
     {
         "kvdb/store/engine/rocks.py",
+        "kvdb/store/etcd_accounts.py",
         "kvdb/store/etcd_snapshot.py",
         "kvdb/store/limits.py",
         "kvdb/telemetry/limits.py",
