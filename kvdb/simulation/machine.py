@@ -238,8 +238,10 @@ class Machine:
         node = self.node
         if node is None or not node.pump.running or self._stopping:
             return False
-        if self.node_id not in node.store.members:
-            return False  # a removed member gives up its requests
+        if self.node_id not in node.store.members or node.membership.is_leaving:
+            # A removed member gives up its requests, also if it has only heard of its
+            # removal from another member and not applied it yet.
+            return False
         return self.started_at <= since and not self.memory.current.damage.reason
 
     def settings(self) -> Settings:
