@@ -172,6 +172,8 @@ def _certificate_rows(
             yield "member", machine.host, _expiry(newest), remark
             continue
         remark = "in use"
+        if used.not_valid_after_utc <= admin.now:
+            remark += '; expired, see "cert renew"'
         if newest not in (None, used):
             remark += "; the one in its directory is not installed"
         yield "member", machine.host, _expiry(used), remark

@@ -21,8 +21,13 @@ from kvdb.deploy.system import System, running_bin_dir
     is_flag=True,
     help="If this machine has another member, stop it and move its data aside.",
 )
+@click.option(
+    "--keep-data",
+    is_flag=True,
+    help="Use data that is already on a new machine, as after a restore.",
+)
 @offline_command
-def install(directory: str, replace: bool) -> int:
+def install(directory: str, replace: bool, keep_data: bool) -> int:
     """
     Install a machine's DIRECTORY on this machine, and start its member.
 
@@ -31,6 +36,9 @@ def install(directory: str, replace: bool) -> int:
     kvdb.service.  Run again, it installs new certificates without a restart, and keeps
     the configuration.
     """
+    if replace and keep_data:
+        raise click.UsageError("--replace and --keep-data exclude each other")
     now = datetime.now(UTC)
-    Installer(Path(directory), System(), running_bin_dir(), now, line).install(replace)
+    installer = Installer(Path(directory), System(), running_bin_dir(), now, line)
+    installer.install(replace, keep_data)
     return DONE

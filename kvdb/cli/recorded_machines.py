@@ -15,6 +15,7 @@ from kvdb.cli.join_instructions import Instructions, NewMember
 from kvdb.cli.session import Session
 from kvdb.deploy.administrator import Administrator, open_administrator
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import ETC_DIRECTORY
 from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
 from kvdb.deploy.record import parse_peer_address
 from kvdb.store.peer_urls import read_url
@@ -28,20 +29,21 @@ class RecordedMachines:
 
     async def check(
         self, session: Session, url: str | None, port: int | None, old: int | str = 0
-    ) -> None:
+    ) -> dict[int, str]:
         """
         Check, before the membership changes, that a new member can get its directory.
 
         @param url: its peer URL; None for that of the member that it replaces.
         @param port: its port for clients, if the operator chose one.
         @param old: the id or peer URL of the member that it replaces.
+        @return: the peer URLs of the present members, by id.
         @raise click.ClickException: it cannot.
         """
         urls = {m.id: m.url for m in await session.client.members(of_leader=True)}
         old_url = urls.get(old) if isinstance(old, int) else old
         url = url or old_url
         if url is None:
-            return  # the replacement itself explains that it knows no such member
+            return urls  # the replacement itself explains that the member is unknown
         leaving = {read_url(url), read_url(old_url or url)}
         staying = [one for one in urls.values() if read_url(one) not in leaving]
         with self._opened() as admin:
@@ -50,6 +52,8 @@ class RecordedMachines:
                     f"--port: all members of this cluster use {admin.record.port}"
                 )
             admin.check_new_member(url, staying)
+            admin.update_ids(urls)
+        return urls
 
     def add(self, new: NewMember) -> Instructions:
         """
@@ -63,6 +67,8 @@ class RecordedMachines:
             is_reused = admin.has_had_member(parse_peer_address(new.url)[0])
             machine = admin.add_machine(new.id, new.url, [m.url for m in new.others])
         notes = [f"wrote {short_path(admin.machine_path(machine))}"]
+        if new.replaces is not None:
+            notes.append(self._remaining_keys())
         options = ["--replace"] if is_reused else []
         if is_reused:
             notes.append(
@@ -75,14 +81,40 @@ class RecordedMachines:
             notes, [*install_commands(admin, [machine], *options), wait]
         )
 
-    def keep(self, urls: list[str]) -> None:
+    def move(self, old_url: str, url: str, others: list[str]) -> Instructions:
+        """
+        Write the directory of a member whose peer URL has changed from `old_url` to
+        `url`, and return how to install it.
+
+        @param others: the peer URLs of the other members.
+        @raise click.ClickException: the directory cannot be written.
+        """
+        with self._opened("; the peer URL is changed nonetheless") as admin:
+            machine = admin.move_machine(old_url, url, others)
+        notes = [
+            f"wrote {short_path(admin.machine_path(machine))}",
+            f"once {machine.host} has the member's data, this restarts it there:",
+        ]
+        return Instructions(notes, install_commands(admin, [machine], "--keep-data"))
+
+    def keep(self, urls: list[str]) -> str:
         """
         Forget the machines whose peer URLs are not among `urls`, after a removal.
 
+        @return: a warning about the keys that the removed machine still has.
         @raise click.ClickException: the record cannot be written.
         """
         with self._opened("; the member is removed nonetheless") as admin:
             admin.keep_machines(urls)
+        return self._remaining_keys()
+
+    def _remaining_keys(self) -> str:
+        rotate = kvdbctl_command(self._path, "cert", "rotate-ca")
+        return (
+            "the removed member's keys still log in with the role root: if you retire"
+            f" its machine, erase {ETC_DIRECTORY} and the copied directory there, and"
+            f" if you cannot, run: {rotate}"
+        )
 
     @contextmanager
     def _opened(self, consequence: str = "") -> Iterator[Administrator]:

@@ -6,7 +6,8 @@ Rules:
 * `ca.crt` holds all trusted CAs, and the one that belongs to `ca.key` signs.
 * The administrator's directory changes first.  `Administrator.refresh` then brings the
   other directories up to date, so a command that was interrupted can be repeated.
-* A machine's configuration file is written once, because the user may edit it.
+* A machine's configuration file is written once, because the user may edit it.  Only
+  the member's own URLs are changed in it, when the member moves.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from __future__ import annotations
 import fcntl
 import os
 import secrets
-from collections.abc import Callable, Collection, Iterator, Sequence
+import tomllib
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
@@ -229,6 +231,45 @@ class Administrator:
         self.refresh()
         return machine
 
+    def update_ids(self, urls: Mapping[int, str]) -> None:
+        """
+        Record the ids that the joined machines' members have now.
+
+        A restore renumbers the members and frees old ids.  Without this, `add_machine`
+        could take a new member with such an id for the one that it replaces.
+
+        @param urls: the peer URLs of the cluster's members, by id.
+        """
+        ids = {m: n for n, url in urls.items() for m in self.machines_among([url])}
+        machines = [
+            evolve(one, joined_as=ids[one]) if one.joined_as and one in ids else one
+            for one in self.record.machines
+        ]
+        if machines != self.record.machines:
+            self._save(evolve(self.record, machines=machines))
+
+    def move_machine(self, old_url: str, url: str, others: Collection[str]) -> Machine:
+        """
+        Record that a member has moved from the peer URL `old_url` to `url` with its
+        data, and write its directory.
+
+        @param others: the peer URLs of the other members.
+        @raise DeployError: the record has no machine for that member.
+        """
+        staying = self.machines_among(others)
+        # After an interruption, only the record still has the member's earlier URL.
+        found = self.machines_among([old_url]) or [
+            one for one in self.record.machines if one not in staying
+        ]
+        if len(found) != 1:
+            raise DeployError(f"{self.path / RECORD_FILE} has no machine at {old_url}")
+        host, port = parse_peer_address(url)
+        moved = evolve(found[0], host=host, peer_port=port)
+        machines = [moved if one == found[0] else one for one in self.record.machines]
+        self._save(evolve(self.record, machines=machines))
+        self.refresh()
+        return moved
+
     def keep_machines(self, urls: Collection[str]) -> None:
         """Drop the machines from the record whose peer URLs are not among `urls`."""
         machines = self.machines_among(urls)
@@ -256,11 +297,17 @@ class Administrator:
 
     def _write_machine(self, machine: Machine, days: int, renew: bool) -> None:
         path, record = self.machine_path(machine), self.record
+        config = templates.config_text(record, machine)
         if (path / MACHINE_FILE).exists():
-            found = read_toml(path / MACHINE_FILE).get("installation")
-            if found != machine.installation:
+            found = read_toml(path / MACHINE_FILE)
+            if found.get("installation") != machine.installation:
                 # It has the earlier member's data if that member ran from it.
                 move_aside(path, self.now)
+            elif found.get("peer-url") != machine.peer_url:
+                edited = read_text(path / CONFIG_FILE)
+                edited = templates.with_addresses(edited, tomllib.loads(config))
+                write_file(path / CONFIG_FILE, edited, PUBLIC_MODE)
+                (path / MACHINE_FILE).unlink()
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
         for names, issue in (
@@ -275,7 +322,7 @@ class Administrator:
             name: templates.unit_text(name, record.bin_dir)
             for name in templates.UNIT_FILES
         }
-        texts[CONFIG_FILE] = templates.config_text(record, machine)
+        texts[CONFIG_FILE] = config
         texts[MACHINE_FILE] = templates.machine_text(machine)
         for name, text in texts.items():
             if not (path / name).exists():

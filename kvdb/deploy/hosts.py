@@ -17,7 +17,8 @@ from kvdb.deploy.errors import DeployError
 MAX_HOST_CHARACTERS: Final = 230
 """The longest host name.  A directory named after it must fit in 255 bytes."""
 
-_DNS_LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_MAX_LABEL_CHARACTERS: Final = 63
+_DNS_LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _NUMERIC_LABEL: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 
 
@@ -103,6 +104,8 @@ def _name_problem(text: str) -> str | None:
     labels = text.lower().removesuffix(".").split(".")
     if len(text) > MAX_HOST_CHARACTERS:
         return f"it is longer than {MAX_HOST_CHARACTERS} characters"
+    if max(map(len, labels)) > _MAX_LABEL_CHARACTERS:
+        return f"a part between dots is longer than {_MAX_LABEL_CHARACTERS} characters"
     if not all(map(_DNS_LABEL.fullmatch, labels)):
         return "use an IP address, or a name of letters, digits, hyphens and dots"
     # Resolvers read names such as 10.1 and 0x7f000001 as addresses, and TLS does not.

@@ -5,7 +5,8 @@ Rules:
 
 * Everything that can be refused is checked before anything is changed.
 * Installing again is safe.  It replaces the certificates and the profile, and keeps the
-  configuration and the units, which the operator may have edited.
+  configuration and the units, which the operator may have edited.  If the member has
+  moved, its own URLs are changed in the configuration.
 * `machine.toml` is written after the other files and before the member starts.  So an
   interrupted replacement can be repeated, and a finished one moves no data aside again.
 """
@@ -84,11 +85,12 @@ class Installer:
         self._report = report
         self._etc = self._on_disk(ETC_DIRECTORY)
 
-    def install(self, replace: bool) -> None:
+    def install(self, replace: bool, keep_data: bool = False) -> None:
         """
         Install the files, and start the member or make it reload them.
 
         @param replace: whether to move the data of a different member aside.
+        @param keep_data: whether data that no installed member owns is this member's.
         @raise DeployError: the directory or the machine is unsuitable, or a step fails.
         """
         machine = self._check_source()
@@ -96,21 +98,26 @@ class Installer:
         marker = self._etc / MACHINE_FILE
         installed = read_toml(marker) if marker.exists() else {}
         is_new = installed.get("installation") != machine["installation"]
-        if is_new and installed and not replace:
-            raise DeployError(
-                f"this machine already has another member, for {installed.get('host')}:"
-                " if that one has been removed from its cluster, add --replace, which"
-                " moves its data aside"
-            )
+        has_moved = installed.get("peer-url") != machine.get("peer-url")
         # The new files, by path.  Building them completes the checks.
         texts = {self._etc / n: read_text(self._source / n) for n in _COPIED_FILES}
         config = self._etc / CONFIG_FILE
         if is_new or not config.exists():
-            texts[config] = self._config_text(machine["host"])
+            texts[config] = self._fitted(
+                self._config_text(), machine["host"], self._source / CONFIG_FILE
+            )
+        elif has_moved:
+            options = read_toml(self._source / CONFIG_FILE)
+            moved = templates.with_addresses(read_text(config), options)
+            texts[config] = self._fitted(moved, machine["host"], config)
+        if not is_new:
+            self._check_not_outdated()
+        elif not replace:
+            self._check_vacant(installed, keep_data)
         for name in UNIT_FILES:
             path = self._on_disk(UNIT_DIRECTORY) / name
             if is_new or not path.exists():
-                needed = [sys.base_prefix]
+                needed = [sys.base_prefix, str(Path(__file__).resolve().parent)]
                 texts[path] = templates.unit_text(name, self._bin_dir, needed)
         texts[marker] = read_text(self._source / MACHINE_FILE)
         # A member that was set up by hand has no machine.toml, but may use these files.
@@ -129,7 +136,7 @@ class Installer:
             self._report(
                 f"Installed the certificates and the profile, and kept {config}."
             )
-        self._start(restart=is_new)
+        self._start(restart=is_new or has_moved)
 
     def _on_disk(self, path: str) -> Path:
         return self._system.root / path.lstrip("/")
@@ -187,22 +194,74 @@ class Installer:
             f" {command}"
         )
 
-    def _config_text(self, host: str) -> str:
-        """Return the configuration with absolute paths, fitted to this machine."""
-        options = read_toml(self._source / CONFIG_FILE)
+    def _check_vacant(self, installed: dict[str, Any], keep_data: bool) -> None:
+        """Refuse a machine that has another member, or data of unknown origin."""
+        if installed:
+            raise DeployError(
+                f"this machine already has another member, for {installed.get('host')}:"
+                " if that one has been removed from its cluster, add --replace, which"
+                " moves its data aside"
+            )
+        data = self._data_directory()
+        if _has_files(data) and not keep_data:
+            raise DeployError(
+                f"{data} already has data: add --replace to move it aside, or"
+                " --keep-data if it is this member's, as after a restore"
+            )
+
+    def _check_not_outdated(self) -> None:
+        """Refuse a copy from before a CA rotation, which would undo that rotation."""
+        try:
+            installed = read_certificates(self._etc / CA_FILE)
+        except (FileNotFoundError, DeployError):
+            return  # installing repairs the file
+        offered = read_certificates(self._source / CA_FILE)
+        # A rotation adds one CA after those that are trusted, and then drops the first.
+        added = [one for one in offered if one not in installed]
+        if installed[-1] not in offered:
+            newest = offered[-1].not_valid_before_utc
+            is_outdated = not added or newest < installed[-1].not_valid_before_utc
+        else:
+            is_outdated = offered[0] in added
+        if is_outdated:
+            raise DeployError(
+                f"{self._source} is from before the last change of the CA on this"
+                " machine: copy it again, from beside the administrator's directory"
+                " that rotated the CA. To go back on purpose, first remove"
+                f" {self._etc / CA_FILE}"
+            )
+
+    def _data_directory(self) -> Path:
+        """Return the data directory that the new member's configuration names."""
+        named = read_toml(self._source / CONFIG_FILE).get("data-dir", DATA_NAME)
+        return self._on_disk(str(Path(STATE_DIRECTORY, str(named))))
+
+    def _config_text(self) -> str:
+        """Return the directory's configuration with absolute paths."""
         text = read_text(self._source / CONFIG_FILE)
         places = dict.fromkeys(_COPIED_FILES, ETC_DIRECTORY)
         for name, directory in (places | {DATA_NAME: STATE_DIRECTORY}).items():
             pattern = rf'^([\w-]+ *= *)"{re.escape(name)}"'
             text = re.sub(pattern, rf'\1"{directory}/{name}"', text, flags=re.MULTILINE)
-        if any(name.startswith("listen") and "host" in name for name in options):
+        return text
+
+    def _fitted(self, text: str, host: str, origin: Path) -> str:
+        """
+        Return the configuration `text`, which is derived from the file `origin`, with
+        the addresses to listen at if this machine needs them.
+
+        @raise DeployError: `host` is not this machine.
+        """
+        if any(
+            name.startswith("listen") and "host" in name for name in read_toml(origin)
+        ):
             return text
         addresses = self._system.own_addresses(parse_host(host))
         if not addresses:
             raise DeployError(
                 f"{self._source} is for {host}, which is not an address of this"
                 " machine. If that address is forwarded here, set listen-host and"
-                f' listen-peer-host to "0.0.0.0" in {self._source / CONFIG_FILE}'
+                f' listen-peer-host to "0.0.0.0" in {origin}'
             )
         if is_local(addresses[0]) and not is_local(host):
             # Debian and Ubuntu give a machine's own name the address 127.0.1.1, at
@@ -229,10 +288,8 @@ class Installer:
         """Stop the installed member, and move its data directory aside."""
         if (self._on_disk(UNIT_DIRECTORY) / MEMBER_UNIT).exists():
             self._system.run("systemctl", "stop", MEMBER_UNIT)
-        # The new member opens the directory that its own configuration names.
-        named = read_toml(self._source / CONFIG_FILE).get("data-dir", DATA_NAME)
-        data = self._on_disk(str(Path(STATE_DIRECTORY, str(named))))
-        if data.is_dir() and any(data.iterdir()):
+        data = self._data_directory()
+        if _has_files(data):
             if data.is_symlink() or data.is_mount():
                 raise DeployError(
                     f"{data} is a link or a mount point: move its contents elsewhere,"
@@ -282,6 +339,13 @@ class Installer:
         except DeployError:
             return False
         return True
+
+
+def _has_files(directory: Path) -> bool:
+    """Whether `directory` exists, and is more than the root of an empty volume."""
+    return directory.is_dir() and any(
+        one.name != "lost+found" for one in directory.iterdir()
+    )
 
 
 def _differs(path: Path, text: str) -> bool:

@@ -8,7 +8,7 @@ directory works wherever it is copied.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Final
 
@@ -60,6 +60,19 @@ def config_text(record: Record, machine: Machine) -> str:
     )
 
 
+def with_addresses(config: str, options: Mapping[str, object]) -> str:
+    """
+    Replace a member's own URLs in the text of its configuration by those in `options`,
+    and keep the user's other edits.
+    """
+    lines = config.splitlines(keepends=True)
+    for number, line in enumerate(lines):
+        name = line.partition("=")[0].strip()
+        if name in ("peer-url", "advertise-client-url") and name in options:
+            lines[number] = toml_lines({name: options[name]})
+    return "".join(lines)
+
+
 def listen_lines(address: str) -> str:
     """Return the options that make a member listen at `address` on both ports."""
     return toml_lines({"listen-host": address, "listen-peer-host": address})
@@ -67,7 +80,11 @@ def listen_lines(address: str) -> str:
 
 def machine_text(machine: Machine) -> str:
     """Return the file that tells `install` which member a directory belongs to."""
-    values = {"host": machine.host, "installation": machine.installation}
+    values = {
+        "host": machine.host,
+        "peer-url": machine.peer_url,
+        "installation": machine.installation,
+    }
     return '# "kvdbctl install" recognizes the member by this.\n' + toml_lines(values)
 
 

@@ -190,3 +190,19 @@ def test_a_rotation_follows_the_membership(admin):
         rotation.check_membership(admin, Members([*urls, "https://db9:1"]))
     rotation.check_membership(admin, Members(urls[1:]))
     assert [one.peer_url for one in admin.record.machines] == urls[1:]
+
+
+def test_a_move_is_completed_when_the_cluster_already_has_the_new_url(admin):
+    url, others = "https://10.0.0.9:12379", admin.record.founders[1:]
+    installation = admin.record.machines[0].installation
+    for _ in range(2):
+        admin.move_machine(url, url, others)
+        assert [one.peer_url for one in admin.record.machines] == [url, *others]
+        assert admin.record.machines[0].installation == installation
+
+
+def test_an_id_that_a_restore_has_freed_belongs_to_a_new_member(admin):
+    url, *others = admin.record.founders
+    before = admin.add_machine(4, url, others)
+    admin.update_ids(dict(enumerate(admin.record.founders, 1)))
+    assert admin.add_machine(4, url, others).installation != before.installation

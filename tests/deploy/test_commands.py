@@ -3,10 +3,13 @@
 import json
 import shlex
 import sys
+from datetime import UTC, datetime
 
 import pytest
 
 from kvdb.cli.main import StandardStreams, read
+from kvdb.deploy.authority import issue_member
+from kvdb.deploy.probe import Probe
 
 
 @pytest.fixture
@@ -41,6 +44,8 @@ def test_printed_commands_survive_both_shells(kvdbctl, tmp_path, directory):
     [
         (["init", "a", "A"], "twice"),
         (["init", "a", "--port", "12379"], "must differ"),
+        (["init", "a" * 64], "longer than 63"),
+        (["install", "a", "--replace", "--keep-data"], "exclude each other"),
         (["init", "a", "--port", "443"], "from 1024"),
         (["init", "a", "--days", "0"], "from 1"),
         (["init", "a", "--listen-host", "x"], "not an IP address"),
@@ -68,3 +73,10 @@ def test_a_certificate_that_ends_with_its_ca_gets_a_warning(kvdbctl):
     status, _, errors = kvdbctl("--profile", "kvdb-cluster/admin", "cert", "renew")
     assert status == 0
     assert "rotate-ca" in errors
+
+
+def test_the_list_points_out_an_expired_certificate(kvdbctl, admin, monkeypatch):
+    old = issue_member(admin.authority(), "a", datetime(2020, 1, 1, tzinfo=UTC), 1)
+    monkeypatch.setattr(Probe, "presented", lambda *_: old.certificate)
+    _, output, _ = kvdbctl("--profile", str(admin.path), "cert", "list")
+    assert output.count('expired, see "cert renew"') == 3

@@ -27,13 +27,14 @@ def test_a_host_gets_its_usual_form(text, host):
             ([one], "letters, digits")
             for one in ("", "..", "../x", "-oX", "a b", "a\n")
         ),
-        *(([one], "letters, digits") for one in ("$(x)", "*.org", "[db]", "a" * 64)),
+        *(([one], "letters, digits") for one in ("$(x)", "*.org", "[db]")),
         *(([one], "not a valid IP") for one in ("10.1", "10.0.0.256", "010.0.0.1")),
         *(([one], "the port") for one in ("db:1", "[::1]:1", "https://db")),
         *(([one], "all addresses") for one in ("0.0.0.0", "[::]")),
         (["bücher.example"], "xn--"),
         (["a,b"], "spaces"),
         (["me@db"], "user"),
+        (["a" * 64], "longer than 63"),
         (["fe80::1%eth0"], "zone"),
         (["224.0.0.1"], "multicast"),
         (["::ffff:10.0.0.1"], "write it as 10.0.0.1"),

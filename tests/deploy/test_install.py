@@ -3,10 +3,11 @@
 import os
 import shutil
 import subprocess
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from kvdb.deploy import rotation
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
@@ -39,9 +40,10 @@ class FakeSystem(System):
     def own_addresses(self, host):
         return self.addresses
 
-    def install(self, source, replace=False):
+    def install(self, source, replace=False, keep_data=False):
         now = datetime.now(UTC)
-        Installer(source, self, "/srv/my kvdb/bin", now, print).install(replace)
+        installer = Installer(source, self, "/srv/my kvdb/bin", now, print)
+        installer.install(replace, keep_data)
 
 
 @pytest.fixture
@@ -168,3 +170,68 @@ def test_the_files_of_a_member_that_was_set_up_by_hand_stay(system, source):
         system.install(source)
     system.install(source, replace=True)
     assert [one.read_text() for one in etc.glob("member.key.old-*")] == ["mine"]
+
+
+def test_data_of_unknown_origin_is_used_only_on_request(system, source):
+    data = system.root / "var/lib/kvdb/data"
+    (data / "log").mkdir(parents=True)
+    with pytest.raises(DeployError, match=r"--replace.*--keep-data"):
+        system.install(source)
+    assert not (system.root / "etc/kvdb").exists()
+    system.install(source, keep_data=True)
+    assert os.listdir(data) == ["log"]
+
+
+def test_another_machines_directory_gets_no_advice_to_replace(admin, system, source):
+    system.install(source)
+    system.addresses = []
+    with pytest.raises(DeployError, match="not an address of this machine"):
+        system.install(admin.machine_path(admin.record.machines[1]))
+
+
+def test_a_copy_from_before_a_rotation_does_not_bring_the_old_ca_back(
+    admin, system, source, tmp_path
+):
+    admin.now += timedelta(minutes=1)
+    copies = []
+    for step in range(4):
+        if step:
+            rotation.advance(admin)
+        copies.append(shutil.copytree(source, tmp_path / f"step-{step}"))
+        system.install(source)
+        if step:
+            with pytest.raises(DeployError, match="from before the last change"):
+                system.install(copies[0])
+    with pytest.raises(DeployError, match="from before the last change"):
+        system.install(copies[2])
+
+
+def test_the_last_step_of_a_forced_rotation_can_be_installed_alone(
+    admin, system, source
+):
+    system.install(source)
+    for _ in range(3):
+        rotation.advance(admin)
+    system.install(source)
+    installed = (system.root / "etc/kvdb/ca.crt").read_text()
+    assert installed == admin.authority().certificate_pem
+
+
+@pytest.mark.parametrize("url", ["https://10.0.0.1:22379", "https://10.0.0.9:12379"])
+def test_a_moved_member_keeps_its_data_and_its_options(admin, system, source, url):
+    system.install(source)
+    config = system.root / "etc/kvdb/kvdb.toml"
+    config.write_text(config.read_text() + "history = 7\n")
+    (system.root / "var/lib/kvdb/data/log").mkdir(parents=True)
+    first, *others = admin.record.founders
+    moved = admin.move_machine(first, url, others)
+    system.install(admin.machine_path(moved), keep_data=True)
+    options = read_toml(config)
+    assert (options["peer-url"], options["history"]) == (url, 7)
+    assert options["advertise-client-url"] == f"https://{moved.host}:12380"
+    assert (system.root / "var/lib/kvdb/data/log").is_dir()
+    assert system.commands[-1] == "systemctl restart kvdb.service"
+
+
+def test_systemd_can_reload_the_member():
+    assert "\nExecReload=" in unit_text("kvdb.service", "/opt/kvdb/bin")
