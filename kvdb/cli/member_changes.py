@@ -123,7 +123,12 @@ async def _add(
 
 
 async def replace_member(
-    session: Session, target: int | str, url: str | None, port: int | None, force: bool
+    session: Session,
+    target: int | str,
+    url: str | None,
+    port: int | None,
+    force: bool,
+    profile: str | None = None,
 ) -> NewMember:
     """
     Remove the member with the id or peer URL `target`, and add a new one; or complete
@@ -132,14 +137,20 @@ async def replace_member(
     @param url: the new member's peer URL; None for that of the old one.
     @param port: its port for clients, if the operator chose one.
     @param force: whether to replace a healthy member, or to change the use of TLS.
+    @param profile: the value of `--profile`, for the command that resumes this one.
     @raise Refused, NotFound: a check has failed, and nothing was changed.
     """
-    new = await _replace(session, target, url, port, force)
+    new = await _replace(session, target, url, port, force, profile)
     return new._replace(port=new.port or await _former_port(session, new))
 
 
 async def _replace(
-    session: Session, target: int | str, url: str | None, port: int | None, force: bool
+    session: Session,
+    target: int | str,
+    url: str | None,
+    port: int | None,
+    force: bool,
+    profile: str | None,
 ) -> NewMember:
     members = await session.client.members(of_leader=True)
     _check_majority(members)
@@ -162,7 +173,8 @@ async def _replace(
     if _address(old.url) == _address(url):
         port = port or port_of(old.client_url)
     # The cluster forgets the old member's URL with the removal.
-    resume = shlex.join(["kvdbctl", "member", "replace", str(old.id), url])
+    options = [] if profile is None else ["--profile", profile]
+    resume = shlex.join(["kvdbctl", *options, "member", "replace", str(old.id), url])
     session.note(f"removing member {old.id}; if this is interrupted, run: {resume}")
     await session.client.remove_member(old.id)
     try:

@@ -152,11 +152,12 @@ def replace(target: int | str, url: str | None, port: int | None, force: bool) -
     never used, and by default the same peer URL.  A majority of the voters must run.
     """
     machines = _recorded_machines()
+    profile = click.get_current_context().ensure_object(dict).get("profile")
 
     async def job(session: Session) -> None:
         if machines:
             await machines.check(session, url, port, old=target)
-        new = await replace_member(session, target, url, port, force)
+        new = await replace_member(session, target, url, port, force, profile)
         lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
         lines.append(_added(new))
         await print_instructions(session, new, lines, machines, removed=new.replaces)
@@ -167,21 +168,35 @@ def replace(target: int | str, url: str | None, port: int | None, force: bool) -
 @member.command("update")
 @click.argument("node", metavar="ID", type=ID)
 @click.argument("url", callback=_peer_url)
-@short_job
-async def update(session: Session, node: int, url: str) -> None:
+def update(node: int, url: str) -> Job:
     """
     Change the peer URL of member ID.
 
     The member listens there from its next start.  To move all members at once, see
     "readdress".
     """
-    await refuse_client_url(session, url)
-    await session.client.update_member(node, url)
-    if session.as_json:
-        session.json({"id": node, "url": url})
-    else:
-        session.line(f"the peer URL of member {node} is {url}")
-        session.note(f"restart member {node}, so that it listens there")
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        await refuse_client_url(session, url)
+        before = await machines.check(session, url, None, old=node) if machines else {}
+        await session.client.update_member(node, url)
+        if session.as_json:
+            session.json({"id": node, "url": url})
+        else:
+            session.line(f"the peer URL of member {node} is {url}")
+        if machines:
+            old_url = before.pop(node, url)
+            found = machines.move(old_url, url, list(before.values()))
+            if session.as_json:
+                session.note(f"restart member {node}", **found._asdict())
+            else:
+                for text in (*found.notes, *found.commands):
+                    session.note(text)
+        elif not session.as_json:
+            session.note(f"restart member {node}, so that it listens there")
+
+    return ShortJob(job)
 
 
 @member.command("remove")
@@ -194,7 +209,7 @@ def remove(node: int) -> Job:
         before = await session.client.members(of_leader=True) if machines else []
         await session.client.remove_member(node)
         if machines:
-            machines.keep([one.url for one in before if one.id != node])
+            session.note(machines.keep([one.url for one in before if one.id != node]))
         session.result({"id": node}, f"member {node} is removed")
 
     return ShortJob(job)
