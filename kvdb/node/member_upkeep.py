@@ -81,9 +81,12 @@ class MemberUpkeep(PumpObserver):
     def promote_learners(self) -> None:
         """
         Propose to make a voter of each learner that has caught up with the leader.
+
+        Its instance id is recorded first.  So a member that counts its votes, however
+        far behind, also refuses an empty data directory that claims its id.
         """
         for node in sorted(self.pump.status().learners):
-            if self._match_if_caught_up(node):
+            if self._match_if_caught_up(node) and not self._awaits_registration(node):
                 change = partial(
                     self.membership.propose,
                     ConfChangeType.ADD_NODE,
@@ -123,10 +126,17 @@ class MemberUpkeep(PumpObserver):
             return progress.match
         return 0
 
+    def _awaits_registration(self, node: int) -> bool:
+        """Whether the instance id of `node` has been seen, but is not recorded yet."""
+        return (
+            self.membership.store.members[node].instance_id == NO_INSTANCE
+            and self.admission.instance_of(node) != NO_INSTANCE
+        )
+
     def _register_instances(self) -> None:
         for member in self.membership.store.members.values():
-            instance = self.admission.instance_of(member.id)
-            if member.instance_id == NO_INSTANCE and instance != NO_INSTANCE:
+            if self._awaits_registration(member.id):
+                instance = self.admission.instance_of(member.id)
                 command = RegisterInstance(member.id, instance)
                 self._start_task(
                     "register", member.id, partial(self.pump.write, command)

@@ -1052,6 +1052,15 @@ class Membership(SynchronousTestCase):
         self.assertEqual(cluster.read(cluster.node(4), b"k"), b"v")
         cluster.put(cluster.node(4), b"l", b"w")
 
+    def test_a_learner_is_promoted_only_after_its_instance_is_recorded(self) -> None:
+        cluster = Cluster(3)
+        store = cluster.leader().replica.store
+        cluster.result(cluster.leader().add_member(4, url(4)))
+        cluster.add(4).start()
+        cluster.until(lambda: bool(store.members[4].instance_id))
+        self.assertEqual(store.conf_state.learners, (4,))
+        cluster.until(lambda: 4 in store.conf_state.voters)
+
     def test_adding_a_second_member_does_not_interrupt_the_first(self) -> None:
         cluster = Cluster(1)
         cluster.add(2)
