@@ -13,6 +13,12 @@ from kvdb.offline.etcd_restore import CORRUPT, EtcdContents
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 
+LARGE_REVISION_KEYS: Final = 20_000
+"""
+The number of keys in one revision from etcd above which a restore warns.  A member
+decodes, sends and discards the events of a revision in one step of the reactor.
+"""
+
 _REQUEST_MARGIN: Final = 64 << 10
 """The bytes allowed for the rest of a request that writes the longest key and value."""
 
@@ -79,6 +85,13 @@ def restore_notes(contents: EtcdContents, with_accounts: bool) -> Iterator[str]:
             f"the history has {revisions} revisions in {contents.history_bytes >> 20}"
             " MiB, which is more than members keep by default.  To keep all of it until"
             " a client compacts, as etcd does, start them with --history=0"
+        )
+    changed, revision = contents.largest
+    if changed > LARGE_REVISION_KEYS:
+        yield (
+            f"WARNING: revision {revision} changes {changed} keys.  A member pauses"
+            " whenever it reads or discards that part of the history.  To avoid that,"
+            " compact etcd to a later revision, and restore a new snapshot"
         )
     if with_accounts and contents.locked_out:
         yield (

@@ -80,7 +80,9 @@ def real_disk() -> OfflineDisk:
     """The file system, engines and randomness of this machine."""
     filesystem = real_filesystem()
     return OfflineDisk(
-        filesystem, lambda path: RocksEngines(filesystem, path), os.urandom
+        filesystem,
+        lambda path: RocksEngines(filesystem, path, is_bulk=True),
+        os.urandom,
     )
 
 

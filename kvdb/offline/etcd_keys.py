@@ -82,12 +82,15 @@ class KeyReplay:
     @ivar is_strict: whether each change must follow from the one before, which reveals
         damage in a file that has no checksum.
     @ivar revision: the revision of the latest change so far.
+    @ivar largest: the most events that one revision has had, and that revision.
     """
 
     _batch: WriteBatch
     history: History
     is_strict: bool
     revision: int = 1
+    largest: tuple[int, int] = (0, 0)
+    _event_count: int = 0  # of `revision`
     _events: bytearray = field(factory=bytearray)  # of `revision`
     _has_deletions: bool = False  # in `revision`
     _unwritten_bytes: int = 0
@@ -140,7 +143,7 @@ class KeyReplay:
                 if revision > compacted:
                     self._note_change(name[1:], batch.read(name), record)
                 elif revision == compacted:
-                    self._note_event(name[1:], record is None, 0)
+                    self._note_oldest(name[1:], batch.read(name), record is None)
                 batch.changes[name] = record
             if self._unwritten_bytes >= REPLAYED_BYTES:
                 self._write()
@@ -157,11 +160,7 @@ class KeyReplay:
                 f"revision {revision} contradicts the key's earlier changes"
             )
         previous = 0 if old is None else RECORD.unpack_from(old)[1]
-        if previous == revision or (
-            old is None
-            and self._has_deletions
-            and batch.read(history_key(key, revision)) is not None
-        ):
+        if self._has_changed(key, old):
             previous = self._retract(key)
         elif old is not None:
             self.history.keep_record(batch, key, previous, old)
@@ -173,11 +172,30 @@ class KeyReplay:
             self._has_deletions = True
         self._note_event(key, new is None, previous)
 
+    def _note_oldest(self, key: bytes, old: bytes | None, is_deletion: bool) -> None:
+        """Add a change at the compacted revision, which replaces no record."""
+        if self._has_changed(key, old):
+            self._retract(key)
+        if is_deletion:
+            self.history.keep_record(self._batch, key, self.revision, b"")
+            self._has_deletions = True
+        self._note_event(key, is_deletion, 0)
+
+    def _has_changed(self, key: bytes, record: bytes | None) -> bool:
+        """Whether `key`, which now has `record`, has changed in this revision."""
+        if record is not None:
+            return bool(RECORD.unpack_from(record)[1] == self.revision)
+        return (
+            self._has_deletions
+            and self._batch.read(history_key(key, self.revision)) is not None
+        )
+
     def _note_event(self, key: bytes, is_deletion: bool, previous: int) -> None:
         operation = _DELETE if is_deletion else _PUT
         if self._events:
             operation |= JOINS
         self._events += EVENT.pack(len(key), operation, previous, 0) + key
+        self._event_count += 1
 
     def _retract(self, key: bytes) -> int:
         """
@@ -191,6 +209,7 @@ class KeyReplay:
         self._batch.changes[history_key(key, self.revision)] = None
         events = decode_events(bytes(self._events))
         self._events.clear()
+        self._event_count -= 1
         previous = 0
         for one in events:
             if one.key == key:
@@ -220,7 +239,8 @@ class KeyReplay:
             self._events.clear()
             if following != revision + 1 or size >= EVENT_RECORD_BYTES:
                 history.end_entry(self._batch, revision)
-        self._has_deletions = False
+        self.largest = max(self.largest, (self._event_count, revision))
+        self._has_deletions, self._event_count = False, 0
         if following is not None:
             self.revision = following
 

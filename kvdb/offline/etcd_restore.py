@@ -89,6 +89,8 @@ class EtcdContents:
 
     @ivar compacted: the compacted revision; 0 if etcd never compacted.
     @ivar history_bytes: the size of the history that was copied.
+    @ivar largest: the most keys that one revision of that history changes, and that
+        revision.
     @ivar digest: the `ContentDigest` of the keys.
     @ivar origin: a SHA-256 of everything that was copied.
     @ivar longest_key, longest_value: the greatest lengths among the current keys.
@@ -102,6 +104,7 @@ class EtcdContents:
     revision: int = 0
     compacted: int = 0
     history_bytes: int = 0
+    largest: tuple[int, int] = (0, 0)
     keys: int = 0
     leases: int = 0
     digest: str = ""
@@ -257,7 +260,7 @@ class _Copy:
         if revision > MAX_REVISION:
             raise ValueError(f"revision {revision} is out of range")
         history = replay.history if self._with_history else History(revision, revision)
-        contents.history_bytes = history.written
+        contents.history_bytes, contents.largest = history.written, replay.largest
         batch.changes[STATE_KEY] = encode_state(
             *(FOUNDING_FORMAT, 0, 0, 0, revision),
             *(history.compacted, history.swept, 0, 0, history.written),

@@ -5,7 +5,8 @@ keys with the history that is not compacted, the leases, and the users and roles
 
 etcd keeps one record for each change, ordered by revision, and the store orders keys by
 name.  So the names and lengths of all records are first put in order in an engine
-beside the current one; it needs some 50 bytes of disk for each, beside the key's name.
+beside the current one; it needs some 50 bytes of disk for each, and the key's name once
+or twice.
 
 Rules: the file is generated while it is read, in pieces of a bounded size; all of it
 shows the store at one moment; it ends with the SHA-256 of everything before; it takes
@@ -42,6 +43,7 @@ from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.store.accounts import AccountState
 from kvdb.store.command_codec import CommandType
 from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Pair, View
+from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.etcd_accounts import auth_pairs, role_pairs, user_pairs
 from kvdb.store.history import decode_entry, history_key
 from kvdb.store.leases import decode_lease
@@ -76,6 +78,7 @@ small store.
 
 _KEY: Final = b"k"
 _END_OF_KEYS: Final = b"l"
+_NOTE: Final = b"\xff"  # sorts after every position in the temporary engine
 _AFTER_LEASES: Final = b"m"
 _U64: Final = struct.Struct(">Q")
 _POSITION: Final = struct.Struct(">QI")
@@ -177,68 +180,77 @@ class EtcdSnapshot:
 
         @raise DiskFull: the disk has no free space for the temporary engine.
         """
-        batch: dict[bytes, bytes | None] = {}
+        batch = WriteBatch(order)
         size = names = 0
-        for count, change in enumerate(self._changes(), 1):
+        for count, change in enumerate(self._changes(batch), 1):
             # Skipped records count too, so that each step stays short.
             if isinstance(change, int):
                 size += change
             else:
                 position = _POSITION.pack(change.revision, change.number) + change.key
-                batch[position] = _DETAILS.pack(change.place, change.length)
+                batch.changes[position] = _DETAILS.pack(change.place, change.length)
                 size += change.length
-                names += len(change.key) + 1
             if count % SORTED_KEYS == 0 or size >= SORTED_BYTES:
+                names += sum(map(len, batch.changes))
                 if names > UNCHECKED_BYTES and self._room() < order.unflushed_bytes:
                     raise DiskFull("no space on the disk to put the keys in order")
-                order.write(batch)
-                batch, size = {}, 0
+                batch.write()
+                size = 0
                 yield b""
                 while order.backlog >= FULL_BACKLOG:
                     yield b""
-        order.write(batch)
+        batch.write()
         order.begin_flush()  # otherwise closing it would wait for that
 
-    def _changes(self) -> Iterator[_Change | int]:
+    def _changes(self, notes: WriteBatch) -> Iterator[_Change | int]:
         """
         Yield what etcd would have after the same changes and compaction: each key as it
         was before the history starts, and each event since.  For a record that was read
-        but is not needed, yield its length.
+        but is not needed yet, yield its length.
+
+        @param notes: remembers which events have set a key's current record.
         """
         start, newest = self.history_start, max(self.compacted, 1)
         for name, data in self._view.scan(_KEY, _END_OF_KEYS):
             revision = RECORD.unpack_from(data)[1]
+            length = len(_encode(name[1:], data))
             if revision <= start:
-                length = len(_encode(name[1:], data))
                 yield _Change(revision, 0, name[1:], _Place.CURRENT, length)
             else:
-                yield len(data)
+                notes.changes[_NOTE + _U64.pack(revision) + name] = _U64.pack(length)
+                yield length
         for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
             for revision, events in decode_entry(name, data):
                 for number, event in enumerate(events if revision > start else ()):
                     key, newest = event.key, revision
                     if revision > self.compacted and 0 < event.previous <= start:
-                        yield self._find(event.previous, 0, key)
-                    if event.operation is CommandType.PUT:
-                        yield self._find(revision, number, key)
-                    else:
+                        yield self._replaced(event.previous, 0, key)
+                    if event.operation is not CommandType.PUT:
                         length = len(_encode(key, b""))
                         yield _Change(revision, number, key, _Place.NOWHERE, length)
+                    elif note := notes.read(_NOTE + _U64.pack(revision) + _KEY + key):
+                        length = _U64.unpack(note)[0]
+                        yield _Change(revision, number, key, _Place.CURRENT, length)
+                    else:
+                        yield self._replaced(revision, number, key)
         if newest < self.revision:
             # etcd takes its revision from its last record, and ignores this deletion.
             yield _Change(self.revision, 0, b"", _Place.NOWHERE, 0)
 
-    def _find(self, revision: int, number: int, key: bytes) -> _Change:
-        """Look up the record that `key` got at `revision`, and describe it."""
-        place, data = _Place.CURRENT, self._get(_KEY + key)
-        if not data or RECORD.unpack_from(data)[1] != revision:
-            data = self._get(history_key(key, revision))
-            place = _Place.HISTORY if data else _Place.NOWHERE
+    def _replaced(self, revision: int, number: int, key: bytes) -> _Change:
+        """Describe the record that `key` got at `revision`, and no longer has."""
+        data = self._get(history_key(key, revision))
+        place = _Place.HISTORY if data else _Place.NOWHERE
         return _Change(revision, number, key, place, len(_encode(key, data)))
 
     def _get(self, name: bytes) -> bytes:
-        """The engine record `name`; empty if there is none."""
-        return b"".join([data for _, data in self._lookup.scan(name, name + b"\0")])
+        """
+        The engine record `name`; empty if there is none.
+
+        Ask only for records that exist.  A view steps over all deleted records up to
+        the next existing one, which after a large deletion blocks the reactor.
+        """
+        return next(self._lookup.scan(name, name + b"\0"), (name, b""))[1]
 
     def _bucket(self, name: bytes, order: Engine) -> Bucket:
         if name == KEYS:
@@ -286,7 +298,7 @@ def _by_revision(order: Engine) -> Iterator[tuple[bytes, _Change]]:
     its key in etcd's file format (revision, sub-revision, and the mark of a deletion).
     """
     before, number = 0, 0
-    for position, details in order.scan(b"", b"\xff"):
+    for position, details in order.scan(b"", _NOTE):
         revision = _POSITION.unpack_from(position)[0]
         place, length = _DETAILS.unpack(details)
         number = number + 1 if revision == before else 0

@@ -9,6 +9,8 @@ import random
 import struct
 import subprocess
 import sys
+from contextlib import closing
+from io import BytesIO
 
 import bcrypt
 import pytest
@@ -17,16 +19,21 @@ from google_crc32c import extend as extend_crc32c
 from kvdb.access.secrets import parse_hashed
 from kvdb.bolt import records
 from kvdb.bolt.pages import PAGE_BYTES
+from kvdb.bolt.reader import BoltReader
 from kvdb.bolt.records import EtcdUser, KeyValue, Permission, revision_key
 from kvdb.bolt.writer import BoltWriter, Bucket
+from kvdb.cli import etcd_notes
 from kvdb.etcd.messages import DeleteRangeRequest, PutRequest, TxnRequest
 from kvdb.key_range import one_key
 from kvdb.node.history_age import revision_at
 from kvdb.node.unreplicated import apply_now
 from kvdb.offline import etcd_keys
+from kvdb.offline.directory import real_disk
 from kvdb.store.account_change import KeyGrant, KeyRight
 from kvdb.store.commands import Compact, Put
+from kvdb.store.engine import rocks
 from kvdb.store.engine.rocks import RocksEngine
+from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
 from tests.cli.test_offline_commands import CLUSTER, run, status
 from tests.support.stopped import read_directory
@@ -180,6 +187,84 @@ def test_a_key_that_changes_twice_in_one_revision(restored):
     apply_now(store, Compact(4), 1, 5)
     store.compact_slice(100)
     assert [store.get(b"a", at).value for at in (4, 5)] == [b"2", b"3"]
+
+
+def test_a_key_that_changes_twice_at_the_compacted_revision(restored):
+    keys = changes(
+        [(b"a", b"1")],
+        [(b"a", None), (b"a", b"2"), (b"b", b"1"), (b"b", None)],
+        [(b"c", b"")],
+        [(b"c", b"")],
+        [(b"a", b"3")],
+    )
+    store, _ = restored(snapshot(key=keys, meta=compacted(3)))
+    events = events_of(store)
+    apply_now(store, Compact(5), 1, 5)
+    while store.compact_slice(100):
+        pass
+    assert store.get(b"a", 5).value == b"2"
+    assert events[0] == (3, [("PUT", b"a", 0), ("DELETE", b"b", 0)])
+
+
+def test_the_schema_of_etcd_3_6(restored):
+    """Release 3.6 adds `storageVersion` to the records of 3.5."""
+    meta = [
+        (b"confState", b'{"voters":[1],"auto_leave":false}'),
+        (b"consistent_index", U64.pack(10)),
+        *compacted(50),
+        *compacted(50, b"scheduledCompactRev"),
+        (b"storageVersion", b"3.6.0"),
+        (b"term", U64.pack(2)),
+    ]
+    cluster = [(b"clusterVersion", b"3.6.0"), (b"downgrade", b'{"enabled":false}')]
+    members = [(b"1", b'{"id":1,"peerURLs":["http://localhost:2380"]}')]
+    store, _ = restored(snapshot(key=SOME, meta=meta, cluster=cluster, members=members))
+    assert (store.revision, store.compacted_revision) == (401, 50)
+
+
+def test_a_very_large_revision_is_named(restored, monkeypatch):
+    monkeypatch.setattr(etcd_notes, "LARGE_REVISION_KEYS", 69)
+    names = [b"%d" % number for number in range(70)]
+    keys = changes(*([(one, b"")] for one in names), [(one, None) for one in names])
+    assert "revision 72 changes 70 keys" in restored(snapshot(key=keys))[1]
+
+
+def test_a_negative_lease_id(restored):
+    negative = 2**64 - 5
+    keys = changes([(b"a", b"", negative)])
+    store, _ = restored(snapshot(key=keys, lease=[lease(negative, 100)]))
+    assert store.keys_of_lease(negative, b"", 9) == [b"a"]
+
+
+def test_a_restore_uses_a_small_cache(restore, monkeypatch):
+    sizes, cache = [], rocks.Cache
+    monkeypatch.setattr(rocks, "Cache", lambda size: sizes.append(size) or cache(size))
+    assert status(restore(snapshot(key=SOME))) == 0
+    assert set(sizes) == {rocks.BULK_CACHE_BYTES}
+
+
+def test_an_export_looks_up_only_records_that_exist(restore, tmp_path, monkeypatch):
+    """A lookup of a missing record steps over all deleted records that follow it."""
+    names = [b"%03d" % number for number in range(300)]
+    keys = changes(
+        *([(name, b"1")] for name in names),
+        [(name, b"2") for name in names[100:]],
+        [(name, None) for name in names[:200]],
+    )
+    assert status(restore(snapshot(key=keys, meta=compacted(150)))) == 0
+    store = Store.open(real_disk().engines(f"{tmp_path}/1/store"))
+    missing, scan = [], rocks.RocksView.scan
+
+    def counting(view, low, high):
+        if high == low + b"\0" and store.engine.get(low) is None:
+            missing.append(low)
+        return scan(view, low, high)
+
+    monkeypatch.setattr(rocks.RocksView, "scan", counting)
+    with closing(store), closing(store.open_etcd_snapshot(lambda: 1 << 30)) as export:
+        data = b"".join(export.pieces())
+    assert list(BoltReader.open(BytesIO(data)).pairs(records.KEYS)) == keys
+    assert not missing
 
 
 def test_compaction_removes_all_of_the_history(restored):
@@ -381,6 +466,7 @@ LOGS = {
     "lease": (log_of((11, GRANT)), "has writes"),
     "ended lease": (log_of((11, GRANT), (12, REVOKE)), None),
     "key of it": (log_of((11, GRANT), (12, put(lease=9)), (13, REVOKE)), "has writes"),
+    "version test of 3.6": (log_of((11, text(9900, text(1, b"3.6.0")))), None),
     "user": (log_of((11, text(1100, text(1, b"ann")))), "has writes"),
     "unknown request": (log_of((11, text(77, b""))), "has writes"),
     "torn": (LONG[:1024], None),

@@ -109,6 +109,18 @@ keys that are not in the buffer.
 
 CACHE_BYTES: Final = 64 << 20
 
+BULK_CACHE_BYTES: Final = 8 << 20
+"""
+The block cache of an engine that an offline command fills.  Such a command reads few
+blocks twice, so a larger cache would only take memory.
+"""
+
+BULK_FILE_BYTES: Final = 16 << 20
+"""
+The size of the files that compactions write while an offline command fills an engine.
+RocksDB holds a hash of every key of a file in memory until the file is complete.
+"""
+
 OPEN_FILES: Final = 512
 
 TOMBSTONE_WINDOW: Final = 8192
@@ -126,7 +138,7 @@ _ROCKS_FILE: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.(sst|log)")
 _ENGINE_NAME: Final = re.compile(r"engine-\d{8}")
 
 
-def _options() -> Options:
+def _options(is_bulk: bool = False) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
@@ -154,8 +166,10 @@ def _options() -> Options:
     options.add_compact_on_deletion_collector_factory(
         TOMBSTONE_WINDOW, TOMBSTONES_IN_WINDOW, 0.0
     )
+    if is_bulk:
+        options.set_target_file_size_base(BULK_FILE_BYTES)
     table = BlockBasedOptions()
-    table.set_block_cache(Cache(CACHE_BYTES))
+    table.set_block_cache(Cache(BULK_CACHE_BYTES if is_bulk else CACHE_BYTES))
     table.set_bloom_filter(10, False)
     table.set_cache_index_and_filter_blocks(False)
     options.set_block_based_table_factory(table)
@@ -229,9 +243,14 @@ class RocksView:
 
 @define(slots=True, eq=False)
 class RocksEngine:
-    """The `Engine` that keeps its records in the RocksDB database at `path`."""
+    """
+    The `Engine` that keeps its records in the RocksDB database at `path`.
+
+    @ivar is_bulk: whether an offline command fills it, which needs less memory.
+    """
 
     path: str
+    is_bulk: bool = False
     damage: Damage = field(init=False, factory=Damage)
     _db: Rdict = field(init=False)
     _write_options: Any = field(init=False)  # its stubs are wrong
@@ -240,7 +259,7 @@ class RocksEngine:
     _flush_sequence: int = 0
 
     def __attrs_post_init__(self) -> None:
-        options = _options()
+        options = _options(self.is_bulk)
         is_cramped = may_be_cramped(self.path)
         options.set_disable_auto_compactions(is_cramped)
         # Also passed by name: an existing column family would otherwise be opened with
@@ -511,12 +530,14 @@ class RocksEngines:
 
     @ivar in_background: runs the closing and removal of an engine, which wait for the
         disk, outside the reactor.
+    @ivar is_bulk: whether an offline command fills them, which needs less memory.
     """
 
     filesystem: FileSystem
     directory: str
     in_background: Callable[[Callable[[], None]], object] = lambda work: work()
     _current: RocksEngine | None = None
+    is_bulk: bool = field(default=False, kw_only=True)
 
     def open(self) -> Engine:
         self.filesystem.make_directory(self.directory)
@@ -542,7 +563,7 @@ class RocksEngines:
                 self.filesystem.remove(f"{self.directory}/{other}")
             elif other not in (name, _CURRENT, INSTANCE):
                 shutil.rmtree(f"{self.directory}/{other}", ignore_errors=True)
-        self._current = RocksEngine(f"{self.directory}/{name}")
+        self._current = RocksEngine(f"{self.directory}/{name}", self.is_bulk)
         return self._current
 
     def _check_unnamed(self) -> None:
@@ -576,7 +597,7 @@ class RocksEngines:
         numbers = [int(name[7:]) for name in names if name.startswith("engine-")]
         path = f"{self.directory}/engine-{max(numbers) + 1:08}"
         try:
-            return RocksEngine(path)
+            return RocksEngine(path, self.is_bulk)
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
             raise
