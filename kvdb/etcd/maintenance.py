@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import define
 from twisted.internet.defer import inlineCallbacks
+from twisted.logger import Logger
 
 from kvdb.access.rights import ADMIN, ANY_ROLE
 from kvdb.etcd import errors
@@ -47,6 +48,8 @@ from kvdb.health import EFFECTS, Condition
 from kvdb.http.turns import Steps
 from kvdb.queries.checksum import checksum
 from kvdb.store.commands import OutcomeStatus, SetAlarm
+
+log = Logger(namespace="kvdb.etcd")
 
 NEVER_COMPACTED: Final = -1
 """The `compact_revision` that `HashKV` reports before the first compaction."""
@@ -229,6 +232,13 @@ class Maintenance:
 
     def _snapshot(self, request: SnapshotRequest) -> Messages:
         with closing(self.backend.database.open_etcd_snapshot()) as backup:
+            guard = self.backend.permissions.guard
+            if guard is not None and guard.has_file:
+                log.warn(
+                    "a snapshot for etcd does not contain the users of the access file:"
+                    " an etcd that is restored from it may admit every client, until"
+                    " you create accounts there and enable them"
+                )
             sent = 0
             for piece in backup.pieces:
                 sent += len(piece)

@@ -63,7 +63,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 def _fields(change: KeyChange, keys_only: bool) -> dict[str, Any]:
-    time = None if change.time_ms is None else change.time_ms / 1000
+    # A change that was restored from etcd has the time 0, which means unknown.
+    time = change.time_ms / 1000 if change.time_ms else None
     fields: dict[str, Any] = {"revision": change.revision, "time": time}
     record = change.record
     if record is None:

@@ -12,16 +12,27 @@ from typing import Any
 
 import grpc
 import pytest
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
 
+from kvdb.access.guard import Guard
+from kvdb.access.rights import Principal
+from kvdb.access.rules import Access
 from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.key_source import SourceKey
 from kvdb.client.errors import Refused
+from kvdb.etcd.backend import Backend
+from kvdb.etcd.maintenance import Maintenance
 from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
     RangeRequest,
+    SnapshotRequest,
 )
+from kvdb.etcd.permissions import Permissions
+from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.transaction import PutKey, Transaction
 from tests.etcd.real_etcd import etcd_member
@@ -143,6 +154,17 @@ def test_it_can_be_imported(snapshot: bytes, database: LocalDatabase) -> None:
     for number in TOGETHER:
         assert SourceKey(b"%d" % number, b"both", False) in found
     assert read(snapshot, b"long")[1] == [SourceKey(b"long", bytes(1_000_000), False)]
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+def test_a_warning_that_an_access_file_is_left_out(has_file: bool) -> None:
+    clock = Clock()
+    rules = Access({}, Principal(None)) if has_file else None
+    guard = Guard(rules, clock, maybeDeferred, os.urandom, revoked=lambda why: None)
+    backend = Backend(LocalDatabase(clock), clock, Turns(clock), Permissions(guard))
+    with capturedLogs() as events:
+        assert list(Maintenance(backend)._snapshot(SnapshotRequest()))
+    assert any("access file" in formatEvent(one) for one in events) == has_file
 
 
 def test_a_damaged_file(snapshot: bytes) -> None:

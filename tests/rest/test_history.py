@@ -18,6 +18,7 @@ class HistoryTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.server = Server()
         database = self.server.database
+        database.time_ms = 1500
         for command in (  # revisions 2 to 7
             Put(b"/k", b"one"),
             Put(b"/other", b"x"),
@@ -44,15 +45,20 @@ class HistoryTests(SynchronousTestCase):
             three,
             {
                 "revision": 7,
-                "time": 0.0,
+                "time": 1.5,
                 "value": "three",
                 "create_revision": 7,
                 "version": 1,
             },
         )
-        self.assertEqual(gone, {"revision": 5, "time": 0.0, "deleted": True})
+        self.assertEqual(gone, {"revision": 5, "time": 1.5, "deleted": True})
         self.assertEqual((two["value_base64"], two["version"]), ("/w==", 2))
         self.assertEqual((one["revision"], one["value"]), (2, "one"))
+
+    def test_a_change_from_etcd_has_no_time(self) -> None:
+        self.server.database.time_ms = 0
+        self.server.database.write(Put(b"/k", b"restored"))
+        self.assertIsNone(self.page()["changes"][0]["time"])
 
     def test_pages(self) -> None:
         page = self.page("&limit=2&keys_only=true")
@@ -65,11 +71,11 @@ class HistoryTests(SynchronousTestCase):
 
     def test_compacted_changes(self) -> None:
         for compacted, left, times in (
-            (3, [7, 5, 4, 2], [0.0, 0.0, 0.0, None]),
-            (4, [7, 5, 4], [0.0, 0.0, 0.0]),
-            (5, [7, 5], [0.0, 0.0]),
-            (6, [7], [0.0]),
-            (7, [7], [0.0]),
+            (3, [7, 5, 4, 2], [1.5, 1.5, 1.5, None]),
+            (4, [7, 5, 4], [1.5, 1.5, 1.5]),
+            (5, [7, 5], [1.5, 1.5]),
+            (6, [7], [1.5]),
+            (7, [7], [1.5]),
         ):
             self.server.database.write(Compact(compacted))
             changes = self.page()["changes"]

@@ -63,6 +63,7 @@ class LocalDatabase(Unreplicated):
     @ivar asked: the requested membership changes.
     @ivar promoted: members for which `was_promoted` is true.
     @ivar full: whether the disk is full.
+    @ivar time_ms: the time that writes record.
     @param clock: used by watches.
     @param store: a store with data; by default, a new one.
     """
@@ -77,6 +78,7 @@ class LocalDatabase(Unreplicated):
         self.outcomes: list[Outcome] = []
         self.asked: list[tuple[Any, ...]] = []
         self.barriers = 0
+        self.time_ms = 0
         clock = clock or Clock()
         super().__init__(
             Watches(store, clock),
@@ -98,7 +100,7 @@ class LocalDatabase(Unreplicated):
     def write(self, command: Command) -> Deferred[Outcome]:
         outcome = None
         if self.failure is None:
-            outcome = apply_now(self.store, command, 1, 0)
+            outcome = apply_now(self.store, command, 1, self.time_ms)
             self.watches.applied()
             self.lease_expiry.applied()
             self.outcomes.append(outcome)
