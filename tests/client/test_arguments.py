@@ -76,6 +76,7 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "token": (*NO_TEXTS, "", "a b", "é", "a\n"),
     "user": (*NO_TEXTS, "a:b", "a"),
     "password": (*NO_TEXTS, "secret"),
+    "profile": (5, b"profile.toml", ["profile.toml"], "/no/such/profile.toml"),
     "entropy": (None, 5, b"random"),
 }
 

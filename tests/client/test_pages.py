@@ -204,13 +204,20 @@ def test_every_option_on_the_page_of_kvdbctl_exists():
         ("lock", "--ttl", "`--ttl` seconds ({} by default)"),
         ("bench", "--keys", "`--keys` keys ({} by default)"),
         ("bench", "--prefix", "`--prefix` (`{}` by default)"),
-        ("recover", "--revision-step", "revision ({} by default)"),
-        ("snapshot restore", "--revision-step", "revision ({} by default)"),
+        ("recover", "--revision-step", "revision ({} by default,"),
     ],
 )
 def test_the_default_of_an_option_is_that_of_the_code(command, option, words):
     default = options_of(dict(commands(tree))[command])[option].default
     assert words.format(default) in " ".join((DOCS / "kvdbctl.md").read_text().split())
+
+
+def test_the_help_of_a_restore_gives_the_default_revision_step_of_recover():
+    """A restore has no default of its own, because that depends on its source."""
+    found = dict(commands(tree))
+    default = options_of(found["recover"])["--revision-step"].default
+    restore = options_of(found["snapshot restore"])["--revision-step"]
+    assert f"[default: {default}; from etcd: 0]" in restore.help
 
 
 def test_all_exit_statuses_are_documented() -> None:

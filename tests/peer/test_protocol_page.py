@@ -131,6 +131,7 @@ def test_report():
         windows=((13, 14),),
         is_full=True,
         conditions=15,
+        access_digest=16,
     )
     values = {
         "role: .*2 leader": 2,
@@ -146,8 +147,9 @@ def test_report():
         "length of its clients": b"url",
         "number of links": [11, 12],
         "number of windows": [13 << 64 | 14],
-        "flags: .*4 its disk is full, 8 conditions": 4 | 8,
+        "flags: .*4 its disk is full, 8 conditions.*16 an access digest": 4 | 8 | 16,
         "conditions": 15,
+        "access digest": 16,
     }
     assert laid_out("Reports", values) == encode_report(report)
 

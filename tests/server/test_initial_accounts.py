@@ -90,7 +90,11 @@ async def test_every_request_is_retryable_until_the_accounts_exist(tmp_path):
         node = nodes.running[1].node_service.node
         await node.transfer_leadership(2)
         await nodes.until(lambda: node.store.accounts.state.is_enabled)
-        assert (await nodes.ask("GET", 2, "/k", authorization=ROOT))[0] == 404
+        # On a busy machine the new leader may not be ready yet, and clients retry.
+        status = 503
+        while status == 503:
+            status, _, _ = await nodes.ask("GET", 2, "/k", authorization=ROOT)
+        assert status == 404
     finally:
         await nodes.end()
 

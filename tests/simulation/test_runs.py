@@ -111,11 +111,16 @@ def test_a_violation_is_found_and_shrunk(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """With a node whose reads are not linearizable."""
-    monkeypatch.setattr("kvdb.rest.keys.consistency_of", lambda args: False)
+    # The reads of all APIs pass this method, so that few seeds are needed.
+    monkeypatch.setattr(
+        "kvdb.node.pump.Pump.read_for", lambda pump, caller: caller.callback(None)
+    )
     seeds = iter(range(1, 30))
     whole = next(case for case in map(short, seeds) if run(case).violation)
     case, report = shrink(whole, lambda line: None)
-    assert report.violation is not None and "linearizability" in report.violation
+    assert report.violation is not None
+    # The first check covers single keys, and the second one ranges and transactions.
+    assert report.violation.startswith(("linearizability", "serializability"))
     assert len(case.faults) < len(whole.faults) or case.seconds < whole.seconds
     seed = str(whole.plan.seed)
     shown = ["--seed", seed, "--seconds", str(whole.seconds), "--no-shrink"]

@@ -16,7 +16,7 @@ REFUSES = re.compile(
 )
 """Matches the cell "beyond the limit" of a row that does more than delay something."""
 
-CLIENT_SIDE = ("cli.", "client.", "saved_text.")
+CLIENT_SIDE = ("bolt.reader.", "cli.", "client.", "offline.", "saved_text.")
 
 COUNTED = {
     "store.transaction.MAX_CHANGED_KEYS": Limit.TRANSACTION_KEYS,
