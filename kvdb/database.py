@@ -140,6 +140,29 @@ class MemberStatus:
 
 
 @frozen(slots=True)
+class BackupStatus:
+    """
+    What a member knows about its cluster's continuous backup.
+
+    @ivar url: the member's `--backup-url`.
+    @ivar age_seconds: the time since the backup was last known to hold every change,
+        which stays short on an idle cluster; None if no backup is known.
+    @ivar revision: the newest revision that can be restored; 0 if no backup is known.
+    @ivar full_age_seconds: the age of the newest full backup; None if none is known.
+    @ivar gaps: the number of periods between the retained backups that cannot be
+        restored.
+    @ivar error: why the last attempt to back up failed; None if it succeeded.
+    """
+
+    url: str
+    age_seconds: float | None = None
+    revision: int = 0
+    full_age_seconds: float | None = None
+    gaps: int = 0
+    error: str | None = None
+
+
+@frozen(slots=True)
 class NodeStatus:
     """
     A member's view of itself and its cluster, as `Database.status` returns it.
@@ -154,6 +177,7 @@ class NodeStatus:
     @ivar free_member_id: the lowest id that no member has or had.
     @ivar conditions: the names of this member's health conditions, such as `disk-full`
         (`kvdb.health`); empty if it is healthy.
+    @ivar backup: the state of continuous backup; None if it is off on this member.
     """
 
     id: int
@@ -174,6 +198,7 @@ class NodeStatus:
     sync_interval: float = 0.0
     free_member_id: int | None = None
     conditions: Sequence[str] = ()
+    backup: BackupStatus | None = None
 
 
 class Completion(Protocol[Told_contra]):

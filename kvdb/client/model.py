@@ -229,6 +229,29 @@ class Member:
 
 
 @frozen(slots=True)
+class BackupStatus:
+    """
+    The state of a cluster's continuous backup, as a member reports it.
+
+    @ivar url: where the backup is kept.
+    @ivar age_seconds: the time since the backup was last known to hold every change;
+        None if no backup is known.
+    @ivar revision: the newest revision that can be restored; 0 if no backup is known.
+    @ivar full_age_seconds: the age of the newest full backup; None if none is known.
+    @ivar gaps: the number of periods between the retained backups that cannot be
+        restored.
+    @ivar error: why the last attempt to back up failed; None if it succeeded.
+    """
+
+    url: str
+    age_seconds: float | None
+    revision: int
+    full_age_seconds: float | None
+    gaps: int
+    error: str | None
+
+
+@frozen(slots=True)
 class Status:
     """
     The status of a member, as it reports it (`GET /_/status`).
@@ -237,6 +260,7 @@ class Status:
     @ivar alarms: problems that require action, one sentence each.
     @ivar warnings: less severe problems, one sentence each.
     @ivar conditions: the ways in which the member is not healthy, such as `disk-full`.
+    @ivar backup: the state of continuous backup; None if it is off on this member.
     """
 
     id: int
@@ -255,6 +279,7 @@ class Status:
     alarms: Sequence[str]
     warnings: Sequence[str]
     conditions: Sequence[str] = ()
+    backup: BackupStatus | None = None
 
 
 @frozen(slots=True)
@@ -303,6 +328,9 @@ class _Fields:
         except OverflowError:
             pass
         raise self._wrong(f"{name} is not a number")
+
+    def maybe_seconds(self, name: str) -> float | None:
+        return None if self._value.get(name) is None else self.seconds(name)
 
     def text(self, name: str) -> str:
         found = self._value.get(name)
@@ -520,6 +548,21 @@ def status_of(value: Any, endpoint: str) -> Status:
         alarms=[str(alarm) for alarm in fields.many("alarms")],
         warnings=[str(warning) for warning in fields.many("warnings")],
         conditions=_conditions_in(fields),
+        backup=_backup_status_of(fields.anything("backup"), endpoint),
+    )
+
+
+def _backup_status_of(value: Any, endpoint: str) -> BackupStatus | None:
+    if value is None:
+        return None
+    fields = _Fields(value, "status", endpoint)
+    return BackupStatus(
+        url=fields.text("url"),
+        age_seconds=fields.maybe_seconds("age_seconds"),
+        revision=fields.number("revision"),
+        full_age_seconds=fields.maybe_seconds("full_age_seconds"),
+        gaps=fields.number("gaps"),
+        error=fields.maybe_text("error"),
     )
 
 

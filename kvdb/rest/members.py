@@ -162,7 +162,10 @@ def status(context: Context, request: ApiRequest) -> Response:
     """Serve `GET /_/status`: return this member's status as JSON."""
     check_query(request.args, ())
     status = context.database.status()
-    return json_response(200, asdict(status), _leader_header(status.leader))
+    fields = asdict(status)
+    if status.backup is None:
+        del fields["backup"]
+    return json_response(200, fields, _leader_header(status.leader))
 
 
 def metrics(context: Context, request: ApiRequest) -> Response:
