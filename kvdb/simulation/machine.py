@@ -230,6 +230,11 @@ class Machine:
         """The running node, or None."""
         return None if self.service is None else self.service.node_service.node
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the member was asked to stop, and has not been started again."""
+        return self._stopping
+
     def has_served_since(self, since: float) -> bool:
         """
         Whether the member has run without a restart since the time `since`, and has had

@@ -192,8 +192,8 @@ def _unrest(cluster: Cluster) -> str | None:
         return f"learners {store.conf_state.learners} were not promoted"
     for node_id in store.members:
         node = cluster.machines[node_id].node
-        if node is None:
-            return f"member {node_id} is not running"
+        if node is None or cluster.machines[node_id].is_stopping:
+            return f"member {node_id} is not running, or is about to stop"
         if node.replica.store.applied_index != store.applied_index:
             return f"member {node_id} is behind the leader"
         if node.pump.raw_node.raft.term != core.term:

@@ -61,6 +61,14 @@ def test_a_lease_is_not_late_by_the_time_that_its_leaders_clock_lost() -> None:
 
 
 @pytest.mark.no_cover
+def test_a_cluster_is_not_at_rest_while_a_member_stops() -> None:
+    """With this seed, the leader is still stopping when the faults are repaired."""
+    report = run(draw_case(30, 10.0))
+    assert report.violation is None
+    assert report.counts["fault: terminate"] > 0
+
+
+@pytest.mark.no_cover
 def test_a_write_that_a_removed_member_gives_up_has_an_unknown_outcome() -> None:
     """With this seed, a member hears of its removal while it forwards a write."""
     report = run(draw_case(3956, 36.0))
