@@ -106,9 +106,9 @@ class CommandClient(Client):
         self._calls.until = self._reactor.seconds() + self._calls.timeout
         return await super().members(of_leader=of_leader)
 
-    async def _long_calls(self) -> Calls:
+    async def _long_calls(self, stale: bool = False) -> Calls:
         begun = self._reactor.seconds()
-        calls = await super()._long_calls()
+        calls = await super()._long_calls(stale)
         if self._timeout is None:
             return calls
         left = max(begun + self._timeout - self._reactor.seconds(), LEAST_SECONDS)

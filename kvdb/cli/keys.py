@@ -16,6 +16,7 @@ from kvdb.api_limits import MAX_TTL, MAX_VALUE_BYTES
 from kvdb.cli.console import escaped
 from kvdb.cli.options import FILE_NAME, Command, Count, key_argument, lease_argument
 from kvdb.cli.session import Job, Readable, Session, ShortJob
+from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
 from kvdb.client.errors import KEY_NOT_FOUND, ClientError, Conflict, NotFound
 from kvdb.json_fields import text_field
@@ -29,7 +30,7 @@ WATCH_CHECK_SECONDS: Final = 1.0
 
 @click.command("get", cls=Command)
 @click.argument("key")
-@click.option("--stale", is_flag=True, help="Read without a quorum.")
+@stale_option
 @click.option("--revision", type=Count(1), help="Read the value as of this revision.")
 @click.option("--prefix", is_flag=True, help="Print all keys that begin with KEY.")
 def get(key: str, stale: bool, revision: int | None, prefix: bool) -> Job:
@@ -45,11 +46,13 @@ def get(key: str, stale: bool, revision: int | None, prefix: bool) -> Job:
     async def job(session: Session) -> None:
         if prefix:
             found_keys = session.client.list(raw, stale=stale, revision=revision)
-            async for entry in found_keys:
-                _print_entry(session, entry)
+            with stale_reads(session, stale):
+                async for entry in found_keys:
+                    _print_entry(session, entry)
             return
-        async with _explained(session, raw):
-            found = await session.client.get(raw, stale=stale, revision=revision)
+        with stale_reads(session, stale):
+            async with _explained(session, raw):
+                found = await session.client.get(raw, stale=stale, revision=revision)
         if session.as_json:
             fields = text_field("key", raw) | text_field("value", found.value)
             session.json({**fields, "revision": found.revision})
@@ -169,7 +172,7 @@ def delete(
 @click.option("--values", is_flag=True, help="Print the values too.")
 @click.option("--start", help="The first key to print.")
 @click.option("--limit", type=Count(1), help="Maximum number of keys.")
-@click.option("--stale", is_flag=True, help="Read without a quorum.")
+@stale_option
 @click.option("--revision", type=Count(1), help="List the keys as of this revision.")
 @click.option("--reverse", is_flag=True, help="Begin with the last key.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
@@ -187,14 +190,17 @@ def list_(
 ) -> Job:
     """Print all keys, or those that begin with PREFIX, in order, one per line."""
     raw = key_argument(prefix, or_all=True)
-    if count and (values or start or limit or stale or reverse):
-        raise click.UsageError("--count can be combined only with --revision")
+    if count and (values or start or limit or reverse):
+        raise click.UsageError(
+            "--count can be combined only with --revision and --stale"
+        )
     first = None if start is None else key_argument(start)
     end = b"\0" if null else b"\n"
 
     async def job(session: Session) -> None:
         if count:
-            found = await session.client.count(raw, revision=revision)
+            with stale_reads(session, stale):
+                found = await session.client.count(raw, revision=revision, stale=stale)
             session.result({"count": found}, str(found))
             return
         numbers = itertools.count(1)
@@ -206,10 +212,11 @@ def list_(
             revision=revision,
             reverse=reverse,
         )
-        async for entry in entries:
-            _print_entry(session, entry, end)
-            if next(numbers) == limit:
-                return
+        with stale_reads(session, stale):
+            async for entry in entries:
+                _print_entry(session, entry, end)
+                if next(numbers) == limit:
+                    return
 
     return ShortJob(job)
 

@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvdb.client import arguments
 from kvdb.client.errors import (
+    CHECK_CA,
+    CHECK_MAJORITY,
     DECIDED_STATUSES,
     RETRY_STATUSES,
     UNKNOWN_STATUSES,
@@ -149,6 +151,7 @@ class Attempts:
     @ivar unknown: whether an attempt may have been applied.
     @ivar hopeless: whether an immediate retry of the last attempt would fail too.
     @ivar untrusted: whether the last attempt failed because of a certificate.
+    @ivar remedy: what to do about that certificate, if trusting a CA would not help.
     @ivar full: the endpoints whose last response was that the disk is full.
     @ivar last: the last error of each endpoint.
     """
@@ -160,6 +163,7 @@ class Attempts:
     untrusted: bool = False
     full: set[str] = field(default_factory=set)
     last: dict[str, str] = field(default_factory=dict)
+    remedy: str = ""
 
     @property
     def changes(self) -> bool:
@@ -175,6 +179,7 @@ class Attempts:
         if not (error.late and endpoint in self.last):
             self.last[endpoint] = str(error)  # a timeout hides no earlier error
         self.hopeless = self.untrusted = error.hopeless
+        self.remedy = error.remedy
         self.full.discard(endpoint)
         if error.sent and self.changes:
             self._not_known(endpoint)
@@ -224,13 +229,12 @@ class Attempts:
             return NotTrusted(
                 told,
                 endpoint=",".join(self.last),
-                hint="Set cacert to the CA that signed the certificate, and use a host"
-                " name from the certificate in the endpoint.",
+                hint=self.remedy or CHECK_CA,
             )
         return Unavailable(
             told or "no response in time",
             endpoint=",".join(self.last),
-            hint="Check that a majority of the members is running and reachable.",
+            hint=CHECK_MAJORITY,
         )
 
 

@@ -506,11 +506,15 @@ class Client(LeaseCalls, ClusterCalls):
             for entry in page.entries:
                 yield entry
 
-    async def count(self, prefix: Key = b"", *, revision: int | None = None) -> int:
+    async def count(
+        self, prefix: Key = b"", *, revision: int | None = None, stale: bool = False
+    ) -> int:
         """
         The number of keys that begin with `prefix`.
 
         @param revision: count the keys as of this revision.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
         @raise Compacted: that revision was compacted.
         """
         if revision is not None:
@@ -518,10 +522,11 @@ class Client(LeaseCalls, ClusterCalls):
         parameters: dict[str, bytes | str | int | None] = {
             "prefix": prefix_of("prefix", prefix) or None,
             "count_only": "true",
+            "consistency": "stale" if arguments.flag("stale", stale) else None,
             "revision": revision,
         }
         request = HTTPRequest("GET", "/_/kv" + query(parameters))
-        calls = await self._long_calls()
+        calls = await self._long_calls(stale)
         response = await calls.call(request)
         value = model.json_of(response.body, "a count", response.endpoint)
         return model.count_of(value, response.endpoint)
@@ -544,12 +549,14 @@ class Client(LeaseCalls, ClusterCalls):
         value = model.json_of(response.body, "a deletion", response.endpoint)
         return model.deletion_of(value, response.endpoint)
 
-    async def _long_calls(self) -> Calls:
+    async def _long_calls(self, stale: bool = False) -> Calls:
         """
         Find a member that responds, and return `Calls` with the timeout `LONG_SECONDS`
         for a slow request to that member.
+
+        @param stale: whether a member without a majority can serve the request.
         """
-        await self._calls.call(HTTPRequest("GET", "/health"))
+        await self._calls.call(HTTPRequest("GET", "/version" if stale else "/health"))
         return self._calls.within(LONG_SECONDS, LONG_SECONDS)
 
     async def txn(

@@ -10,7 +10,7 @@ from typing import BinaryIO, Final
 
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
-from kvdb.client.addresses import endpoint_url
+from kvdb.client.addresses import endpoint_url, query
 from kvdb.client.calls import Attempts, Calls
 from kvdb.client.errors import ClientError, Unavailable, error_of_read
 from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse
@@ -160,11 +160,14 @@ class ClusterCalls:
         file: BinaryIO,
         *,
         progress: Callable[[int], None] = lambda size: None,
+        stale: bool = False,
     ) -> int:
         """
         Write a backup of the whole store to `file`.
 
         @param progress: called with the number of bytes written so far.
+        @param stale: save the local state of one member, which may be out of date,
+            without asking a majority.
         @return: the size of the backup in bytes.
         @raise Unavailable: the stream was interrupted; the file is not a valid backup.
         """
@@ -172,7 +175,9 @@ class ClusterCalls:
 
         arguments.function("file.write", getattr(file, "write", None))
         arguments.function("progress", progress)
-        request = HTTPRequest("GET", "/_/snapshot")
+        consistency = "stale" if arguments.flag("stale", stale) else None
+        target = "/_/snapshot" + query({"consistency": consistency})
+        request = HTTPRequest("GET", target)
         endpoint, body = await self._calls.connect(request, patient=False)
         check = EndCheck()
         why = "its end is missing"

@@ -17,6 +17,15 @@ from kvdb.json_fields import parse_json
 KEY_NOT_FOUND: Final = "key not found"
 """The detail with which a member reports a missing key."""
 
+CHECK_MAJORITY: Final = "Check that a majority of the members is running and reachable."
+"""The hint of a call that no member has served in time."""
+
+CHECK_CA: Final = (
+    "Set cacert to the CA that signed the certificate, and use a host name from the"
+    " certificate in the endpoint."
+)
+"""The hint for a server's certificate that has an unknown CA or another host name."""
+
 
 class ClientError(Exception):
     """

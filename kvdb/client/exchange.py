@@ -49,15 +49,22 @@ class NoResponse(Exception):
     @ivar sent: whether the request may have reached it.
     @ivar hopeless: whether a retry would fail too: its certificate is not trusted.
     @ivar late: whether the attempt timed out.
+    @ivar remedy: what to do about a certificate, if trusting a CA would not help.
     """
 
     def __init__(
-        self, why: str, sent: bool, hopeless: bool = False, late: bool = False
+        self,
+        why: str,
+        sent: bool,
+        hopeless: bool = False,
+        late: bool = False,
+        remedy: str = "",
     ) -> None:
         super().__init__(why)
         self.sent = sent
         self.hopeless = hopeless
         self.late = late
+        self.remedy = remedy
 
     @classmethod
     def within(cls, seconds: float, sent: bool) -> NoResponse:

@@ -139,7 +139,9 @@ class _Database(Unreplicated):
         return Position(CLUSTER_ID, self._member.id, revision, cluster.term)
 
     def open_backup(self) -> Backup:
-        self._check()
+        # A backup needs no leader.  Unless it is stale, a read barrier precedes it.
+        if self._member.failure is not None:
+            raise self._member.failure
         return self._member.backups.open_backup()
 
     def open_etcd_snapshot(self) -> Backup:

@@ -161,6 +161,11 @@ class Untrusted(Exception):
     certificate, for example "has expired".
     """
 
+    @property
+    def remedy(self) -> str:
+        """What to do, as a sentence; empty if the CA or the host name is wrong."""
+        return _REMEDIES.get(str(self), "")
+
 
 @implementer(IPolicyForHTTPS)
 @define(slots=True, eq=False)
@@ -228,6 +233,15 @@ _WHY: Final = {
 Explanations of OpenSSL's certificate errors (X509_V_ERR_*) by number.  Errors that are
 not listed are reported as a problem with the signature.
 """
+
+_REMEDIES: Final = {
+    _WHY[9]: "Correct the clock of this machine, or of the one that issued the"
+    " certificate.",
+    _WHY[10]: "Renew the member's certificate, or its CA's if that has expired, and"
+    " check this machine's clock.",
+    _WHY[26]: "Give the member a certificate that allows serverAuth.",
+}
+"""What to do about each certificate error that trusting another CA does not solve."""
 
 
 def _names(certificate: crypto.X509) -> str:

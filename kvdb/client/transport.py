@@ -421,7 +421,7 @@ def _no_response(error: object) -> NoResponse:
     if isinstance(inner, _NOT_SENT):
         return NoResponse(_words(inner), False)
     if isinstance(inner, Untrusted):
-        return NoResponse(f"its certificate {inner}", False, True)
+        return NoResponse(f"its certificate {inner}", False, True, remedy=inner.remedy)
     if type(inner).__name__ == "VerificationError":  # from an agent of the caller
         return NoResponse("its certificate is for another host name", False, True)
     text = _words(inner)
