@@ -9,7 +9,9 @@ Rules:
 * the newest backup is determined from the backups' contents, not their names, because
   clocks can be wrong or set back;
 * only older backups of the same cluster are deleted: those of different clusters cannot
-  be ordered.
+  be ordered;
+* a possibly stale backup has a name of its own, and is neither counted nor deleted, so
+  the backups of an outage cannot push out those from before it.
 """
 
 from __future__ import annotations
@@ -44,11 +46,12 @@ class Verified(NamedTuple):
     is_later: bool
 
 
-def verify(part: Path) -> Verified:
+def verify(part: Path, stale: bool = False) -> Verified:
     """
     Verify the backup file `part`, and choose its final name.  If the backup has the
     format of a later release, only its checksums can be verified.
 
+    @param stale: whether the backup was taken without asking a majority.
     @raise click.ClickException: the backup cannot be restored.
     """
     # Imported on demand, like the offline commands.
@@ -63,7 +66,7 @@ def verify(part: Path) -> Verified:
         except (LaterBackup, StoreFormatError):
             time_ms, is_later = _time_if_whole(part), True
         taken = datetime.fromtimestamp(time_ms / 1000, UTC)
-        while os.path.lexists(path := part.with_name(_name_of(taken))):
+        while os.path.lexists(path := part.with_name(_name_of(taken, stale))):
             taken += timedelta(seconds=1)
         return Verified(path, is_later)
     except (BadBackup, OverflowError, ValueError) as error:
@@ -103,8 +106,9 @@ def has_later_header(path: Path) -> bool:
     return False
 
 
-def _name_of(taken: datetime) -> str:
-    return f"kvdb-{taken:%Y%m%dT%H%M%SZ}.backup"
+def _name_of(taken: datetime, stale: bool) -> str:
+    ending = ".stale.backup" if stale else ".backup"
+    return f"kvdb-{taken:%Y%m%dT%H%M%SZ}{ending}"
 
 
 def _without_waiting(path: str, flags: int) -> int:

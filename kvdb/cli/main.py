@@ -240,6 +240,8 @@ def line_of(error: errors.ClientError, hint: str | None = None) -> str:
 
 def hint_of(error: errors.ClientError) -> str | None:
     """Return the advice to print with `error`, in terms of `kvdbctl`'s options."""
+    if isinstance(error, errors.NotTrusted) and error.hint not in ("", errors.CHECK_CA):
+        return error.hint  # no option helps, for example with an expired certificate
     return _HINTS.get(type(error), error.hint)
 
 

@@ -261,7 +261,7 @@ def _awaited(learner: Member) -> str:
     if learner.connected is False:
         return (
             f"waiting for member {learner.id} to answer at {learner.url}: start it with"
-            f" --id {learner.id} --join"
+            f" --join --peer-url {learner.url}"
         )
     return f"waiting for member {learner.id} to catch up with the leader"
 

@@ -35,6 +35,7 @@ from kvdb.cli.console import size_text
 from kvdb.cli.options import FILE_NAME, Command
 from kvdb.cli.progress import label_column
 from kvdb.cli.session import Job, Session
+from kvdb.cli.stale_reads import stale_option, stale_reads
 
 STANDARD_OUTPUT: Final = "-"
 
@@ -47,16 +48,22 @@ STANDARD_OUTPUT: Final = "-"
     type=click.IntRange(min=1),
     help="If FILE is a directory: delete all backups in it but the newest N.",
 )
-def save(file: str, keep: int | None) -> Job:
+@stale_option
+def save(file: str, keep: int | None, stale: bool) -> Job:
     """
     Write a backup of the whole store to FILE, or to standard output if FILE is -.
 
     If FILE is a directory, the backup is verified, and named after its time.
     """
+    if stale and keep is not None:
+        raise click.UsageError(
+            "--stale and --keep exclude each other, so that a possibly stale backup"
+            " never replaces a good one"
+        )
     if file != STANDARD_OUTPUT:
         _check_place(file)
         if os.path.isdir(file):
-            return _save_in(file, keep)
+            return _save_in(file, keep, stale)
     if keep is not None:
         raise click.UsageError(f"--keep requires a directory that exists: {file}")
 
@@ -66,41 +73,43 @@ def save(file: str, keep: int | None) -> Job:
                 raise click.UsageError(
                     "standard output is a terminal: redirect it, or name a file"
                 )
-            size = await _load(session, session, "standard output")
+            size = await _load(session, session, "standard output", stale)
             session.note(f"standard output: {size_text(size)}", bytes=size)
             return
         path = Path(os.path.realpath(file))
         part = path.with_name(path.name + ".part")
         with _whole_or_not_at_all(part, lambda: path) as out:
-            size = await _load(session, out, path.name)
+            size = await _load(session, out, path.name, stale)
             out.flush()
             is_later = has_later_header(part)
         if is_later:
             _warn_later(session, path)
-        session.result({"file": file, "bytes": size}, f"{file}: {size_text(size)}")
+        fields = {"file": file, "bytes": size} | ({"stale": True} if stale else {})
+        session.result(fields, f"{file}: {size_text(size)}")
 
     return job
 
 
-def _save_in(directory: str, keep: int | None) -> Job:
+def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
     part = Path(directory) / PART
 
     async def job(session: Session) -> None:
         made: list[Verified] = []
 
         def name() -> Path:
-            made.append(verify(part))
+            made.append(verify(part, stale))
             return made[0].path
 
         with _whole_or_not_at_all(part, name) as out:
-            size = await _load(session, out, "a backup")
+            size = await _load(session, out, "a backup", stale)
         [(path, is_later)] = made
         if is_later:
             _warn_later(session, path)
         deleted = [] if keep is None else delete_oldest(path, keep)
         if session.as_json:
             names = [str(one) for one in deleted]
-            session.json({"file": str(path), "bytes": size, "deleted": names})
+            fields = {"file": str(path), "bytes": size, "deleted": names}
+            session.json(fields | ({"stale": True} if stale else {}))
         else:
             session.line(f"{path}: {size_text(size)}")
 
@@ -130,21 +139,24 @@ def _check_place(file: str) -> None:
         )
 
 
-async def _load(session: Session, out: Any, name: str) -> int:
+async def _load(session: Session, out: Any, name: str, stale: bool) -> int:
     """Write the backup to `out`, with progress on a terminal."""
     console = session.console
-    with Progress(
-        SpinnerColumn(),
-        label_column(f"saving {name}"),
-        DownloadColumn(binary_units=True),
-        TransferSpeedColumn(),
-        console=console,
-        disable=not console.is_terminal,
-        transient=True,
-    ) as bar:
+    with (
+        stale_reads(session, stale),
+        Progress(
+            SpinnerColumn(),
+            label_column(f"saving {name}"),
+            DownloadColumn(binary_units=True),
+            TransferSpeedColumn(),
+            console=console,
+            disable=not console.is_terminal,
+            transient=True,
+        ) as bar,
+    ):
         task = bar.add_task("", total=None)
         return await session.client.snapshot(
-            out, progress=lambda done: bar.update(task, completed=done)
+            out, progress=lambda done: bar.update(task, completed=done), stale=stale
         )
 
 

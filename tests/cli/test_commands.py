@@ -332,6 +332,15 @@ def test_promote_waits(shell: Shell, on_terminal: bool) -> None:
         )
 
 
+def test_promote_says_how_to_start_the_learner(shell: Shell) -> None:
+    learner = {"id": 4, "url": "http://h:4", "role": "learner", "connected": False}
+    put_script(
+        shell.cluster, 1, answer(200, json.dumps({"members": [learner]}).encode())
+    )
+    assert shell.run("member", "promote", "4", "--wait", "1") == (1, b"")
+    assert "start it with --join --peer-url http://h:4\n" in shell.error
+
+
 def test_promote_times_out(shell: Shell) -> None:
     put_script(shell.cluster, 1, members_answer("learner", 7))
     assert shell.run("member", "promote", "4", "--wait", "3") == (1, b"")
@@ -1045,7 +1054,8 @@ def test_unavailable_cluster(shell: Shell) -> None:
         "kvdbctl: http://member1.test:12380: connection refused;"
         " http://member2.test:12380: connection refused;"
         " http://member3.test:12380: connection refused."
-        " Check that a majority of the members is running and reachable.\n"
+        " Check that a majority of the members is running and reachable."
+        " With --stale, one member is enough, but its data may be out of date.\n"
     )
 
 

@@ -199,7 +199,10 @@ async def test_invalid_certificates_are_refused_with_the_reason(
                 with pytest.raises(NotTrusted) as caught:
                     await client.put("/k", b"secret")
                 assert str(caught.value) == f"{url}: its certificate {why}"
-                assert "--cacert" in main.line_of(caught.value)
+                line = main.line_of(caught.value)
+                is_expired = why == "has expired"
+                assert ("Renew" in line) is is_expired
+                assert ("--cacert" in line) is not is_expired
 
 
 @timed
