@@ -1,0 +1,71 @@
+"""Opens the storage that the URL of a continuous backup names."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import re
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import unquote
+
+from kvdb.continuous.directory import DirectoryStorage
+from kvdb.continuous.names import NEWEST_MARKER, OWNER
+from kvdb.continuous.storage import Storage, StorageError
+
+_SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_S3: Final = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
+_FILE: Final = re.compile(r"file://(?:localhost)?(/.*)")
+
+
+def is_url(text: str) -> bool:
+    """Whether `text` begins with a scheme, such as `s3://`, and so is not a path."""
+    return _SCHEME.match(text) is not None
+
+
+def is_continuous(text: str) -> bool:
+    """Whether `text` is a URL, or the path of a directory with a continuous backup."""
+    markers = (os.path.join(text, name) for name in (OWNER, NEWEST_MARKER))
+    return is_url(text) or any(map(os.path.isfile, markers))
+
+
+def check_url(url: str) -> None:
+    """
+    Check, without I/O, that `url` is a path, `file:///PATH` or `s3://BUCKET/PREFIX`.
+
+    @raise StorageError: it is not, or S3 support is not installed.  The message does
+        not repeat the URL, which may contain credentials.
+    """
+    if url.startswith("s3://"):
+        if not _S3.fullmatch(url):
+            raise StorageError(
+                "an S3 URL has the form s3://BUCKET/PREFIX, with letters, digits and"
+                " . _ - = + in its parts.  Credentials and the endpoint belong in"
+                " AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+            )
+        if importlib.util.find_spec("obstore") is None:
+            raise StorageError(
+                "backups in S3 need the package obstore: install kvdb with its extra"
+                " s3, as in: pip install 'kvdb-raft[s3]'"
+            )
+    elif not url or "\0" in unquote(url) or (is_url(url) and not _FILE.fullmatch(url)):
+        raise StorageError(
+            "the URL of a backup must be the path of a directory, file:///PATH or"
+            " s3://BUCKET/PREFIX"
+        )
+
+
+def open_storage(url: str, environ: Mapping[str, str]) -> Storage:
+    """
+    Return the storage at `url`, without contacting it.
+
+    @param environ: the environment, for the AWS_* variables.
+    @raise StorageError: the URL or a variable is invalid.
+    """
+    check_url(url)
+    if found := _S3.fullmatch(url):
+        from kvdb.continuous.s3 import S3Storage
+
+        return S3Storage(found[1], found[2].lstrip("/"), environ)
+    found = _FILE.fullmatch(url)
+    return DirectoryStorage(os.path.abspath(unquote(found[1]) if found else url))

@@ -1,0 +1,123 @@
+"""
+Keeps the objects of a continuous backup as files in a directory.
+
+An object is written under a temporary name, synced, and renamed.  Only the owner can
+read the files, because a backup contains all secrets of the store.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from kvdb.continuous.storage import MissingObject, StorageError
+
+UPLOADS: Final = "uploads"
+"""The subdirectory for files that are still being written."""
+
+ABANDONED_SECONDS: Final = 3600
+"""How long after its last change an unfinished file is removed as abandoned."""
+
+_READ_BYTES: Final = 256 << 10
+
+
+@frozen(slots=True)
+class DirectoryStorage:
+    """Implements `Storage` on the directory `url`, which the first write creates."""
+
+    url: str
+
+    def put(self, name: str, data: bytes) -> None:
+        self.put_stream(name, [data])
+
+    def put_stream(self, name: str, pieces: Iterable[bytes]) -> None:
+        target, uploads = Path(self.url, name), Path(self.url, UPLOADS)
+        with self._errors("written"):
+            _make_directory(uploads)
+            _make_directory(target.parent)
+            _remove_abandoned(uploads)
+            descriptor, part = tempfile.mkstemp(".part", "kvdb-", uploads)
+        try:
+            for piece in pieces:
+                with self._errors("written"):
+                    rest = memoryview(piece)
+                    while rest:
+                        rest = rest[os.write(descriptor, rest) :]
+            with self._errors("written"):
+                os.fsync(descriptor)
+                os.replace(part, target)
+                _sync_directory(target.parent)
+        except BaseException:
+            with suppress(OSError):
+                os.unlink(part)
+            raise
+        finally:
+            with suppress(OSError):
+                os.close(descriptor)
+
+    def get(self, name: str) -> bytes:
+        return b"".join(self.stream(name))
+
+    def stream(self, name: str) -> Iterator[bytes]:
+        with self._errors("read"):
+            try:
+                with Path(self.url, name).open("rb") as file:
+                    while piece := file.read(_READ_BYTES):
+                        yield piece
+            except FileNotFoundError:
+                raise MissingObject(f"{self.url}/{name} is missing") from None
+
+    def list(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        with (
+            self._errors("read"),
+            suppress(FileNotFoundError),
+            os.scandir(Path(self.url, folder)) as files,
+        ):
+            for file in files:
+                if (name := f"{folder}/{file.name}") > after:
+                    with suppress(FileNotFoundError):  # it was pruned meanwhile
+                        yield name, file.stat().st_size
+
+    def delete(self, names: Sequence[str]) -> None:
+        with self._errors("written"):
+            for name in names:
+                Path(self.url, name).unlink(missing_ok=True)
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            why = (error.strerror or str(error)).lower()
+            raise StorageError(f"{self.url} cannot be {action}: {why}") from error
+
+
+def _make_directory(path: Path) -> None:
+    """Create a directory and its missing parents, durably."""
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(0o700, exist_ok=True)
+        _sync_directory(path.parent)
+
+
+def _sync_directory(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _remove_abandoned(uploads: Path) -> None:
+    """Remove the unfinished files that killed processes have left."""
+    for path in uploads.glob("kvdb-*.part"):
+        with suppress(FileNotFoundError):
+            if path.stat().st_mtime < time.time() - ABANDONED_SECONDS:
+                path.unlink()

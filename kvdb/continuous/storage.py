@@ -1,0 +1,49 @@
+"""The interface of a place that holds the objects of a continuous backup."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Protocol
+
+
+class StorageError(Exception):
+    """A backup's storage cannot be used.  The message contains no credentials."""
+
+
+class MissingObject(StorageError):
+    """The storage has no object with the requested name."""
+
+
+class Storage(Protocol):
+    """
+    Named objects, each of which appears completely or not at all.  All methods block,
+    may be called from several threads, and raise `StorageError` if they fail.
+    """
+
+    @property
+    def url(self) -> str:
+        """The place, as it is shown to users."""
+
+    def put(self, name: str, data: bytes) -> None:
+        """Create or replace an object, durably."""
+
+    def put_stream(self, name: str, pieces: Iterable[bytes]) -> None:
+        """
+        Create or replace an object of any size.  If `pieces` raises an exception, the
+        object stays as it was, and the exception is passed on.
+        """
+
+    def get(self, name: str) -> bytes:
+        """Return the content of an object, or raise `MissingObject`."""
+
+    def stream(self, name: str) -> Iterator[bytes]:
+        """Yield the content of an object in pieces, or raise `MissingObject`."""
+
+    def list(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        """
+        Yield the full name and the size of each object in `folder` whose full name
+        sorts after `after`, in any order.
+        """
+
+    def delete(self, names: Sequence[str]) -> None:
+        """Remove objects, in any order.  Those that do not exist are ignored."""
