@@ -293,7 +293,8 @@ def _page_response(revision: int, page: _Page, keys_only: bool) -> Response:
             {
                 **text_field("prefix", one.prefix),
                 "count": one.count,
-                "more": one.has_more,
+                # Clients of releases that stopped counting at a limit read this field.
+                "more": False,
             }
             for one in page.prefixes
         ]
