@@ -22,6 +22,7 @@
     keys               get, put, delete, list, watch
     transactions       txn, compact
     leases             lease
+    du                 du
     locks              lock, elect
     cluster            leader, status, health
     members            member

@@ -26,6 +26,7 @@ COMMANDS: Final = {
     "compact": ("transactions:compact", "Discard the history before REVISION."),
     "completion": ("completion:completion", "Print the completion script for SHELL."),
     "delete": ("keys:delete", "Delete a key."),
+    "du": ("du:du", "Show the number of keys and bytes under PREFIX, largest first."),
     "dump": (
         "inspect:dump",
         "Print the contents of a data directory, one item per line.",
@@ -111,7 +112,7 @@ SNAPSHOT_COMMANDS: Final = {
 }
 
 SECTIONS: Final = {
-    "Keys": "get put delete list watch txn lease lock elect import compact",
+    "Keys": "get put delete list du watch txn lease lock elect import compact",
     "Cluster": "status health member leader bench",
     "Access": "user role auth",
     "Machines": "init install cert",

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from kvdb.client.leases import KeptLease
     from kvdb.client.locks import Lock
     from kvdb.client.model import (
+        ChildUsage,
         Delete,
         Deletion,
         Entry,
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
         Put,
         Status,
         TxnResult,
+        Usage,
         Value,
     )
     from kvdb.client.recipes.counter import Counter
@@ -60,6 +62,7 @@ __all__ = [
     "TLS",
     "BadRequest",
     "Change",
+    "ChildUsage",
     "Client",
     "ClientError",
     "Compacted",
@@ -95,6 +98,7 @@ __all__ = [
     "Unavailable",
     "UnexpectedAnswer",
     "UnexpectedResponse",
+    "Usage",
     "Value",
     "Watch",
     "WatchedMapping",

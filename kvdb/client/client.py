@@ -531,6 +531,52 @@ class Client(LeaseCalls, ClusterCalls):
         value = model.json_of(response.body, "a count", response.endpoint)
         return model.count_of(value, response.endpoint)
 
+    async def usage(
+        self,
+        prefix: Key = b"",
+        *,
+        delimiter: Key | None = None,
+        start: Key | None = None,
+        stale: bool = False,
+    ) -> model.Usage:
+        """
+        The exact number of keys that begin with `prefix`, and their bytes.
+
+        @param delimiter: also return a page of the prefix's children: the keys without
+            a further delimiter, and the longer prefixes that end at the next one.
+        @param start: the first child to return, which is the previous page's `next`.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
+        """
+        arguments.flag("stale", stale)
+        first = None if start is None else key_of("start", start)
+        parameters: dict[str, bytes | str | int | None] = {
+            "prefix": prefix_of("prefix", prefix) or None,
+            "start": first,
+            "consistency": "stale" if stale else None,
+        }
+        if delimiter is not None:
+            parameters["delimiter"] = key_of("delimiter", delimiter)
+            parameters["limit"] = MAX_PAGE_KEYS
+        # Only a total may have to wait for the member to count the keys.  A long call
+        # begins with a health check, which fails without a majority.
+        is_long = delimiter is None and not stale
+        calls = await self._long_calls() if is_long else self._calls
+        try:
+            response = await calls.call(
+                HTTPRequest("GET", "/_/usage" + query(parameters))
+            )
+        except NotFound as error:
+            error.hint = "Members of release 0.2.0 and earlier do not report usage."
+            raise
+        value = model.json_of(response.body, "usage", response.endpoint)
+        usage = model.usage_of(value, response.endpoint)
+        if usage.next is not None and not _is_after(usage.next, first, False):
+            raise UnexpectedResponse(
+                "the next page would begin before this one", endpoint=response.endpoint
+            )
+        return usage
+
     async def delete_prefix(
         self, prefix: Key, *, idempotency_key: str | None = None
     ) -> model.Deletion:

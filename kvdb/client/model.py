@@ -89,6 +89,39 @@ class Page(Generic[V_co]):
 
 
 @frozen(slots=True)
+class ChildUsage:
+    """
+    The size of a key, or of a longer prefix, directly below a prefix.
+
+    @ivar count: the number of keys; 1 unless `name` is a prefix.
+    @ivar size: the bytes of those keys and their values.
+    """
+
+    name: bytes
+    is_prefix: bool
+    count: int
+    size: int
+
+
+@frozen(slots=True)
+class Usage:
+    """
+    The size of a prefix, with one page of its children.
+
+    @ivar revision: the figures were taken at this revision or later.
+    @ivar count: the number of keys that begin with the prefix.
+    @ivar size: the bytes of those keys and their values.
+    @ivar next: the first child of the next page; None on the last page.
+    """
+
+    revision: int
+    count: int
+    size: int
+    children: Sequence[ChildUsage]
+    next: bytes | None
+
+
+@frozen(slots=True)
 class Deletion:
     """
     The result of a deletion by prefix.
@@ -442,6 +475,30 @@ def deletion_of(value: Any, endpoint: str) -> Deletion:
 def count_of(value: Any, endpoint: str) -> int:
     """Decode the number of keys from the response to `GET /_/kv?count_only=true`."""
     return _Fields(value, "a count", endpoint).number("count")
+
+
+def usage_of(value: Any, endpoint: str) -> Usage:
+    """Decode the size of a prefix from the response to `GET /_/usage`."""
+    fields = _Fields(value, "usage", endpoint)
+    items = [] if fields.anything("children") is None else fields.many("children")
+    return Usage(
+        revision=fields.number("revision"),
+        count=fields.number("count"),
+        size=fields.number("bytes"),
+        children=[_child_usage_of(item, endpoint) for item in items],
+        next=fields.maybe_bytes("next"),
+    )
+
+
+def _child_usage_of(value: Any, endpoint: str) -> ChildUsage:
+    fields = _Fields(value, "usage", endpoint)
+    prefix = fields.maybe_bytes("prefix")
+    return ChildUsage(
+        name=fields.bytes_("key") if prefix is None else prefix,
+        is_prefix=prefix is not None,
+        count=fields.number("count"),
+        size=fields.number("bytes"),
+    )
 
 
 def lease_of(value: Any, endpoint: str) -> Lease:

@@ -39,6 +39,7 @@ from kvdb.rest import (
     members,
     probes,
     transactions,
+    usage,
     watch,
     whoami,
 )
@@ -171,6 +172,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("POST", "/_/compact", _ADMIN, "compact", compaction.post),
     Endpoint("GET", "/_/watch", _READ, "watch", watch.get, keys_in_query),
     Endpoint("GET", "/_/history", _READ, "history", history.get, keys_in_query),
+    Endpoint("GET", "/_/usage", _READ, "usage", usage.get, keys_in_query),
     Endpoint("GET", "/_/snapshot", _ADMIN, "snapshot", backup.get),
     Endpoint("GET", "/_/members", _ROLE, "members", _in_turn(members.list_all)),
     Endpoint("POST", "/_/members", _ADMIN, "members", members.post),

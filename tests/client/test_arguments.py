@@ -37,6 +37,7 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "default": (5, False, [], "\ud800"),
     "prefix": NO_PREFIXES,
     "start": NO_PREFIXES,
+    "delimiter": NO_PREFIXES,
     "stale": (*NO_FLAGS, None),
     "keys_only": (*NO_FLAGS, None),
     "if_present": (*NO_FLAGS, None),

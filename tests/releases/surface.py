@@ -61,6 +61,7 @@ REQUESTS = [
             "/_/kv?count_only=true",
             "/_/kv?prefix=/&delimiter=/",
             "/_/history?key=/k",
+            "/_/usage?prefix=/&delimiter=/",
             "/_/leases",
             "/_/leases/ID",
             "/_/snapshot",

@@ -13,7 +13,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import Unavailable
 from kvdb.key_range import KeyRange, with_prefix
-from kvdb.queries import folded_keys
 from kvdb.rest import listing
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.range_view import RangeView
@@ -241,16 +240,11 @@ class ListingTests(SynchronousTestCase):
 
         self.patch(RangeView, "scan", counted)
         [folded] = self.page("?prefix=/&delimiter=/")["prefixes"]
-        self.assertEqual(folded, {"prefix": "/a/", "count": 1000, "more": True})
-        self.assertLess(len(read), 1010)
-        self.patch(folded_keys, "COUNTED_BYTES", 30_000)
-        self.put(*[b"/b/%04d" % number for number in range(9)], value=b"x" * 9000)
-        read.clear()
+        self.assertEqual(folded, {"prefix": "/a/", "count": 2000, "more": False})
+        self.put(*[b"/b/%04d" % number for number in range(9)], value=b"x" * 900_000)
         one, two = self.page("?prefix=/&delimiter=/")["prefixes"]
-        self.assertTrue(one["more"] and two["more"])
-        self.assertIn(one["count"], range(50, 100))
-        self.assertEqual(two["count"], 2)
-        self.assertLess(len(read), 110)
+        self.assertEqual((one["count"], two["count"]), (2000, 9))
+        self.assertEqual(read, [b"/a/0000", b"/a/0000", b"/b/0000"])
 
     def test_counts(self) -> None:
         self.put(*[b"/k/%d" % number for number in range(100)], b"/l")

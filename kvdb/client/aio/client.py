@@ -502,6 +502,7 @@ class Client(Settings):
         _items(twisted.Client.list),
     )
     count = _call(twisted.Client.count)
+    usage = _call(twisted.Client.usage)
     delete_prefix = _call(twisted.Client.delete_prefix)
     txn = _call(twisted.Client.txn)
     txn_json = _call(twisted.Client.txn_json)
