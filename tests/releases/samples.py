@@ -60,6 +60,9 @@ def writes(protocol, part):
         yield "POST /v3/lease/grant", {"ID": lease, "TTL": 10**8}
         yield f"PUT /_/key/leased{lease}?lease={lease}", "v"
     yield (f"POST /_/leases/{part}",)
+    if protocol >= 6:  # one log entry renews both leases
+        renewals = [json.dumps({"ID": lease}) for lease in (part, part + 2)]
+        yield "POST /v3/lease/keepalive", "\n".join(renewals)
     yield (f"DELETE /_/leases/{part + 2}",)
     both = [{"put": f"{name}/a", "value": "1"}, {"put": f"{name}/b", "value": "2"}]
     yield "POST /_/txn", {"then": both}, {"Idempotency-Key": f"both {part}"}

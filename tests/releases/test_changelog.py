@@ -12,7 +12,10 @@ def test_releases_are_named_by_their_commits():
     text = (ROOT / "CHANGELOG.md").read_text()
     _, newest, *earlier = text.split("\n## ")
     assert newest.startswith(f"{__version__} (")
-    assert set(re.findall(r"\b[0-9a-f]{7}\b", text)) == set(RELEASES)
+    # A state since the last version is named in a fragment until the next release.
+    fragments = [path.read_text() for path in ROOT.glob("changes/+*")]
+    named = re.findall(r"\b[0-9a-f]{7}\b", "\n".join([text, *fragments]))
+    assert set(named) == set(RELEASES)
     # No commit can name itself.
     assert all(re.search(r"[Cc]ommit [0-9a-f]{7}", one) for one in earlier)
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import ROOT
 
-RELEASES = {"f4a6f46": 2, "d933311": 3, "c318dde": 4, "4e194d6": 5}
+RELEASES = {"f4a6f46": 2, "d933311": 3, "c318dde": 4, "4e194d6": 5, "5ce5d46": 6}
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
 
