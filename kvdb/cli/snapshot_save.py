@@ -8,13 +8,10 @@ whether it is complete.  In a directory, see `kvdb.cli.backup_directory`.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import stat
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
 import click
 from rich.progress import (
@@ -36,6 +33,7 @@ from kvdb.cli.options import FILE_NAME, Command
 from kvdb.cli.progress import label_column
 from kvdb.cli.session import Job, Session
 from kvdb.cli.stale_reads import stale_option, stale_reads
+from kvdb.cli.whole_file import whole_or_not_at_all
 
 STANDARD_OUTPUT: Final = "-"
 
@@ -78,7 +76,7 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
             return
         path = Path(os.path.realpath(file))
         part = path.with_name(path.name + ".part")
-        with _whole_or_not_at_all(part, lambda: path) as out:
+        with whole_or_not_at_all(part, lambda: path) as out:
             size = await _load(session, out, path.name, stale)
             out.flush()
             is_later = has_later_header(part)
@@ -100,7 +98,7 @@ def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
             made.append(verify(part, stale))
             return made[0].path
 
-        with _whole_or_not_at_all(part, name) as out:
+        with whole_or_not_at_all(part, name) as out:
             size = await _load(session, out, "a backup", stale)
         [(path, is_later)] = made
         if is_later:
@@ -158,88 +156,3 @@ async def _load(session: Session, out: Any, name: str, stale: bool) -> int:
         return await session.client.snapshot(
             out, progress=lambda done: bar.update(task, completed=done), stale=stale
         )
-
-
-@contextmanager
-def _whole_or_not_at_all(part: Path, name: Callable[[], Path]) -> Iterator[BinaryIO]:
-    """
-    Write to `part`, and rename it once it is complete.
-
-    @param name: called once the file is complete; returns its new name, in the same
-        directory.
-    """
-    try:
-        with _taken(part) as out:
-            try:
-                yield out
-                out.flush()
-                os.fsync(out.fileno())
-                part.replace(name())
-            except BaseException:
-                part.unlink(missing_ok=True)
-                raise
-        directory = os.open(part.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
-    except OSError as error:
-        why = error.strerror or str(error)
-        what = error.filename or part
-        raise click.ClickException(f"{what} cannot be written: {why}") from None
-
-
-def _taken(part: Path) -> BinaryIO:
-    """
-    Open, lock and empty the file `part` for a new backup.  Only its owner can read it.
-    """
-    # A backup contains all secrets in the store.  Without O_NONBLOCK, opening a FIFO
-    # would block.
-    flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    try:
-        out = os.fdopen(os.open(part, flags, 0o600), "wb")
-    except OSError:
-        if os.path.lexists(part) and not _is_file(part):
-            raise _in_the_way(part) from None
-        raise
-    try:
-        found = os.fstat(out.fileno())
-        if not _is_leftover(found):
-            raise _in_the_way(part)
-        fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # Another run may have renamed it before it was locked here.
-        if not os.path.samestat(found, part.stat()):
-            raise BlockingIOError
-        os.fchmod(out.fileno(), 0o600)
-        out.truncate(0)
-    except (BlockingIOError, FileNotFoundError):
-        out.close()
-        raise click.ClickException(
-            f"{part} is being written by another process: wait for it, or name"
-            " another file"
-        ) from None
-    except BaseException:
-        out.close()
-        raise
-    return out
-
-
-def _is_file(path: Path) -> bool:
-    return stat.S_ISREG(path.lstat().st_mode)
-
-
-def _is_leftover(found: os.stat_result) -> bool:
-    """Whether the file can be a leftover of a killed run.  The owner of a file can read
-    it whatever its mode, and a file with a second hard link is in use elsewhere."""
-    return (
-        stat.S_ISREG(found.st_mode)
-        and found.st_uid == os.geteuid()
-        and found.st_nlink <= 1
-    )
-
-
-def _in_the_way(part: Path) -> click.ClickException:
-    return click.ClickException(
-        f"{part} exists, and is not from an earlier run: remove it, or name another"
-        " file"
-    )

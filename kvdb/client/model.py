@@ -56,6 +56,8 @@ class KeyValue(Generic[V_co]):
     @ivar create_revision: the revision that created the key.
     @ivar mod_revision: the same as `revision`, by etcd's name.
     @ivar version: the number of changes since its creation, from 1.
+    @ivar lease: the id of the key's lease; None if it has none, and from members before
+        release 0.3.0.
     """
 
     key: bytes
@@ -63,6 +65,7 @@ class KeyValue(Generic[V_co]):
     create_revision: int
     mod_revision: int
     version: int
+    lease: str | None = None
 
     @property
     def revision(self) -> int:
@@ -442,6 +445,7 @@ def _entry_of(value: Any, endpoint: str) -> KeyValue[Any]:
         create_revision=fields.number("create_revision"),
         mod_revision=fields.number("mod_revision"),
         version=fields.number("version"),
+        lease=fields.maybe_text("lease"),
     )
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from kvdb.http.responses import Problem
 from kvdb.json_fields import DuplicateName, parse_json, text_field
+from kvdb.rest.parsing import format_lease_id
 from kvdb.store.commands import Record
 
 
@@ -45,13 +46,15 @@ def bytes_field(fields: Mapping[str, Any], name: str) -> bytes | None:
 def record_fields(
     key: bytes, record: Record, keys_only: bool = False
 ) -> dict[str, Any]:
-    """Return the JSON fields of one key: its name, value, revisions and version."""
+    """Return the JSON fields of one key: name, value, revisions, version and lease."""
     fields: dict[str, Any] = text_field("key", key)
     if not keys_only:
         fields |= text_field("value", record.value)
     fields["create_revision"] = record.create_revision
     fields["mod_revision"] = record.mod_revision
     fields["version"] = record.version
+    if record.lease:
+        fields["lease"] = format_lease_id(record.lease)
     return fields
 
 
