@@ -116,8 +116,7 @@ class Backend:
         Convert a member id from a request into kvdb's id of the member.  The client may
         give either the id that etcd's API shows or kvdb's own.
         """
-        shown = {self.shown_id(node): node for node in self.database.members()}
-        return shown.get(member_id, member_id & ~_TOP_BIT)
+        return node_of(self.database, member_id)
 
     def check_key(self, key: bytes) -> None:
         """
@@ -258,6 +257,13 @@ def shown_id(node_id: int, rotation: int) -> int:
     only the first 53 bits of a number, and members must differ in those.
     """
     return (node_id << rotation | node_id >> 63 - rotation) % _TOP_BIT | _TOP_BIT
+
+
+def node_of(database: Database, member_id: int) -> int:
+    """Convert a member id that etcd's API shows, or kvdb's own, into kvdb's id."""
+    rotation = database.store.id_rotation
+    shown = {shown_id(node, rotation): node for node in database.members()}
+    return shown.get(member_id, member_id & ~_TOP_BIT)
 
 
 def signed(lease_id: int) -> int:

@@ -26,6 +26,7 @@ from attrs import define, field, frozen
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, maybeDeferred
 
+from kvdb.activity.action import Action
 from kvdb.database import Completion
 from kvdb.etcd.errors import EtcdError
 
@@ -47,12 +48,14 @@ class Caller:
     @ivar address: the client's IP address.
     @ivar certificate_name: the common name in the client's certificate, if it has one.
     @ivar deadline: the time, in seconds of the clock, at which the call is ended.
+    @ivar action: describes the call to the audit log and `top`; None if unobserved.
     """
 
     metadata: Mapping[str, str] = field(repr=False)  # some are secret
     address: str = ""
     certificate_name: str | None = None
     deadline: float | None = None
+    action: Action | None = None
 
     @property
     def requires_leader(self) -> bool:

@@ -100,10 +100,13 @@ def _server_error(
     return partial(EtcdError, code, "etcdserver: " + text, limit=limit)
 
 
-# Calls.  These texts are those of etcd's gRPC library.
+# Calls.  The first two texts are those of etcd's gRPC library.
 cancelled: Final = partial(EtcdError, Code.CANCELLED, "context canceled")
 deadline_exceeded: Final = partial(
     EtcdError, Code.DEADLINE_EXCEEDED, "context deadline exceeded"
+)
+internal: Final = partial(
+    EtcdError, Code.INTERNAL, "internal error; see the server's log"
 )
 
 # Keys.
@@ -290,4 +293,4 @@ def _convert(failure: Failure) -> EtcdError:
         case CancelledError():
             return cancelled()
     log.failure("a call failed unexpectedly", failure)
-    return EtcdError(Code.INTERNAL, "internal error; see the server's log")
+    return internal()

@@ -23,6 +23,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.activity.action import Action
+from kvdb.etcd.actions import CallActions, failed
 from kvdb.etcd.calls import (
     Caller,
     LongResponse,
@@ -172,31 +174,38 @@ _SPACE: Final = re.compile(r"\s*")
 
 @define(slots=True, eq=False)
 class Gateway:
-    """Serves etcd's API as JSON over HTTP, at all paths below `ETCD_PREFIXES`."""
+    """
+    Serves etcd's API as JSON over HTTP, at all paths below `ETCD_PREFIXES`.
+
+    @ivar actions: reports calls to the audit log and `top`; None to report none.
+    """
 
     services: Services
     clock: IReactorTime
     turns: Turns
     limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
+    actions: CallActions | None = None
 
     def post(self, request: ApiRequest) -> Deferred[Response | StreamingResponse]:
         """
         Serve a POST request by calling the method of etcd's API that its path names.
         """
-        path = request.path.decode("latin-1").split("/", 2)[2]
-        method = PATHS.get(path)
+        method = method_at(request.path)
         if method is None:
             raise Problem(404, "address not found", more=_NOT_FOUND)
         done: Deferred[Any] = request.read().addCallback(self._call, method, request)
-        return done.addErrback(_error_response, self.limit_hits)
+        return done.addErrback(_error_response, self.limit_hits, request.action)
 
     def _call(self, body: bytes, method: Method, request: ApiRequest) -> Any:
         service: Any = self.services.get(method.name)
         if service is None:
             raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
+        metadata, action = _metadata(request.headers), request.action
         caller = Caller(
-            _metadata(request.headers), request.address, request.certificate_name
+            metadata, request.address, request.certificate_name, None, action
         )
+        if action is not None and "token" in metadata:
+            action.credentials = metadata["token"].encode("latin-1")
         try:
             requests = [message_of(method.request, one) for one in values_of(body)]
         except (ValueError, RecursionError) as error:
@@ -204,15 +213,24 @@ class Gateway:
             raise EtcdError(
                 Code.INVALID_ARGUMENT, f"invalid JSON: {error}", limit=limit
             ) from error
+        if not method.client_streaming:
+            requests = [_single_request(requests, method)]
+            if action is not None and self.actions is not None:
+                self.actions.describe(action, requests[0])
         if method.client_streaming or method.server_streaming:
-            if not method.client_streaming:
-                requests = [_single_request(requests, method)]
-            stream = JsonStream(method, self.clock, self.limit_hits)
+            stream = JsonStream(method, self.clock, self.limit_hits, action)
             return stream.start(service, requests, caller)
-        response: Deferred[Any] = call_unary(
-            service, _single_request(requests, method), caller
-        )
+        response: Deferred[Any] = call_unary(service, requests[0], caller)
+        if action is not None:
+            response.addCallback(self._report, action, method, requests[0])
         return response.addCallback(self._respond, method)
+
+    def _report(
+        self, response: UnaryResponse, action: Action, method: Method, request: Any
+    ) -> UnaryResponse:
+        if self.actions is not None:
+            self.actions.succeeded(action, method, request, response)
+        return response
 
     def _respond(
         self, response: UnaryResponse, method: Method
@@ -234,6 +252,11 @@ class Gateway:
             parts.append(whole.add(fields))
             yield self.turns.turn()
         return Response(200, b"".join([*parts, whole.end()]), _HEADERS)
+
+
+def method_at(path: bytes) -> Method | None:
+    """Return the method that a path below `ETCD_PREFIXES` names, if there is one."""
+    return PATHS.get(path.decode("latin-1").split("/", 2)[2])
 
 
 def _metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
@@ -320,12 +343,16 @@ def _as_message(response: Message | bytes, method: Method) -> Message:
     return response
 
 
-def _error_response(failure: Failure, limit_hits: LimitHits) -> Any:
+def _error_response(
+    failure: Failure, limit_hits: LimitHits, action: Action | None
+) -> Any:
     # The body could not be read.  The HTTP layer reports that in its own format.
     if failure.check(Problem):
         return failure
     error = error_of(failure)
     limit_hits.hit(error.limit)
+    if action is not None:
+        failed(action, error)
     # As in etcd 3.5, the text appears under two names, and clients may read either.
     value = {"error": error.text, "message": error.text, "code": error.code}
     return Response(HTTP_STATUSES[error.code], encode(value), _HEADERS)
@@ -343,6 +370,7 @@ class JsonStream:
     _method: Method
     _clock: IReactorTime
     _limit_hits: LimitHits
+    _action: Action | None = None
     first: Deferred[Response | StreamingResponse] = field(init=False)
     _requests: Requests | None = None
     _sink: Sink | None = None
@@ -406,6 +434,8 @@ class JsonStream:
         if self._ended:
             return
         self._limit_hits.hit(error.limit)
+        if self._action is not None:
+            failed(self._action, error)
         status = HTTP_STATUSES[error.code]
         value = {
             "code": error.code,

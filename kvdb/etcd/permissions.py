@@ -91,6 +91,8 @@ class Permissions:
         done: Deferred[Principal] = maybeDeferred(
             self._find_principal, guard, caller, by_header
         )
+        if caller.action is not None:
+            done.addCallback(caller.action.note_user)
         return done.addErrback(_convert_denial)
 
     def selection(
@@ -102,7 +104,8 @@ class Permissions:
 
         @param replaced: whether the watch also needs the records that changes replace.
         """
-        return selection_for(partial(self._current_principal, caller), keys, replaced)
+        client = partial(self._current_principal, caller)
+        return selection_for(client, keys, replaced, caller.address)
 
     def _current_principal(self, caller: Caller) -> Principal | None:
         if self.guard is None:

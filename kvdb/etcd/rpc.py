@@ -30,6 +30,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.activity.action import Action, Result
+from kvdb.etcd.actions import CallActions, failed, operation_of
 from kvdb.etcd.calls import (
     UNREAD_SECONDS,
     Caller,
@@ -162,6 +164,7 @@ class GrpcService:
     @param max_message_bytes: the longest accepted message, after decompression.
     @param certificates_are_optional: see `Guard`.  An optional certificate does
         not log in a call from a web page, for which a browser presents it by itself.
+    @ivar actions: reports calls to the audit log and `top`; None to report none.
     """
 
     def __init__(
@@ -173,7 +176,9 @@ class GrpcService:
         max_message_bytes: int = MAX_MESSAGE_BYTES,
         *,
         certificates_are_optional: bool = False,
+        actions: CallActions | None = None,
     ) -> None:
+        self.actions = actions
         self._max_message_bytes = max_message_bytes
         self._certificates_are_optional = certificates_are_optional
         self.limit_hits = limit_hits or LimitHits(clock)
@@ -209,6 +214,22 @@ class GrpcService:
         service = self._services.get(head[b":path"])
         name = UNKNOWN_METHOD if service is None else service.method.name
         self.started[name] += 1
+        is_ignored = self._certificates_are_optional and b"origin" in head
+        user = None if is_ignored else stream.certificate_name
+        action = None
+        # A stream may last until someone begins to observe.
+        if self.actions is not None and (
+            self.actions.activity.is_observed
+            or (service is not None and service.method.client_streaming)
+        ):
+            action = Action(
+                self.actions.activity.finished,
+                "grpc",
+                operation_of(name),
+                stream.address,
+                credentials=head.get(b"token") or head.get(b"authorization"),
+                certificate_name=user,
+            )
         try:
             if service is None:
                 path = head[b":path"].decode("utf-8", "replace")
@@ -222,10 +243,10 @@ class GrpcService:
         except EtcdError as error:
             stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
             self.counts[name, error.code] += 1
+            if action is not None:
+                failed(action, error)
             return _ENDED
-        is_ignored = self._certificates_are_optional and b"origin" in head
-        user = None if is_ignored else stream.certificate_name
-        caller = Caller(Metadata(head), stream.address, user, deadline)
+        caller = Caller(Metadata(head), stream.address, user, deadline, action)
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method
         if method.client_streaming or method.server_streaming:
@@ -318,6 +339,7 @@ class _Call:
     _ended: bool = field(default=False, init=False)
     _responded: bool = field(default=False, init=False)
     _partial_message: object = field(default=_NONE_EXPECTED, init=False)
+    _request: Any = field(default=None, init=False)  # kept only for the action
 
     def _next_request(self) -> Any:
         """Parse the call's next request; return None if it has not fully arrived."""
@@ -340,10 +362,25 @@ class _Call:
     def _parse(self, data: bytes) -> Any:
         self._grpc.received_bytes += len(data)
         try:
-            return self._service.method.request.FromString(data)
+            request = self._service.method.request.FromString(data)
         except DecodeError:
             name = self._service.method.request.DESCRIPTOR.full_name
             raise EtcdError(Code.INTERNAL, f"the message is no {name}") from None
+        action = self._caller.action
+        if action is not None:
+            self._describe(action, request, len(data))
+        return request
+
+    def _describe(self, action: Action, request: Any, size: int) -> None:
+        actions = self._grpc.actions
+        assert actions is not None, "an action without an observer"
+        if not self._service.method.client_streaming:
+            self._request, action.size = request, size
+            actions.describe(action, request)
+        elif actions.activity.is_observed:
+            part = action.part(())
+            part.size = size
+            part.finish(Result.OK, Code.OK.name)
 
     def is_late(self, now: float) -> bool:
         """Whether the call's deadline has passed at the time `now`."""
@@ -359,6 +396,8 @@ class _Call:
             # If no response was sent, gRPC puts headers and status into one block.
             self._stream.end(status if self._responded else [*_HEADERS, *status])
             self._grpc.limit_hits.hit(error.limit)
+            if self._caller.action is not None:
+                failed(self._caller.action, error, self._responded)
             self._end(error.code)
 
     def _end(self, code: Code) -> None:
@@ -461,6 +500,10 @@ class UnaryCall(_Call):
 
     def _send(self, response: UnaryResponse) -> None:
         self._waiting = None
+        action = self._caller.action
+        if action is not None and self._grpc.actions is not None:
+            method = self._service.method
+            self._grpc.actions.succeeded(action, method, self._request, response)
         if isinstance(response, LongResponse):
             self._respond_long(response)
         elif not self._ended:
@@ -659,6 +702,8 @@ class StreamingCall(_Call):
             self._responded = True
             self._stream.respond(_HEADERS)
         self._grpc.sent_bytes += len(body)
+        if self._caller.action is not None and self._request is not None:
+            self._caller.action.size += len(body)
         self._stream.send(frame(body))
         self._pause_if_full()
 
@@ -667,6 +712,8 @@ class StreamingCall(_Call):
             self._stream.end(
                 _OK_TRAILERS if self._responded else [*_HEADERS, *_OK_TRAILERS]
             )
+            if self._caller.action is not None:
+                self._caller.action.finish(Result.OK, Code.OK.name)
             self._end(Code.OK)
 
     def _pause_if_full(self) -> None:

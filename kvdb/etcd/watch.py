@@ -35,6 +35,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import reads
+from kvdb.activity.action import Result
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -46,6 +47,7 @@ from kvdb.database import (
 )
 from kvdb.database import Watch as DatabaseWatch
 from kvdb.etcd import errors
+from kvdb.etcd.actions import result_of
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.calls import Caller, Responses, Services
 from kvdb.etcd.errors import EtcdError, error_of
@@ -266,11 +268,26 @@ class WatchStream:
         while self._queued_requests and self._queued_requests[0].is_ready:
             first = self._queued_requests.popleft()
             if first.refusal is not None:
+                self._report_refusal(first.message, first.refusal)
                 self._refuse(first.refusal)
             elif first.message.HasField("create_request"):
+                count = len(self._by_id)
                 self._create_watch(first.message.create_request)
+                if len(self._by_id) == count and not self._has_ended:
+                    self._report_refusal(first.message)
             else:
                 self._cancel_or_report_progress(first.message)
+
+    def _report_refusal(
+        self, message: WatchRequest, error: EtcdError | None = None
+    ) -> None:
+        """Report a refused watch to the audit log, although its stream may go on."""
+        if self._caller.action is not None:
+            action = self._caller.action.part((keys_of(message.create_request),))
+            if error is None:
+                action.finish(Result.REFUSED, None)
+            else:
+                action.finish(result_of(error), error.code.name)
 
     def _cancel_or_report_progress(self, message: WatchRequest) -> None:
         if message.HasField("cancel_request"):

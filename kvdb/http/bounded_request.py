@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.web import server
 
+from kvdb.activity.action import Action
 from kvdb.http.body_limit import BodyLimit
 from kvdb.http.responses import Problem, send
 from kvdb.http.web_pages import Origins
@@ -82,6 +83,7 @@ class BoundedRequest(server.Request):
     _is_body_dropped = False
     _content_length: int | None = None
     _body_limit: BodyLimit
+    action: Action | None = None  # set when the request is routed, if it is observed
     expects_continue = False  # the client waits for 100 Continue
 
     def __init__(
@@ -90,6 +92,7 @@ class BoundedRequest(server.Request):
         body_limit: Callable[[bytes, bytes], BodyLimit],
         clock: IReactorTime,
         origins: Origins,
+        refused: Callable[[Any, Problem], None] = lambda request, problem: None,
         **kwargs: Any,
     ) -> None:
         """
@@ -97,10 +100,12 @@ class BoundedRequest(server.Request):
 
         @param body_limit: returns the limit for a request's method and target.
         @param origins: the origins whose web pages may read the response.
+        @param refused: called with a request that is refused before it is routed.
         """
         super().__init__(*args, **kwargs)
         self._body_limit_of = body_limit
         self._origins = origins
+        self._refused = refused
         self.begun = clock.seconds()
 
     def getRequestHostname(self) -> bytes:
@@ -246,5 +251,6 @@ class BoundedRequest(server.Request):
         """Respond with `problem` directly, without routing the request to a handler."""
         channel: Any = self.channel
         channel.site.limit_hits.hit(problem.limit)
+        self._refused(self, problem)
         self.write(send(self, problem.response()))
         self.finish()

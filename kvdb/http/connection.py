@@ -43,6 +43,7 @@ import enum
 import re
 from collections import Counter
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final, Protocol
 
 from twisted.internet.protocol import connectionDone
@@ -92,9 +93,9 @@ are served too.  The last response may exceed the limit."""
 Counted = tuple[str, str, int]
 """The labels under which metrics count a request: route, method and status."""
 
-PlainRequest = tuple[bool, bytes, bool, int, int, int]
+PlainRequest = tuple[bool, bytes, bool, int, int, int, str | None]
 """A simple GET or PUT of a key that is served without twisted.web: `(is_write, path,
-allows_stale, body_start, body_end, rules_id)`.  The body's offsets refer to the
+allows_stale, body_start, body_end, rules_id, user)`.  The body's offsets refer to the
 received data, and `rules_id` identifies the version of the access rules that allowed
 the request.  For speed this is a bare tuple: creating a named tuple would add a call to
 every request."""
@@ -134,13 +135,15 @@ class FastPath(Protocol):
         set to the current time.
         """
 
-    def read(self, request: PlainRequest) -> bytes:
+    def read(self, request: PlainRequest, client: HTTPConnection) -> bytes:
         """Read the requested key from the local store; return the encoded response."""
 
     def written(self, result: Any) -> bytes:
         """Return the encoded response to a write whose outcome is `result`."""
 
-    def failed(self, error: BaseException, writes: bool) -> bytes:
+    def failed(
+        self, error: BaseException, request: PlainRequest, client: HTTPConnection
+    ) -> bytes:
         """Return the encoded response to a read or write that failed with `error`."""
 
     def send(self, transport: Any, response: bytes) -> None:
@@ -254,7 +257,7 @@ class HTTPConnection(http.HTTPChannel):
     begun = 0.0
     _held: list[bytes]
     _needed_bytes = 0  # the length of the plain request that is arriving
-    _plain: PlainRequest = (False, b"", False, 0, 0, 0)  # the latest plain request
+    _plain: PlainRequest = (False, b"", False, 0, 0, 0, None)  # the latest one
     _is_transport_full = False  # the transport holds more than its bound
     _waits_for_turn = False  # the next request waits for a later turn
     _is_taking_held = False  # keeps `_take_held` from recursing
@@ -273,6 +276,11 @@ class HTTPConnection(http.HTTPChannel):
     def __init__(self) -> None:
         super().__init__()
         self._held = []
+
+    @cached_property
+    def address(self) -> str:
+        """The client's IP address; empty on a Unix socket."""
+        return str(getattr(self.transport.getPeer(), "host", ""))
 
     @property
     def busy(self) -> bool:
@@ -408,7 +416,7 @@ class HTTPConnection(http.HTTPChannel):
             self._delegate(data)
             return
         assert fast_path is not None, "a plain request without a fast path"
-        _is_write, _path, allows_stale, body_start, body_end, _rules_id = plain
+        _is_write, _path, allows_stale, body_start, body_end, _rules_id, _user = plain
         if len(data) < body_end:
             # The body is incomplete.  Remember the request's length, so that the buffer
             # is not joined and parsed again for every piece that arrives.
@@ -511,8 +519,7 @@ class HTTPConnection(http.HTTPChannel):
     def errback(self, error: BaseException) -> None:
         if self.state is ASKED:
             assert self.fast_path is not None, "a response without a fast path"
-            is_write, *_ = self._plain
-            self._respond(self.fast_path.failed(error, is_write))
+            self._respond(self.fast_path.failed(error, self._plain, self))
 
     def _read(self) -> None:
         """
@@ -527,7 +534,7 @@ class HTTPConnection(http.HTTPChannel):
             turns.wait(self)
         else:
             assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.read(self._plain))
+            self._respond(self.fast_path.read(self._plain, self))
 
     def _respond(self, response: bytes) -> None:
         self.state = READING

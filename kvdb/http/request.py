@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.activity.action import Action
 
 
 @frozen(slots=True)
@@ -32,6 +33,8 @@ class ApiRequest:
     @ivar certificate_name: the common name in the client's verified certificate; None
         if it has none, if certificates are required, or if a browser presented it for a
         foreign web page.
+    @ivar action: describes the request to the audit log and `top`; None if unobserved.
+        A handler adds what neither the URL nor the response shows.
     """
 
     method: bytes
@@ -46,6 +49,7 @@ class ApiRequest:
         default=lambda: UNRESTRICTED, repr=False
     )
     certificate_name: str | None = None
+    action: Action | None = None
 
     def header(self, name: str) -> str | None:
         """Return the value of the header with the lower-case `name`; None if absent."""

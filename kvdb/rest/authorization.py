@@ -67,6 +67,8 @@ def check_access(
         raise Problem(
             503, str(error), "", {b"retry-after": b"1"}, limit=error.limit
         ) from error
+    if request.action is not None:
+        request.action.note_user(principal)
     name = request.certificate_name
     if name is not None and principal.name is None and guard.uses_accounts:
         raise unauthorized(f"the certificate is for {name!r}, which is not a user")

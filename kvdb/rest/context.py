@@ -12,6 +12,7 @@ from typing import Any, Final
 from attrs import field, frozen
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb.activity.activity import Activity
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
@@ -85,6 +86,7 @@ class Context:
     settings: RestSettings
     limit_hits: LimitHits
     gateway: Gateway
+    activity: Activity
     exposition: Exposition | None
     rates: Rates | None
     dashboard: Dashboard = field(factory=Dashboard)

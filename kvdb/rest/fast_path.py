@@ -36,7 +36,9 @@ from twisted.web import http, server
 
 from kvdb.access.guard import Guard
 from kvdb.access.rules import Principal
-from kvdb.database import Database, Unavailable
+from kvdb.activity.action import GET, PUT, Action, Result
+from kvdb.activity.activity import Activity
+from kvdb.database import Completion, Database, DatabaseError, Unavailable
 from kvdb.etcd.gateway import ETCD_PREFIXES
 from kvdb.http.checks import check_host
 from kvdb.http.connection import Counted, HTTPConnection, PlainRequest
@@ -46,10 +48,12 @@ from kvdb.http.responses import (
     Problem,
     Response,
     encode_response,
+    problem_of,
     response_to,
     uncached,
 )
 from kvdb.http.web_pages import Hosts
+from kvdb.rest.actions import result_of
 from kvdb.rest.keys import content_type, written
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
 from kvdb.rest.probes import CHECKS_BY_PATH
@@ -147,7 +151,7 @@ def body_length(section: bytes, hosts: Hosts | None = None) -> int:
     return int(length) if _HARMLESS.issuperset(seen) else NOT_PLAIN
 
 
-def _fail(failure: Failure, client: HTTPConnection) -> None:
+def _fail(failure: Failure, client: Completion[Outcome]) -> None:
     error = failure.value
     assert error is not None, "a failure without its exception"
     client.errback(error)
@@ -167,6 +171,37 @@ def split_authorization(section: bytes) -> tuple[bytes, bytes | None]:
 
 
 @define(slots=True, eq=False)
+class _ObservedWrite:
+    """
+    Reports the outcome of a plain PUT to the audit log and `top`, and passes it on to
+    the connection.  The outcome arrives here even if the client has hung up.
+    """
+
+    _action: Action
+    _client: HTTPConnection
+
+    def callback(self, outcome: Outcome) -> None:
+        try:
+            if outcome.status is not OutcomeStatus.DONE:
+                written(outcome)
+        except Problem as problem:
+            self._finish(result_of(problem.status), problem.status)
+        else:
+            self._action.revision = outcome.revision
+            self._finish(Result.OK, 204)
+        self._client.callback(outcome)
+
+    def errback(self, error: BaseException) -> None:
+        status = problem_of(error).status if isinstance(error, DatabaseError) else 500
+        self._finish(result_of(status), status)
+        self._client.errback(error)
+
+    def _finish(self, result: Result, status: int) -> None:
+        has_hung_up = self._action.has_hung_up = self._client.closing
+        self._action.finish(result, None if has_hung_up else status)
+
+
+@define(slots=True, eq=False)
 class KeyFastPath:
     """
     Serves plain requests (simple GETs and PUTs of a key) directly from their bytes,
@@ -182,6 +217,7 @@ class KeyFastPath:
     @ivar varies: whether responses need a `Vary` header, because web pages of other
         origins are allowed (CORS).
     @ivar has_probes: whether `/livez` and `/readyz` are health checks, and not keys.
+    @param activity: reports requests to the audit log and `top`; None to report none.
     """
 
     database: Database
@@ -193,6 +229,7 @@ class KeyFastPath:
     hosts: Hosts | None = None
     varies: bool = False
     has_probes: bool = False
+    _activity: Activity | None = None
     _body_lengths: dict[bytes, int] = field(factory=dict, repr=False)
     _principals: dict[bytes, Principal] = field(factory=dict, repr=False)
     _enforced: Guard | None = None  # the guard, while anything is restricted
@@ -284,6 +321,7 @@ class KeyFastPath:
             return None
         if self.has_probes and key in CHECKS_BY_PATH:
             return None
+        user = None
         if self._enforced is not None:
             principal = self._principals.get(section)
             if (
@@ -299,15 +337,16 @@ class KeyFastPath:
                 principal.write if method == b"PUT" else principal.read
             ):
                 return None
+            user = principal.name
         begin = head_end + 4
         if method == b"PUT":
             if stale or not 0 <= length <= self.max_value_bytes:
                 return None
-            return True, key, False, begin, begin + length, self._revocations
+            return True, key, False, begin, begin + length, self._revocations, user
         if length:
             # A GET with a body, or with headers that are not plain.
             return None
-        return False, key, stale is not None, begin, begin, self._revocations
+        return False, key, stale is not None, begin, begin, self._revocations, user
 
     def _follow_rules(self) -> None:
         """
@@ -367,22 +406,28 @@ class KeyFastPath:
         self._started += 1
         if not self._started % SAMPLE_EVERY:
             client.begun = self.clock.seconds()
-        is_write, key, _allows_stale, body_start, body_end, rules_id = request
+        is_write, key, _allows_stale, body_start, body_end, rules_id, user = request
         if not is_write:
             self.database.read_for(client)
             return
         put = Put(key, data[body_start:body_end])
+        done: Completion[Outcome] = client
+        activity = self._activity
+        if activity is not None and activity.is_observed:
+            address, size = client.address, body_end - body_start
+            action = Action(activity.finished, "http", PUT, address, (key,), user, size)
+            done = _ObservedWrite(action, client)
         if self._confirm is None:
-            self.database.write_for(put, client)
+            self.database.write_for(put, done)
             return
         # The access rules are replicated, and this member's copy may be stale.  Wait
         # for a read barrier, so that a client cannot write with a revoked permission.
         confirmed = self._confirm()
-        confirmed.addCallback(self._write, put, rules_id, client)
-        confirmed.addErrback(_fail, client)
+        confirmed.addCallback(self._write, put, rules_id, done)
+        confirmed.addErrback(_fail, done)
 
     def _write(
-        self, _: None, put: Put, revocations: int, client: HTTPConnection
+        self, _: None, put: Put, revocations: int, client: Completion[Outcome]
     ) -> None:
         self._check_rules(revocations)
         self.database.write_for(put, client)
@@ -395,9 +440,9 @@ class KeyFastPath:
         if revocations != self._revocations:
             raise Unavailable("users or roles have just changed", "Retry.")
 
-    def read(self, request: PlainRequest) -> bytes:
+    def read(self, request: PlainRequest, client: HTTPConnection) -> bytes:
         """Read the requested key from the local store; return the encoded response."""
-        _is_write, key, allows_stale, _body_start, _body_end, rules_id = request
+        _is_write, key, allows_stale, _body_start, _body_end, rules_id, _user = request
         try:
             if allows_stale:
                 self.database.begin_stale_read()
@@ -406,9 +451,11 @@ class KeyFastPath:
             if record is None:
                 raise Problem(404, "key not found")
         except Exception:
-            return self._failed(Failure(), "GET")
+            return self._failed(Failure(), request, client)
         self.found += 1
         value = record.value
+        if self._activity is not None and self._activity.is_observed:
+            self._report_read(request, client, 200, len(value))
         return (
             b"HTTP/1.1 200 OK\r\n%bCache-Control: no-cache\r\n"
             b'Content-Type: %b\r\nETag: "%d"\r\n%b'
@@ -437,11 +484,29 @@ class KeyFastPath:
             response = problem.response()
         return self._count_and_encode(response, "PUT")
 
-    def failed(self, error: BaseException, writes: bool) -> bytes:
-        return self._failed(Failure(error), "PUT" if writes else "GET")
+    def failed(
+        self, error: BaseException, request: PlainRequest, client: HTTPConnection
+    ) -> bytes:
+        return self._failed(Failure(error), request, client)
 
-    def _failed(self, failure: Failure, method: str) -> bytes:
-        return self._count_and_encode(response_to(failure, self._limit_hits), method)
+    def _failed(
+        self, failure: Failure, request: PlainRequest, client: HTTPConnection
+    ) -> bytes:
+        is_write, *_ = request
+        response = response_to(failure, self._limit_hits)
+        if not is_write:  # `_ObservedWrite` reports a write
+            self._report_read(request, client, response.status, 0)
+        return self._count_and_encode(response, "PUT" if is_write else "GET")
+
+    def _report_read(
+        self, request: PlainRequest, client: HTTPConnection, status: int, size: int
+    ) -> None:
+        activity = self._activity
+        if activity is not None and activity.is_observed:
+            _is_write, key, *_, user = request
+            address = client.address
+            action = Action(activity.finished, "http", GET, address, (key,), user, size)
+            action.finish(result_of(status), status)
 
     def _count_and_encode(self, response: Response, method: str) -> bytes:
         self._other_counts[KEY_ROUTE, method, response.status] += 1

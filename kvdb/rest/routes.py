@@ -3,12 +3,14 @@ Routing: dispatches requests to the handlers in the table of endpoints, with Kle
 
 Rules: every request passes the same checks in `API.respond` before its handler is
 called, even one that is not in the table, so that clients without access learn nothing.
+Every request is also reported there, to the audit log and `top` (`kvdb.activity`).
 `OPTIONS` requires no permission, as its response depends on the table alone.  A browser
 that gets no key at `/` is redirected to the dashboard; the fast path never serves `/`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qs
@@ -23,6 +25,7 @@ from twisted.web.server import Request
 from kvdb.access.guard import Guard
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.activity.action import UNKNOWN_OPERATION, Action
 from kvdb.etcd.gateway import ETCD_PREFIXES
 from kvdb.http.checks import (
     READS,
@@ -35,6 +38,7 @@ from kvdb.http.compression import Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.streaming import Sink, StreamingResponse
+from kvdb.rest import actions
 from kvdb.rest.authorization import (
     asks_for_stale_data,
     check_access,
@@ -88,11 +92,8 @@ class API:
     @app.route("/")
     def respond(self, request: Request) -> Deferred[bytes]:
         """Respond with the result of the request's handler, or with an error."""
-        try:
-            path = target_path(request.uri)
-            endpoint = endpoint_of(request.method, path, self.has_probes)
-        except Problem:
-            endpoint = None  # `_handle` reports it
+        endpoint = self._endpoint_of(request)
+        action = self._observe(request, endpoint)
         done = self._create_response(request, endpoint)
         channel: Any = request.channel
         if isinstance(channel, StreamChannel) and _is_repeatable(request):
@@ -100,12 +101,47 @@ class API:
         if request.uri == b"/" and request.method in READS:
             done.addErrback(_to_dashboard, request, self.context.limit_hits)
         done.addErrback(response_to, self.context.limit_hits)
+        if action is not None:
+            done.addCallback(_report, action)
         return done.addCallback(partial(_deliver, request))
+
+    def report_refusal(self, request: Any, problem: Problem) -> None:
+        """Report a request that was refused for its size, or for lack of resources."""
+        action = self._observe(request, self._endpoint_of(request))
+        if action is not None:
+            actions.finish(action, problem.response())
+
+    def _endpoint_of(self, request: Request) -> Endpoint | None:
+        try:
+            path = target_path(request.uri)
+            return endpoint_of(request.method, path, self.has_probes)
+        except Problem:
+            return None  # `_handle` reports it
+
+    def _observe(self, raw: Any, endpoint: Endpoint | None) -> Action | None:
+        """Give a request its action and return that, if requests are observed."""
+        activity = self.context.activity
+        if not activity.is_observed:
+            return None
+        action = raw.action = Action(
+            activity.finished,
+            "http",
+            UNKNOWN_OPERATION,
+            _address_of(raw),
+            size=raw.received,
+            credentials=raw.getHeader(b"authorization"),
+        )
+        if endpoint is not None:
+            actions.describe(action, endpoint, _target_of(raw, {}))
+        return action
 
     def _create_response(
         self, request: Request, endpoint: Endpoint | None
     ) -> Deferred[Any]:
         done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
+        raw: Any = request
+        if raw.action is not None:
+            done.addCallback(_report, raw.action)  # before the body is compressed
         if endpoint is not None and endpoint.label != KEY_ROUTE:
             done.addCallback(self._compress, request)
         return done
@@ -160,6 +196,8 @@ class API:
             name = getattr(raw.transport, "certificate_name", None)
             if name is not None and self.origins.may_use_certificate(request):
                 request = evolve(request, certificate_name=name)
+                if request.action is not None:
+                    request.action.certificate_name = name
         is_read = request.method in (b"GET", b"HEAD")
         health = self.context.database.health
         generation = guard.generation
@@ -309,8 +347,13 @@ def api_request(request: Any) -> ApiRequest:
             raise Problem(400, f"the header {name} is given {len(values)} times")
         # RFC 9110, section 5.3.
         headers[name] = b", ".join(values).decode("latin-1")
+    check_plus(request.method, request.uri.partition(b"?")[2])
+    return _target_of(request, headers)
+
+
+def _target_of(request: Any, headers: Mapping[str, str]) -> ApiRequest:
+    """Return the `ApiRequest` for a twisted.web request, without validating it."""
     query = request.uri.partition(b"?")[2]
-    check_plus(request.method, query)
     # Twisted's parser drops a parameter without "=".
     args = {
         name.encode("latin-1"): [value.encode("latin-1") for value in values]
@@ -324,8 +367,19 @@ def api_request(request: Any) -> ApiRequest:
         args,
         headers,
         request.read_body,
-        str(getattr(request.getClientAddress(), "host", "")),
+        _address_of(request),
+        action=getattr(request, "action", None),
     )
+
+
+def _address_of(request: Any) -> str:
+    return str(getattr(request.getClientAddress(), "host", ""))
+
+
+def _report(response: Any, action: Action) -> Any:
+    """Finish a request's action with its response, and pass the response on."""
+    actions.finish(action, response)
+    return response
 
 
 def _deliver(

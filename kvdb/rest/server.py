@@ -10,8 +10,11 @@ from functools import partial
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.guard import Guard
+from kvdb.activity.activity import Activity
+from kvdb.activity.audit import AuditLog
 from kvdb.database import Database
 from kvdb.etcd.accounts import EnforcedAccounts
+from kvdb.etcd.actions import CallActions
 from kvdb.etcd.framing import max_message_bytes
 from kvdb.etcd.gateway import Gateway
 from kvdb.etcd.rpc import GrpcService
@@ -39,6 +42,7 @@ def make_site(
     guard: Guard | None = None,
     streams: StreamService | None = None,
     rates: Rates | None = None,
+    audit: AuditLog | None = None,
 ) -> Site:
     """
     Create the server through which clients reach one member, by HTTP/1.1 and HTTP/2.
@@ -49,6 +53,7 @@ def make_site(
     @param streams: serves HTTP/2 streams; None for the default, gRPC and the HTTP API.
     @param rates: returns the member's rates and latencies of the last hour; None if it
         records none.
+    @param audit: records writes and refused requests; None for no audit log.
     """
     if guard is not None:
         EnforcedAccounts(database, guard).start()
@@ -65,13 +70,16 @@ def make_site(
         version=settings.etcd_version,
         limit_hits=limit_hits,
     )
+    activity = Activity(database, clock, guard, audit)
+    actions = CallActions(activity, database)
     context = Context(
         database=database,
         clock=clock,
         turns=turns,
         settings=settings,
         limit_hits=limit_hits,
-        gateway=Gateway(services, clock, turns, limit_hits),
+        gateway=Gateway(services, clock, turns, limit_hits, actions),
+        activity=activity,
         exposition=exposition,
         rates=rates,
     )
@@ -87,6 +95,7 @@ def make_site(
             settings.hosts,
             varies=bool(settings.origins.names),
             has_probes=settings.has_probes,
+            activity=activity,
         )
     calls = GrpcService(
         services,
@@ -95,7 +104,9 @@ def make_site(
         limit_hits,
         max_message_bytes(settings.max_request_bytes),
         certificates_are_optional=guard is not None and guard.certificates_are_optional,
+        actions=actions,
     )
+    api = API(context, guard)
 
     def make_http2(site: Site) -> HTTP2Server[HTTP2Connection]:
         http2 = HTTP2Server(
@@ -118,12 +129,13 @@ def make_site(
         partial(label_of, has_probes=settings.has_probes),
         STREAMS,
         limit_hits,
-        RawPathResource(API(context, guard).app),
+        RawPathResource(api.app),
         requestFactory=partial(
             BoundedRequest,
             body_limit=partial(body_limit, settings),
             clock=clock,
             origins=settings.origins,
+            refused=api.report_refusal,
         ),
         parsePOSTFormSubmission=False,
         timeout=settings.idle_seconds,

@@ -109,7 +109,9 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         raise Problem(400, "the key is empty")
     values = _values_of(request)
     keys = one_key(key) if key is not None else with_prefix(prefix or b"")
-    selection = selection_for(request.principal_now, keys, values is Values.BOTH)
+    selection = selection_for(
+        request.principal_now, keys, values is Values.BOTH, request.address
+    )
     since = _since_of(request)
     yield context.database.read_barrier()
     newest = context.database.store.revision

@@ -1,0 +1,1 @@
+"""What clients do on a member: the audit log, and the counts behind `kvdbctl top`."""

@@ -1,0 +1,90 @@
+"""
+The handler that reports a member's busiest prefixes and clients, and slowest watchers.
+
+Rules: a prefix or a watcher is shown only to a client that may read all of its keys.
+Other clients and their watchers are shown only with the permission `admin`.
+"""
+
+from __future__ import annotations
+
+from heapq import nlargest
+from itertools import islice
+from typing import Any, Final
+
+from attrs import asdict
+
+from kvdb.access.rights import reads
+from kvdb.activity.traffic import MAX_TOP_DEPTH, busiest
+from kvdb.http.checks import check_query
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Response, json_response
+from kvdb.json_fields import text_field
+from kvdb.key_range import range_fields, with_prefix
+from kvdb.rest.context import Context
+from kvdb.rest.parsing import number_of
+
+MAX_TOP_ITEMS: Final = 100
+"""The most prefixes, clients or watchers that `GET /_/top` lists."""
+
+DEFAULT_TOP_ITEMS: Final = 20
+
+
+def get(context: Context, request: ApiRequest) -> Response:
+    """Serve `GET /_/top`: return this member's recent traffic and its slow watchers."""
+    check_query(request.args, ("depth", "limit"))
+    depth = number_of(request.args, "depth", 1, MAX_TOP_DEPTH) or 1
+    limit = number_of(request.args, "limit", 1, MAX_TOP_ITEMS) or DEFAULT_TOP_ITEMS
+    window = context.activity.traffic(depth)
+    periods = window.periods
+    prefixes = (
+        {**text_field("prefix", prefix), **asdict(counts)}
+        for prefix, counts in busiest(period.prefixes for period in periods)
+        if reads(with_prefix(prefix)).is_met_by(request.principal)
+    )
+    clients = (
+        {"user": user, "address": address, **asdict(counts)}
+        for (user, address), counts in busiest(period.clients for period in periods)
+        if _may_see(request, user, address)
+    )
+    fields = {
+        "seconds": round(window.seconds, 3),
+        "revision": context.database.store.revision,
+        "approximate": any(
+            period.prefixes.has_overflowed or period.clients.has_overflowed
+            for period in periods
+        ),
+        "all_clients": request.principal.admin,
+        "prefixes": list(islice(prefixes, limit)),
+        "clients": list(islice(clients, limit)),
+        "watchers": _watchers(context, request, limit),
+    }
+    return json_response(200, fields)
+
+
+def _may_see(request: ApiRequest, user: str | None, address: str) -> bool:
+    """Whether the caller may see a client.  Anonymous ones differ only by address."""
+    own = request.principal
+    return own.admin or (
+        user == own.name and (user is not None or address == request.address)
+    )
+
+
+def _watchers(
+    context: Context, request: ApiRequest, limit: int
+) -> list[dict[str, Any]]:
+    visible = (
+        watch
+        for watch in context.database.slow_watches()
+        if _may_see(request, watch.selection.user, watch.selection.address)
+        and reads(watch.selection.keys).is_met_by(request.principal)
+    )
+    return [
+        {
+            "user": watch.selection.user,
+            "address": watch.selection.address,
+            **range_fields(watch.selection.keys),
+            "behind": watch.behind,
+            "paused": watch.is_paused,
+        }
+        for watch in nlargest(limit, visible, key=lambda watch: watch.behind)
+    ]
