@@ -243,12 +243,28 @@ class Selection:
     @ivar ends_in_outage: whether the watch ends when this member has had no leader for
         a while, so that its client can move to another member; see
         `Database.is_in_outage`.
+    @ivar user, address: the client that watches; `user` is None if it is anonymous.
     """
 
     keys: KeyRange = ALL_KEYS
     replaced: bool = False
     refusal: Callable[[str], DatabaseError | None] = UnknownCredentials
     ends_in_outage: bool = True
+    user: str | None = None
+    address: str = ""
+
+
+class SlowWatch(NamedTuple):
+    """
+    A watch that has not delivered everything up to this member's newest revision.
+
+    @ivar behind: the number of revisions that it has yet to go through.
+    @ivar is_paused: whether it waits for its client to read.
+    """
+
+    selection: Selection
+    behind: int
+    is_paused: bool
 
 
 class Position(NamedTuple):
@@ -444,6 +460,9 @@ class Database(Protocol):
         @raise CompactedRevision: some of the changes were compacted.
         @raise Unavailable: there are too many watches.
         """
+
+    def slow_watches(self) -> Iterator[SlowWatch]:
+        """Yield the watches that are catching up, or wait for their clients to read."""
 
     def open_backup(self) -> Backup:
         """

@@ -28,6 +28,7 @@ from kvdb.database import (
     NodeStatus,
     Position,
     Selection,
+    SlowWatch,
     Stopping,
     Watch,
     WatchListener,
@@ -391,6 +392,9 @@ class Node(PumpObserver):
             raise Stopping(hint="Watch another member.")
         self.health.require(Ability.WATCH)
         return self.watches.watch(selection, since, listener)
+
+    def slow_watches(self) -> Iterator[SlowWatch]:
+        return self.watches.slow()
 
     def open_backup(self) -> OpenBackup:
         self._check_backup()

@@ -5,6 +5,7 @@ applications, and that of kvdb's own tests.  A server never uses it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from random import Random
 
 from kvdb.database import (
@@ -13,6 +14,7 @@ from kvdb.database import (
     Completion,
     Database,
     Selection,
+    SlowWatch,
     TooLong,
     Watch,
     WatchListener,
@@ -94,6 +96,9 @@ class Unreplicated(Database):
         self, selection: Selection, since: int | None, listener: WatchListener
     ) -> Watch:
         return self.watches.watch(selection, since, listener)
+
+    def slow_watches(self) -> Iterator[SlowWatch]:
+        return self.watches.slow()
 
     def open_backup(self) -> Backup:
         return self.backups.open_backup()

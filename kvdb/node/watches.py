@@ -29,7 +29,7 @@ Rules:
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
 
 from attrs import define, field
@@ -41,6 +41,7 @@ from kvdb.database import (
     DatabaseError,
     NoLeader,
     Selection,
+    SlowWatch,
     Unavailable,
     WatchListener,
 )
@@ -280,6 +281,15 @@ class Watches:
     def paused(self) -> int:
         """The number of watches that are paused until their clients read more."""
         return len(self._paused)
+
+    def slow(self) -> Iterator[SlowWatch]:
+        """Yield the watches that are catching up, or wait for their clients to read."""
+        for watch in (*self._behind, *self._paused):
+            position = watch.position
+            if watch in self._reading.watches:
+                position = max(position, self._cursor)
+            behind = max(0, self.store.revision - position)
+            yield SlowWatch(watch.selection, behind, watch.state is WatchState.PAUSED)
 
     def watch(
         self, selection: Selection, since: int | None, listener: WatchListener

@@ -17,7 +17,10 @@ from kvdb.key_range import KeyRange
 
 
 def selection_for(
-    client: Callable[[], Principal | None], keys: KeyRange, replaced: bool = False
+    client: Callable[[], Principal | None],
+    keys: KeyRange,
+    replaced: bool = False,
+    address: str = "",
 ) -> Selection:
     """
     Create the `Selection` (the description of what a watch receives) for a watch on
@@ -26,6 +29,7 @@ def selection_for(
 
     @param client: returns the watch's client under the current access rules, or None if
         its credentials are not recognized.
+    @param address: the client's IP address.
     """
 
     def refusal(why: str) -> DatabaseError | None:
@@ -39,4 +43,6 @@ def selection_for(
             )
         return Revoked(f"{why}: {principal} has no role with {need}")
 
-    return Selection(keys, replaced, refusal)
+    first = client()
+    user = None if first is None else first.name
+    return Selection(keys, replaced, refusal, user=user, address=address)

@@ -38,6 +38,7 @@ from kvdb.rest import (
     listing,
     members,
     probes,
+    top,
     transactions,
     usage,
     watch,
@@ -180,6 +181,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("DELETE", "/_/members/ID", _ADMIN, "members", members.delete),
     Endpoint("POST", "/_/leader", _ADMIN, "leader", members.lead),
     Endpoint("GET", "/_/status", _ROLE, "status", _in_turn(members.status)),
+    Endpoint("GET", "/_/top", _ROLE, "top", _in_turn(top.get)),
     Endpoint("GET", "/_/whoami", _ROLE, "whoami", whoami.get),
     Endpoint("GET", "/_/live", _NOTHING, "live", probes.live),
     Endpoint("GET", "/_/ready", _NOTHING, "ready", probes.ready),
@@ -206,7 +208,7 @@ PROBES: Final = frozenset({"health", "live", "ready"})
 """The names, as in the metrics' route label, of the health check endpoints.  Their Host
 header is not restricted, because load balancers may send any."""
 
-LOCAL: Final = frozenset({"members", "metrics", "rates", "status", "whoami"})
+LOCAL: Final = frozenset({"members", "metrics", "rates", "status", "top", "whoami"})
 """The names, as in the metrics' route label, of the endpoints whose GETs describe this
 member, and so need no leader."""
 

@@ -182,6 +182,8 @@ def end(context: Context, request: ApiRequest) -> Steps[Response]:
     outcome: Outcome = yield end_lease(context.database, lease_id)
     if outcome.status is OutcomeStatus.NOT_FOUND:
         raise _not_found()
+    if request.action is not None:
+        request.action.revision = outcome.revision or None
     return Response(204)
 
 

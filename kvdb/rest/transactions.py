@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.activity.action import READ_TRANSACTION, Action, Keys
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
@@ -35,6 +36,7 @@ from kvdb.rest.refusals import refused
 from kvdb.rest.transaction_json import (
     GetKey,
     Step,
+    WantedTransaction,
     parse_transaction,
 )
 from kvdb.store.commands import OutcomeStatus
@@ -58,6 +60,9 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     wanted = parse_transaction(
         document, context.settings.max_key_bytes, context.settings.max_value_bytes
     )
+    action = request.action
+    if action is not None:
+        _describe(action, wanted)
     for need in wanted.needs:
         request.require(need)
     command = Transaction(
@@ -73,6 +78,10 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     if outcome.status is not OutcomeStatus.DONE:
         raise refused(outcome)
     steps = wanted.success if outcome.results[0] else wanted.failure
+    if action is not None and not wanted.is_read:
+        action.details["succeeded"] = bool(outcome.results[0])
+        if changed := _changed_keys(steps):
+            action.keys, action.revision = changed, outcome.revision
     reads = TransactionReads(context.database.store, command, outcome)
     with after_commit(reads.has_changed):
         results = yield _results(context, steps, reads)
@@ -110,3 +119,17 @@ def _results(
 
 def _changes(steps: Sequence[Step]) -> list[PutKey | DeleteKeys]:
     return [step for step in steps if not isinstance(step, GetKey)]
+
+
+def _describe(action: Action, wanted: WantedTransaction) -> None:
+    """Note the keys that a transaction may change, or else those that it reads."""
+    if wanted.is_read:
+        action.operation = READ_TRANSACTION
+        action.keys = [need.keys for need in wanted.needs]
+    else:
+        action.keys = _changed_keys([*wanted.success, *wanted.failure])
+
+
+def _changed_keys(steps: Sequence[Step]) -> Keys:
+    keys = (one.key if isinstance(one, PutKey) else one.keys for one in _changes(steps))
+    return list(dict.fromkeys(keys))

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange, with_prefix
+from kvdb.key_range import KeyRange, range_fields, with_prefix
 from kvdb.rest.context import Context
 
 
@@ -29,17 +28,5 @@ def get(context: Context, request: ApiRequest) -> Response:
     return json_response(200, fields)
 
 
-def _fields(ranges: Iterable[KeyRange]) -> list[dict[str, Any]]:
-    return [_range_fields(keys) for keys in dict.fromkeys(ranges)]
-
-
-def _range_fields(keys: KeyRange) -> dict[str, Any]:
-    """
-    Describe a range of keys in JSON, as a `key`, a `prefix`, or `start` and `end`.
-    """
-    if keys.is_one_key:
-        return text_field("key", keys.low)
-    if keys == with_prefix(keys.low):
-        return text_field("prefix", keys.low)
-    end = {"end": None} if keys.high is None else text_field("end", keys.high)
-    return {**text_field("start", keys.low), **end}
+def _fields(ranges: Iterable[KeyRange]) -> list[Mapping[str, Any]]:
+    return [range_fields(keys) for keys in dict.fromkeys(ranges)]

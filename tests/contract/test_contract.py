@@ -28,6 +28,7 @@ FAILURES = {
 """For each error of a barrier or write: the HTTP status, and etcd's code and text."""
 
 WITHOUT_DATA = {
+    "top",
     *("members", "leader", "status", "whoami", "live", "ready", "health", "version"),
     *("metrics", "rates", "ui"),
     "etcd",  # the JSON transport of the rows for etcd's API

@@ -67,6 +67,7 @@ REQUESTS = [
             "/_/snapshot",
             "/_/members",
             "/_/status",
+            "/_/top",
             "/_/whoami",
             "/_/live",
             "/_/ready",
