@@ -89,8 +89,8 @@ _RESULTS: Final = {
 
 def operation_of(endpoint: Endpoint) -> Operation:
     """
-    Return the operation of `endpoint`.  One that `ENDPOINT_OPERATIONS` lacks counts as a
-    change unless it is a GET, so that it is always recorded.
+    Return the operation of `endpoint`.  One that `ENDPOINT_OPERATIONS` lacks counts as
+    a change unless it is a GET, so that it is always recorded.
     """
     operation = ENDPOINT_OPERATIONS.get((endpoint.method, endpoint.path))
     if operation is not None:
