@@ -13,6 +13,7 @@ Rules:
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import sys
@@ -114,11 +115,13 @@ class Installer:
             self._check_not_outdated()
         elif not replace:
             self._check_vacant(installed, keep_data)
+        url = read_toml(self._source / CONFIG_FILE).get("backup-url")
+        backups = None if url is None else templates.backup_directory(str(url))
         for name in UNIT_FILES:
             path = self._on_disk(UNIT_DIRECTORY) / name
             if is_new or not path.exists():
                 needed = [sys.base_prefix, str(Path(__file__).resolve().parent)]
-                texts[path] = templates.unit_text(name, self._bin_dir, needed)
+                texts[path] = templates.unit_text(name, self._bin_dir, needed, backups)
         texts[marker] = read_text(self._source / MACHINE_FILE)
         # A member that was set up by hand has no machine.toml, but may use these files.
         foreign = [path for path in texts if is_new and _differs(path, texts[path])]
@@ -129,6 +132,8 @@ class Installer:
             )
 
         owner = self._service_user()
+        if backups is not None:
+            self._create_backup_directory(self._on_disk(backups), owner)
         if is_new and replace:
             self._retire_member()
         self._write(texts, owner, keep_previous=is_new)
@@ -283,6 +288,17 @@ class Installer:
         if ids is None:
             raise DeployError(f"useradd has not created the user {SERVICE_USER}")
         return ids
+
+    def _create_backup_directory(self, path: Path, owner: tuple[int, int]) -> None:
+        """Create the directory of the continuous backup; an existing one is kept."""
+        missing = [one for one in (path, *path.parents) if not one.exists()]
+        for directory in reversed(missing):
+            directory.mkdir()
+            # Whatever root's umask is, the service must be able to enter the parents.
+            directory.chmod(0o700 if directory == path else 0o755)
+        if missing:
+            os.chown(path, *owner)
+            self._report(f"Created {path} for the continuous backup.")
 
     def _retire_member(self) -> None:
         """Stop the installed member, and move its data directory aside."""

@@ -92,6 +92,7 @@ class Record:
     @ivar bin_dir: the directory of `kvdb` and `kvdbctl` on the machines.
     @ivar founders: the peer URLs of the first members, in the order of their ids.
     @ivar clients: the users for whom certificates have been issued.
+    @ivar backup_url: the members' `--backup-url`; empty without continuous backup.
     """
 
     port: int = field(validator=_IS_PORT)
@@ -102,6 +103,7 @@ class Record:
     founders: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
     clients: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
     machines: list[Machine]
+    backup_url: str = field(default="", validator=_IS_TEXT)
 
     def client_url(self, machine: Machine) -> str:
         """Return the URL at which clients reach the member on `machine`."""
@@ -136,6 +138,8 @@ def read_toml(path: Path) -> dict[str, Any]:
 def record_text(record: Record) -> str:
     """Return the text of the file that holds `record`."""
     values = asdict(record)
+    if not record.backup_url:
+        del values["backup_url"]  # earlier releases refuse the field
     tables = [f"\n[[machines]]\n{toml_lines(one)}" for one in values.pop("machines")]
     heading = (
         "# The machines and clients of this cluster.  kvdbctl rewrites this file.\n"

@@ -11,7 +11,10 @@ import re
 from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Final
+from urllib.parse import unquote
 
+from kvdb.continuous.destination import check_url, is_url
+from kvdb.continuous.storage import StorageError
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import Machine, Record, toml_lines
 
@@ -25,6 +28,9 @@ CLIENT_PAIR: Final = ("client.crt", "client.key")
 DATA_NAME: Final = "data"
 MEMBER_UNIT: Final = "kvdb.service"
 UNIT_FILES: Final = (MEMBER_UNIT, "kvdb-backup.service", "kvdb-backup.timer")
+
+ENV_PATH: Final = "/etc/kvdb/kvdb.env"
+"""The optional file from which the member's unit reads environment variables."""
 
 USUAL_BIN_DIR: Final = "/opt/kvdb/bin"
 """The directory of kvdb's programs in the manual and in the templates of the units."""
@@ -57,7 +63,38 @@ def config_text(record: Record, machine: Machine) -> str:
         + toml_lines(tls | {"initial-accounts": ACCOUNTS_FILE})
         + "\n# Members verify each other's certificates.\n"
         + toml_lines(peer_tls | {"peer-client-cert-auth": True})
+        + (_backup_lines(record.backup_url) if record.backup_url else "")
     )
+
+
+def _backup_lines(url: str) -> str:
+    comment = f"Continuous backup.  The service reads AWS_* variables from {ENV_PATH}."
+    return f"\n# {comment}\n" + toml_lines({"backup-url": url})
+
+
+def backup_directory(url: str) -> str | None:
+    """
+    Return the directory that the `--backup-url` of a service names; None for S3.
+
+    @raise DeployError: the URL is invalid, or a unit cannot name its directory.
+    """
+    try:
+        check_url(url)
+    except StorageError as error:
+        raise DeployError(f"backup-url: {error}") from None
+    if url.startswith("s3://"):
+        return None
+    path = unquote(re.sub("^file://(localhost)?", "", url)) if is_url(url) else url
+    if not _is_unit_path(path) or {".", ".."} & set(path.split("/")):
+        raise DeployError(
+            f"backup-url: a service cannot use {path!r}: use an absolute path without"
+            " quotes, backslashes, $ and the parts . and .."
+        )
+    return path
+
+
+def _is_unit_path(path: str) -> bool:
+    return path.startswith("/") and path.isprintable() and not set(path) & set("\"'\\$")
 
 
 def with_addresses(config: str, options: Mapping[str, object]) -> str:
@@ -108,7 +145,7 @@ def check_bin_dir(path: str) -> str:
 
     @raise DeployError: the path is relative, or has a character that systemd refuses.
     """
-    if not path.startswith("/") or not path.isprintable() or set(path) & set("\"'\\$"):
+    if not _is_unit_path(path):
         raise DeployError(
             f"systemd cannot run programs in {path!r}: use an absolute path without"
             f" quotes, backslashes and $, such as {USUAL_BIN_DIR}"
@@ -116,11 +153,14 @@ def check_bin_dir(path: str) -> str:
     return path.rstrip("/")
 
 
-def unit_text(name: str, bin_dir: str, needed: Sequence[str] = ()) -> str:
+def unit_text(
+    name: str, bin_dir: str, needed: Sequence[str] = (), backups: str | None = None
+) -> str:
     """
     Return the systemd unit `name`, for programs in `bin_dir`.
 
     @param needed: further directories that the programs need, such as Python's.
+    @param backups: the directory of the continuous backup, to which the member writes.
     """
     text = (files("kvdb.deploy") / "units" / name).read_text(encoding="utf-8")
     escaped = check_bin_dir(bin_dir).replace("%", "%%")
@@ -128,6 +168,11 @@ def unit_text(name: str, bin_dir: str, needed: Sequence[str] = ()) -> str:
     text = re.sub(
         rf"{USUAL_BIN_DIR}/(\w+)", lambda m: f"{quote}{escaped}/{m[1]}{quote}", text
     )
+    if backups is not None and name == MEMBER_UNIT:
+        # With the hyphen, the member starts even while the directory is missing.
+        writable = f'ReadWritePaths="-{backups.replace("%", "%%")}"'
+        text = text.replace("ProtectSystem=strict", f"ProtectSystem=strict\n{writable}")
+        needed = [*needed, backups]
     # The sandbox must not hide the installation from the service.
     directories = [f"{one}/" for one in (bin_dir, *needed)]
     if any(one.startswith(HOME_DIRECTORIES) for one in directories):

@@ -6,13 +6,15 @@ import subprocess
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from attrs import evolve
 
 from kvdb.deploy import rotation
+from kvdb.deploy.administrator import create_cluster
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
 from kvdb.deploy.system import System
-from kvdb.deploy.templates import UNIT_FILES, unit_text
+from kvdb.deploy.templates import UNIT_FILES, backup_directory, unit_text
 from kvdb.server.options import Options
 from tests.support import ROOT
 
@@ -235,3 +237,28 @@ def test_a_moved_member_keeps_its_data_and_its_options(admin, system, source, ur
 
 def test_systemd_can_reload_the_member():
     assert "\nExecReload=" in unit_text("kvdb.service", "/opt/kvdb/bin")
+
+
+def test_a_backup_directory_is_created_and_writable_for_the_member(system, source):
+    with (source / "kvdb.toml").open("a") as config:
+        config.write('backup-url = "file:///home/all%20backups/100%25"\n')
+    system.install(source)
+    assert (system.root / "home/all backups/100%").stat().st_mode & 0o777 == 0o700
+    unit = (system.root / "etc/systemd/system/kvdb.service").read_text()
+    assert '\nReadWritePaths="-/home/all backups/100%%"\n' in unit
+    assert "ProtectHome=read-only" in unit
+
+
+@pytest.mark.parametrize("url", ["backups", "/a/../b", '/a"b', "ftp://host/a", ""])
+def test_a_backup_url_that_the_service_cannot_use_is_refused(url):
+    with pytest.raises(DeployError, match="backup-url: "):
+        backup_directory(url)
+
+
+def test_the_backup_url_of_a_new_cluster_reaches_its_members(tmp_path, record):
+    record = evolve(record, backup_url="/mnt/backups")
+    admin = create_cluster(tmp_path / "backed-up", record, datetime.now(UTC))
+    assert admin.record == record
+    for machine in record.machines:
+        config = read_toml(admin.machine_path(machine) / "kvdb.toml")
+        assert config["backup-url"] == "/mnt/backups"
