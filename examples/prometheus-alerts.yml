@@ -118,6 +118,29 @@ groups:
           summary: "snapshots of {{ $labels.instance }} do not arrive"
           description: "A follower cannot catch up. The logs of the leader and the follower give the reason, such as a full disk on the follower or an unstable connection."
 
+      - alert: KvdbBackupOld
+        expr: min by (job) (kvdb_backup_age_seconds) > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "the continuous backup is {{ $value | humanizeDuration }} old"
+          description: "Newer writes cannot be restored. kvdbctl status gives the reason, such as unreachable storage or a leader without --backup-url."
+
+      - alert: KvdbBackupFails
+        expr: max by (job) (kvdb_backup_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the continuous backup fails"
+          description: "Uploads or the removal of old backups fail. kvdbctl status gives the reason."
+
+      - alert: KvdbBackupGap
+        expr: max by (job) (kvdb_backup_gaps) > max by (job) (kvdb_backup_gaps offset 1h)
+        labels: {severity: warning}
+        annotations:
+          summary: "the continuous backup has a new gap"
+          description: "The storage was away for longer than the log could keep the changes. kvdbctl snapshot list shows the periods that can be restored."
+
       - alert: KvdbPeerDisconnected
         expr: kvdb_network_peer_connected == 0
         for: 5m

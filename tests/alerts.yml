@@ -28,7 +28,12 @@ tests:
       - {series: 'process_max_fds{job="kvdb", instance="a"}', values: "1000x60"}
       - {series: 'kvdb_build_info{job="kvdb", instance="a", version="1.0"}', values: "1x60"}
       - {series: 'kvdb_build_info{job="kvdb", instance="b", version="1.0"}', values: "1x60"}
+      - {series: 'kvdb_backup_age_seconds{job="kvdb", instance="a"}', values: "3x60"}
+      - {series: 'kvdb_backup_age_seconds{job="kvdb", instance="cut-off"}', values: "0+60x60"}
+      - {series: 'kvdb_backup_failing{job="kvdb", instance="a"}', values: "0x40 1x3 0x15"}
     alert_rule_test:
+      - {eval_time: 45m, alertname: KvdbBackupOld, exp_alerts: []}
+      - {eval_time: 43m, alertname: KvdbBackupFails, exp_alerts: []}
       - {eval_time: 45m, alertname: KvdbMemberDown, exp_alerts: []}
       - {eval_time: 45m, alertname: KvdbMajorityDown, exp_alerts: []}
       - {eval_time: 45m, alertname: KvdbNoLeader, exp_alerts: []}
@@ -222,3 +227,35 @@ tests:
             exp_annotations:
               summary: "members run different releases"
               description: "Finish the upgrade."
+
+  - name: the storage of the backup is away for half an hour
+    interval: 1m
+    input_series:
+      - {series: 'kvdb_backup_age_seconds{job="kvdb", instance="a"}', values: "3x59 0+60x30 3x120"}
+      - {series: 'kvdb_backup_failing{job="kvdb", instance="a"}', values: "0x59 1x30 0x120"}
+      - {series: 'kvdb_backup_gaps{job="kvdb", instance="a"}', values: "0x90 1x120"}
+    alert_rule_test:
+      - {eval_time: 68m, alertname: KvdbBackupOld, exp_alerts: []}
+      - eval_time: 80m
+        alertname: KvdbBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvdb}
+            exp_annotations:
+              summary: "the continuous backup is 20m 0s old"
+              description: "Newer writes cannot be restored. kvdbctl status gives the reason, such as unreachable storage or a leader without --backup-url."
+      - eval_time: 80m
+        alertname: KvdbBackupFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb}
+            exp_annotations:
+              summary: "the continuous backup fails"
+              description: "Uploads or the removal of old backups fail. kvdbctl status gives the reason."
+      - {eval_time: 80m, alertname: KvdbBackupGap, exp_alerts: []}
+      - eval_time: 100m
+        alertname: KvdbBackupGap
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb}
+            exp_annotations:
+              summary: "the continuous backup has a new gap"
+              description: "The storage was away for longer than the log could keep the changes. kvdbctl snapshot list shows the periods that can be restored."
+      - {eval_time: 3h, alertname: KvdbBackupGap, exp_alerts: []}

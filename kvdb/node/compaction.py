@@ -7,7 +7,8 @@ when the flush began, less a tail for followers that are slightly behind.  The d
 not copied, whatever its size, and writes wait for the flush only if the log reaches its
 bound (`kvdb.node.log_bound`).  A leader keeps more for a member that is catching up:
 entries cut while a snapshot is being sent would require another snapshot, and so on for
-as long as there are writes.
+as long as there are writes.  Every member keeps the entries that continuous backup has
+not stored yet, up to a bound, because it may have to ship them as the next leader.
 
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions; the space is freed in slices.  Clients can propose it too; if
@@ -76,10 +77,13 @@ class Compaction(PumpObserver):
     keep both within their limits.
 
     @ivar connected: returns the ids of the members that this one is connected to.
+    @ivar shipped_index: returns the last entry that continuous backup has stored, or
+        None if that is off.
     """
 
     pump: Pump
     connected: Callable[[], Collection[int]]
+    shipped_index: Callable[[], int | None] = lambda: None
     _entries_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
@@ -322,6 +326,7 @@ class Compaction(PumpObserver):
         if self.pump.disk.full is not None or not keeps_tail:
             target = durable
         target = min(target, self._index_unneeded_by_followers(durable))
+        target = min(target, self._index_unneeded_by_backup(durable))
         if target < wal.first_index():
             return
         wal.compact(target)
@@ -355,6 +360,20 @@ class Compaction(PumpObserver):
         bound = max(store.size_bytes, self.pump.settings.snapshot_bytes)
         copy = wal.first_within(durable, bound) - 1
         return max(needed, copy)
+
+    def _index_unneeded_by_backup(self, durable: int) -> int:
+        """
+        The index, at most `durable`, up to which entries can be removed from the log
+        without causing a gap in the continuous backup.  A gap is accepted if the log
+        would exceed `NodeSettings.max_unshipped_bytes`, or if free space is short.
+        """
+        shipped, disk = self.shipped_index(), self.pump.disk
+        if shipped is None or shipped >= durable:
+            return durable
+        if disk.full is not None or disk.low_space():
+            return durable
+        bound = self.pump.settings.max_unshipped_bytes
+        return max(shipped, self.pump.log.first_within(durable, bound) - 1)
 
     def _compacted(self, result: Outcome | Failure) -> None:
         self._compacting = False

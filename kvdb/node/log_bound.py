@@ -11,8 +11,9 @@ Rules:
 * entries wait only for something that proceeds without them: a flush, or the commit or
   apply of earlier entries.  If the disk has no space for a flush, the write gate
   decides alone;
-* entries that a leader keeps for a member that is catching up do not count.  No flush
-  would free them, and `kvdb.node.compaction` bounds them separately.
+* entries that are kept for a member that is catching up, or for continuous backup, do
+  not count.  No flush would free them, and `kvdb.node.compaction` bounds them
+  separately.
 """
 
 from __future__ import annotations

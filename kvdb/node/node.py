@@ -16,7 +16,7 @@ from itertools import chain
 from typing import Any, Final, Protocol
 
 from attrs import define, evolve, field
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -35,6 +35,9 @@ from kvdb.database import (
 )
 from kvdb.health import Ability, Condition, Health, Unhealthy
 from kvdb.node.admission import Admission
+from kvdb.node.backup_destination import BackupDestination
+from kvdb.node.backup_progress import BackupProgress
+from kvdb.node.backup_shipper import BackupShipper
 from kvdb.node.backups import Backups, OpenBackup
 from kvdb.node.capabilities import Capabilities
 from kvdb.node.compaction import Compaction
@@ -116,6 +119,7 @@ class Node(PumpObserver):
     @ivar forget_moves: called once the store has durably recorded all of `moves`.
     @ivar initial_users: the users with which a new cluster enables its accounts.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
+    @ivar backup_destination: the storage at `NodeSettings.backup_url`, if that is set.
     """
 
     clock: IReactorTime
@@ -138,6 +142,7 @@ class Node(PumpObserver):
     leadership: Leadership = field(init=False)
     upkeep: MemberUpkeep = field(init=False)
     backups: Backups = field(init=False)
+    backup_progress: BackupProgress = field(init=False)
     lease_expiry: LeaseExpiry = field(init=False)
     working_time: WorkingTime = field(init=False)
     health: Health = field(init=False, factory=Health)
@@ -147,6 +152,8 @@ class Node(PumpObserver):
     forget_moves: Callable[[], None] = lambda: None
     initial_users: Sequence[InitialUser] = ()
     access_digest: Callable[[], int] = lambda: 0
+    backup_destination: BackupDestination | None = None
+    _shipper: BackupShipper | None = field(init=False, default=None)
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
     _has_flushed_accounts: bool = False
@@ -191,7 +198,17 @@ class Node(PumpObserver):
             lambda: list(network.connected()),
             self._diverged,
             access_digest=self.access_digest,
+            backup=lambda: self.backup_progress.report(),
         )
+        self.backup_progress = BackupProgress(self.pump, self.reports.latest)
+        if self.backup_destination is not None:
+            # It has its own `Backups`, so that it and clients never refuse each other.
+            self._shipper = BackupShipper(
+                self.pump,
+                Backups(store, self.time_of_day),
+                self.backup_destination,
+                self.backup_progress,
+            )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
         self.membership = Membership(
             self.identity,
@@ -245,9 +262,13 @@ class Node(PumpObserver):
                 self.identity.url,
             ),
             InitialAccounts(self.pump, store, self.initial_users),
+            self.backup_progress,
+            *([] if self._shipper is None else [self._shipper]),
             self,
             # After the watches, which may need the history that it discards.
-            Compaction(self.pump, network.connected),
+            Compaction(
+                self.pump, network.connected, self.backup_progress.shipped_index
+            ),
         )
 
     # Running.
@@ -282,6 +303,10 @@ class Node(PumpObserver):
         """Transfer leadership before a stop, if this member is the leader."""
         return self.leadership.before_stop()
 
+    def finish_backup(self) -> Deferred[None]:
+        """Before a stop, try briefly to bring the continuous backup up to date."""
+        return succeed(None) if self._shipper is None else self._shipper.finish()
+
     def end_watches(self) -> None:
         """End all watches, with an error that sends their clients to another member."""
         self.watches.end_all(Stopping(hint="Watch another member."))
@@ -292,6 +317,8 @@ class Node(PumpObserver):
         self.watches.stop()
         self.failover.stop()
         self.snapshots.stop()
+        if self._shipper is not None:
+            self._shipper.stop()
         self.pump.halt("the node is stopping")
 
     def fail(self, failure: Failure) -> None:
@@ -453,9 +480,11 @@ class Node(PumpObserver):
         warnings = chain(
             self.capabilities.warnings(),
             self.membership.warnings(),
+            self.backup_progress.warnings(),
             self.more_warnings(),
         )
-        return node_status(self.pump, self.reports, warnings)
+        status = node_status(self.pump, self.reports, warnings)
+        return evolve(status, backup=self.backup_progress.status())
 
     def is_in_outage(self) -> bool:
         return self.watches.is_in_outage

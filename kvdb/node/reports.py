@@ -25,7 +25,7 @@ from twisted.logger import Logger
 from kvdb import __version__
 from kvdb.health import EFFECTS, Ability, from_bits, to_bits
 from kvdb.node.pump import Pump
-from kvdb.peer.report import MemberReport
+from kvdb.peer.report import BackupReport, MemberReport
 from kvdb.raft.messages import Role
 from kvdb.raft.status import Status
 from kvdb.store.member_rules import can_commit, voters_of
@@ -72,6 +72,7 @@ class Reports:
     @ivar alarms: the text of each alarm about diverged data, with the ids of the other
         members that it names.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
+    @ivar backup: returns what this member knows about continuous backup, if that is on.
     """
 
     pump: Pump
@@ -80,6 +81,7 @@ class Reports:
     client_url: str = ""
     alarms: dict[str, list[int]] = field(factory=dict)
     access_digest: Callable[[], int] = lambda: 0
+    backup: Callable[[], BackupReport | None] = lambda: None
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
@@ -117,6 +119,7 @@ class Reports:
             is_full=pump.full is not None,
             conditions=to_bits(pump.health.conditions),
             access_digest=self.access_digest(),
+            backup=self.backup(),
         )
 
     def full_voters(self) -> list[int]:

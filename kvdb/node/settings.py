@@ -51,6 +51,12 @@ class NodeSettings:
     @ivar low_space_bytes: the free space below which there is an alarm, or 0 for no
         alarm.
     @ivar recent_bytes: the bytes of the newest log entries that are kept in memory.
+    @ivar backup_url: the destination of continuous backup; empty if that is off.
+    @ivar backup_interval: the seconds between two uploads of new log entries.
+    @ivar backup_full_interval: the seconds between two full backups.
+    @ivar backup_retention: for how many seconds past states stay restorable.
+    @ivar max_unshipped_bytes: the most bytes of flushed entries that stay in the log
+        because continuous backup has not stored them yet.
     """
 
     name: str = ""
@@ -71,6 +77,11 @@ class NodeSettings:
     segment_bytes: int = SEGMENT_BYTES
     recent_bytes: int = RECENT_BYTES
     low_space_bytes: int = 256 << 20
+    backup_url: str = ""
+    backup_interval: float = 3.0
+    backup_full_interval: float = 6 * 3600.0
+    backup_retention: float = 7 * 86_400.0
+    max_unshipped_bytes: int = 128 << 20
 
     @property
     def election_timeout(self) -> float:

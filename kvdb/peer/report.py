@@ -4,14 +4,15 @@ version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
 guide leadership transfers, and the refusal of writes for lack of space.  The leader's
-commit index shows a follower whether it keeps up.  Everything else is only displayed.
-A report may be a second old.
+commit index shows a follower whether it keeps up.  The backup's index decides which
+entries stay in the log.  Everything else is only displayed.  A report may be a second
+old.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from attrs import frozen
@@ -36,11 +37,15 @@ The limit on each of the two lists in a member's status report: the peers that i
 connected to, and the hashes of its applied entries.
 """
 
+MAX_BACKUP_ERROR_BYTES: Final = 1000
+"""The maximum size of the backup's error in a report; longer text is cut off."""
+
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
 _IS_FULL: Final = 4
 _HAS_CONDITIONS: Final = 8
 _HAS_ACCESS_DIGEST: Final = 16
+_HAS_BACKUP: Final = 32
 
 _NUMBERS: Final = (
     "term",
@@ -61,6 +66,30 @@ _ID: Final = struct.Struct(">Q")
 _CONDITIONS: Final = struct.Struct(">I")
 _DIGEST: Final = struct.Struct(">Q")
 _WINDOW: Final = struct.Struct(">QQ")
+_BACKUP: Final = struct.Struct(">QQQqqIH")
+_UNKNOWN_AGE: Final = -1
+
+
+@frozen(slots=True, kw_only=True)
+class BackupReport:
+    """
+    What a member with a `--backup-url` knows about its cluster's continuous backup.
+
+    @ivar url_digest: a hash of the member's `--backup-url`.
+    @ivar index, revision: the last log entry and revision that can be restored.
+    @ivar age_ms: the time since the backup last held every change; None if unknown.
+    @ivar full_age_ms: the age of the newest full backup; None if unknown.
+    @ivar gaps: the number of gaps between the retained backups.
+    @ivar error: why the last attempt failed; empty if it succeeded.
+    """
+
+    url_digest: int
+    index: int
+    revision: int
+    age_ms: int | None
+    full_age_ms: int | None
+    gaps: int
+    error: str
 
 
 @frozen(slots=True, kw_only=True)
@@ -81,6 +110,7 @@ class MemberReport:
     @ivar conditions: one bit for each health condition of the member (`kvdb.health`).
     @ivar access_digest: the digest of the member's access file (`kvdb.access.digest`);
         0 if it has no such file, and None if its release does not report that.
+    @ivar backup: the state of continuous backup; None if that is off on the member.
     """
 
     role: str
@@ -101,6 +131,7 @@ class MemberReport:
     is_full: bool = False
     conditions: int = 0
     access_digest: int | None = None
+    backup: BackupReport | None = None
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -120,13 +151,41 @@ def encode_report(report: MemberReport) -> bytes:
         _IS_FULL: report.is_full,
         _HAS_CONDITIONS: bool(report.conditions),
         _HAS_ACCESS_DIGEST: report.access_digest is not None,
+        _HAS_BACKUP: report.backup is not None,
     }
     parts += [bytes([sum(flag for flag, is_set in flags.items() if is_set)])]
     if report.conditions:
         parts += [_CONDITIONS.pack(report.conditions)]
     if report.access_digest is not None:
         parts += [_DIGEST.pack(report.access_digest)]
+    if report.backup is not None:
+        parts += [_encode_backup(report.backup)]
     return b"".join(parts)
+
+
+def _encode_backup(backup: BackupReport) -> bytes:
+    error = backup.error.encode(errors="replace")[:MAX_BACKUP_ERROR_BYTES]
+    ages = [
+        _UNKNOWN_AGE if age is None else age
+        for age in (backup.age_ms, backup.full_age_ms)
+    ]
+    position = backup.url_digest, backup.index, backup.revision
+    return _BACKUP.pack(*position, *ages, backup.gaps, len(error)) + error
+
+
+def _decode_backup(read: Callable[[int], bytes]) -> BackupReport:
+    digest, index, revision, age, full_age, gaps, length = _BACKUP.unpack(
+        read(_BACKUP.size)
+    )
+    return BackupReport(
+        url_digest=digest,
+        index=index,
+        revision=revision,
+        age_ms=None if age < 0 else age,
+        full_age_ms=None if full_age < 0 else full_age,
+        gaps=gaps,
+        error=read(length).decode(errors="replace"),
+    )
 
 
 def decode_report(body: bytes) -> MemberReport:
@@ -157,6 +216,7 @@ def decode_report(body: bytes) -> MemberReport:
     access_digest = None
     if flags & _HAS_ACCESS_DIGEST:
         (access_digest,) = _DIGEST.unpack(read(_DIGEST.size))
+    backup = _decode_backup(read) if flags & _HAS_BACKUP else None
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -171,4 +231,5 @@ def decode_report(body: bytes) -> MemberReport:
         is_full=bool(flags & _IS_FULL),
         conditions=conditions,
         access_digest=access_digest,
+        backup=backup,
     )

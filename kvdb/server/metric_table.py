@@ -22,6 +22,7 @@ from attrs import frozen
 from kvdb import __version__
 from kvdb.health import Condition
 from kvdb.http.site import Calls, Site
+from kvdb.node.backup_progress import BackupProgress
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
 from kvdb.node.status import alarms
@@ -74,6 +75,13 @@ class Row:
     read: Callable[[Scrape], Any]
     help: str
     labels: Sequence[str] = ()
+
+
+def _of_backup(read: Callable[[BackupProgress], Any]) -> Callable[[Scrape], Any]:
+    """Return the reader of a metric that has a sample only with `--backup-url`."""
+    return lambda s: (
+        read(s.node.backup_progress) if s.node.backup_progress.is_on else None
+    )
 
 
 METRICS: Final = (
@@ -255,6 +263,37 @@ METRICS: Final = (
         GAUGE,
         lambda s: s.node.backups.open,
         "Number of backups that this member is sending.",
+    ),
+    Row(
+        "kvdb_backup_age_seconds",
+        GAUGE,
+        _of_backup(lambda backup: backup.unprotected_seconds()),
+        "Seconds since the continuous backup last held every change, or since this"
+        " member's start if it knows no backup.",
+    ),
+    Row(
+        "kvdb_backup_full_age_seconds",
+        GAUGE,
+        _of_backup(lambda backup: backup.full_age()),
+        "Age in seconds of the newest full backup of the continuous backup.",
+    ),
+    Row(
+        "kvdb_backup_revision",
+        GAUGE,
+        _of_backup(lambda backup: backup.revision),
+        "Newest revision that can be restored from the continuous backup.",
+    ),
+    Row(
+        "kvdb_backup_gaps",
+        GAUGE,
+        _of_backup(lambda backup: backup.gaps),
+        "Number of periods within the continuous backup that cannot be restored.",
+    ),
+    Row(
+        "kvdb_backup_failing",
+        GAUGE,
+        _of_backup(lambda backup: bool(backup.error)),
+        "Whether the last attempt of the continuous backup has failed: 1 or 0.",
     ),
     Row(
         "kvdb_network_peer_connected",

@@ -16,6 +16,8 @@ from fractions import Fraction
 from typing import Final
 
 from kvdb.api_limits import MAX_MEMBER_ID
+from kvdb.continuous.destination import check_url, is_url
+from kvdb.continuous.storage import StorageError
 from kvdb.node.settings import NO_HISTORY
 from kvdb.peer.report import MAX_REPORTED_BYTES
 from kvdb.saved_text import typed_path
@@ -90,17 +92,48 @@ def parse_history(text: str) -> int | timedelta:
         return NO_HISTORY
     if text.isdigit():
         return number_parser(0, 10**12)(text)
+    seconds = _long_time(text)
+    if seconds is None:
+        raise ValueError(
+            f"{text!r} is neither a number of revisions, nor a time of at least a"
+            " second such as 30m, 12h or 7d, nor none"
+        )
+    return timedelta(seconds=seconds)
+
+
+def _long_time(text: str) -> float | None:
+    """Convert a time such as `1h30m` to seconds; None if it is no such time."""
     parts = re.split(r"(?<=[a-z])\s*(?=[0-9])", text.lower())
     seconds = [
         _convert_to_unit(part, {**_MILLISECONDS, "d": 86_400_000}, "s")
         for part in parts
     ]
-    if None in seconds or not 1 <= sum(filter(None, seconds)) <= 10**9:
+    total = sum(filter(None, seconds))
+    return None if None in seconds or not 1 <= total <= 10**9 else float(total)
+
+
+def parse_long_time(text: str) -> float:
+    """
+    Parse a time such as `12h` or `7d` into seconds.  The unit is required, because a
+    retention of `7` that meant seconds would delete backups.
+    """
+    seconds = _long_time(text)
+    if seconds is None:
         raise ValueError(
-            f"{text!r} is neither a number of revisions, nor a time of at least a"
-            " second such as 30m, 12h or 7d, nor none"
+            f"{text!r} is not a time of at least a second with a unit, such as 30m, 12h"
+            " or 7d"
         )
-    return timedelta(seconds=float(sum(filter(None, seconds))))
+    return seconds
+
+
+def parse_backup_url(text: str) -> str:
+    """Parse `--backup-url`, and make the path of a directory absolute."""
+    url = text if is_url(text) else os.path.abspath(parse_path(text))
+    try:
+        check_url(url)
+    except StorageError as error:
+        raise ValueError(str(error)) from None
+    return url
 
 
 def parse_seconds(text: str) -> float:

@@ -50,6 +50,7 @@ from kvdb.rest.context import RestSettings
 from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server import logs
+from kvdb.server.backup_destination import open_destination
 from kvdb.server.cluster_option import cluster_warnings, peer_url_warnings
 from kvdb.server.host import Host, RealHost
 from kvdb.server.join_service import JoinService
@@ -222,6 +223,9 @@ class NodeService(Service):
             forget_moves=file.remove,
             access_digest=security.access_digest,
             initial_users=security.initial_users,
+            backup_destination=open_destination(
+                reactor, self._settings.node.backup_url
+            ),
         )
         self.peers = Peers(
             reactor,
@@ -289,6 +293,7 @@ class NodeService(Service):
         """Stop the node and close its peer connections."""
         super().stopService()
         if self.node is not None:
+            yield self.node.finish_backup()
             self.node.halt()
         if self.peers is not None:
             yield maybeDeferred(self.peers.stopService)

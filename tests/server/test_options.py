@@ -8,6 +8,7 @@ from pathlib import Path
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.node.settings import NodeSettings
 from kvdb.server.options import Options, ignored_variables, parse_cluster
 from kvdb.server.settings import Settings
 
@@ -36,6 +37,26 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(told.node.election_timeout, 1.0)
         self.assertEqual(told.node.name, "")
         self.assertEqual(settings("--name", "first").node.name, "first")
+
+    def test_continuous_backup(self) -> None:
+        self.assertEqual(settings().node, NodeSettings())
+        node = settings(
+            *("--backup-url", "backups", "--backup-interval", "500ms"),
+            *("--backup-full-interval", "1h30m", "--backup-retention", "2d"),
+        ).node
+        self.assertEqual(node.backup_url, str(Path("backups").absolute()))
+        times = node.backup_interval, node.backup_full_interval, node.backup_retention
+        self.assertEqual(times, (0.5, 5400, 172_800))
+        for option, value in [
+            ("--backup-url", ""),
+            ("--backup-url", "ftp://host/backups"),
+            ("--backup-url", "s3://key:hidden@bucket"),
+            ("--backup-retention", "7"),
+            ("--backup-full-interval", "0s"),
+        ]:
+            error = self.assertRaises(UsageError, settings, option, value)
+            self.assertIn(option, str(error))
+            self.assertNotIn("hidden", str(error))
 
     def test_lists(self) -> None:
         told = settings(
