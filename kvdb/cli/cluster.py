@@ -26,7 +26,7 @@ from kvdb.cli.members import (
 from kvdb.cli.options import Amount, Command, Group
 from kvdb.cli.session import Job, Session, ShortJob, short_job
 from kvdb.client.errors import ClientError
-from kvdb.client.model import Health, Member, Status
+from kvdb.client.model import BackupStatus, Health, Member, Status
 
 __all__ = [
     "ID",
@@ -118,6 +118,11 @@ async def status(session: Session) -> int:
     right = ("ID", "TERM", "INDEX", "LAG", "REVISION", "SIZE")
     spare = ("VERSION", "TERM", "INDEX", "SIZE", "REVISION", "LAG")
     session.table(heads, rows, right, spare)
+    # The leader writes the backup, so its figures are the newest.
+    for view in sorted(views, key=lambda one: one.role != "leader"):
+        if view.backup is not None:
+            session.line(_backup_line(view.backup))
+            break
     # A member's own status is newer than its last report to the leader.
     conditions = {one.id: one.conditions for one in members}
     conditions |= {view.id: view.conditions for view in views}
@@ -136,6 +141,25 @@ async def status(session: Session) -> int:
     if not leads:
         session.note(NO_LEADER_LINE)
     return DONE if leads else FAILED
+
+
+def _backup_line(backup: BackupStatus) -> str:
+    """Describe the continuous backup; its errors appear among the warnings."""
+    if backup.age_seconds is None:
+        return f"backup: none yet, in {printable(backup.url)}"
+    parts = [f"{_age_text(backup.age_seconds)} old", f"revision {backup.revision}"]
+    if backup.full_age_seconds is not None:
+        parts.append(f"full backup {_age_text(backup.full_age_seconds)} old")
+    if backup.gaps:
+        parts.append("1 gap" if backup.gaps == 1 else f"{backup.gaps} gaps")
+    return f"backup: {', '.join(parts)}, in {printable(backup.url)}"
+
+
+def _age_text(seconds: float) -> str:
+    for unit, length in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} s"
 
 
 async def _views(session: Session, members: Sequence[Member]) -> list[Status]:

@@ -18,7 +18,13 @@ from kvdb.deploy.hosts import address_of, parse_hosts
 from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
 from kvdb.deploy.record import MAX_VALID_DAYS, Record
 from kvdb.deploy.system import running_bin_dir
-from kvdb.deploy.templates import HOME_DIRECTORIES, USUAL_BIN_DIR, check_bin_dir
+from kvdb.deploy.templates import (
+    ENV_PATH,
+    HOME_DIRECTORIES,
+    USUAL_BIN_DIR,
+    backup_directory,
+    check_bin_dir,
+)
 
 VALID_DAYS: Final = Count(1, MAX_VALID_DAYS)
 
@@ -48,6 +54,11 @@ _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
     help="Where kvdb and kvdbctl are on the machines.  By default, where they are here,"
     f" or {USUAL_BIN_DIR} if that is in a home directory.",
 )
+@click.option(
+    "--backup-url",
+    metavar="URL",
+    help="Back up continuously to this shared directory or to s3://BUCKET/PREFIX.",
+)
 @json_option
 @offline_command
 def init(
@@ -60,6 +71,7 @@ def init(
     ca_days: int,
     bin_dir: str | None,
     as_json: bool,
+    backup_url: str | None = None,
 ) -> int:
     """
     Write the files of a new secured cluster with a member on each HOST.
@@ -76,6 +88,7 @@ def init(
         raise DeployError(f"--listen-host: {listen_host!r} is not an IP address")
     if not output_dir or not str(path).isprintable():
         raise DeployError(f"--output-dir: {output_dir!r} cannot be shown in a command")
+    is_in_s3 = backup_url is not None and backup_directory(backup_url) is None
     if bin_dir is None:
         bin_dir = running_bin_dir()
         if bin_dir.startswith(HOME_DIRECTORIES):
@@ -89,12 +102,18 @@ def init(
         founders=[machine.peer_url for machine in machines],
         clients=[],
         machines=machines,
+        backup_url=backup_url or "",
     )
     admin = create_cluster(path, record, datetime.now(UTC))
     if len(machines) % 2 == 0:
         note(
             f"warning: {len(machines)} members tolerate no more failures than"
             f" {len(machines) - 1}: use an odd number of hosts"
+        )
+    if is_in_s3:
+        note(
+            "note: each machine needs kvdb's extra s3, and the AWS_* variables for the"
+            f" backup in {ENV_PATH}"
         )
     first_write = ("--timeout", "30", "put", "/greeting", "hello")
     print_steps(

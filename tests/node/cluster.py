@@ -15,6 +15,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
+from kvdb.node.backup_destination import BackupDestination
 from kvdb.node.node import Node
 from kvdb.node.replica import open_replica
 from kvdb.node.settings import NodeSettings
@@ -171,7 +172,8 @@ class Machine:
     """
     The machine of a node; its disk survives restarts.
 
-    @ivar moves, forget_moves: for the next start of the node.
+    @ivar moves, forget_moves, settings, backup_destination: for the next start of the
+        node.
     """
 
     def __init__(self, cluster: Cluster, node_id: int) -> None:
@@ -186,6 +188,8 @@ class Machine:
         self.stopped: list[tuple[str, int]] = []
         self.moves: dict[int, Move] = {}
         self.forget_moves: Callable[[], None] = lambda: None
+        self.settings: NodeSettings | None = None  # instead of the cluster's
+        self.backup_destination = cluster.backup_destination
 
     def start(self, *, members: Sequence[int] = ()) -> Node:
         """
@@ -223,12 +227,13 @@ class Machine:
                 starts,
             ),
             open_replica(log, store),
-            cluster.settings,
+            self.settings or cluster.settings,
             self._stop,
             cluster.clock.seconds,
             moves=self.moves,
             forget_moves=self.forget_moves,
             initial_users=cluster.initial_users,
+            backup_destination=self.backup_destination,
         )
         self.node.attach(Wire(cluster, self.node_id))
         self.node.start()
@@ -282,8 +287,10 @@ class Cluster:
         *,
         is_earlier: bool = False,
         initial_users: Sequence[InitialUser] = (),
+        backup_destination: BackupDestination | None = None,
         **settings: object,
     ) -> None:
+        self.backup_destination = backup_destination
         self.initial_users = initial_users
         self.clock = Clock()
         self.random = random.Random(seed)

@@ -14,7 +14,7 @@ from kvdb.peer.handshake import (
     RefusalCode,
     encode_hello,
 )
-from kvdb.peer.report import MemberReport, encode_report
+from kvdb.peer.report import BackupReport, MemberReport, encode_report
 from kvdb.peer.snapshots import ResultCode
 from kvdb.raft.messages import Entry, Message, MessageType
 from kvdb.store.releases import MAX_VERSION, MIN_VERSION
@@ -132,6 +132,15 @@ def test_report():
         is_full=True,
         conditions=15,
         access_digest=16,
+        backup=BackupReport(
+            url_digest=17,
+            index=18,
+            revision=19,
+            age_ms=20,
+            full_age_ms=None,
+            gaps=21,
+            error="why",
+        ),
     )
     values = {
         "role: .*2 leader": 2,
@@ -147,9 +156,16 @@ def test_report():
         "length of its clients": b"url",
         "number of links": [11, 12],
         "number of windows": [13 << 64 | 14],
-        "flags: .*4 its disk is full, 8 conditions.*16 an access digest": 4 | 8 | 16,
+        "flags: .*4 its disk is full, 8 conditions.*16 an access digest.*32 the": 60,
         "conditions": 15,
         "access digest": 16,
+        "hash of its": 17,
+        "index of the last entry": 18,
+        "newest revision": 19,
+        "age of the backup": 20,
+        "full backup's age": 2**64 - 1,
+        "gaps": 21,
+        "length of the backup's last error": b"why",
     }
     assert laid_out("Reports", values) == encode_report(report)
 
