@@ -9,6 +9,7 @@ import click
 
 from kvdb.cli.console import DONE, utc
 from kvdb.cli.etcd_notes import needed_options, restore_notes, source_notes
+from kvdb.cli.moments import Moment
 from kvdb.cli.offline_command import (
     NODE_ID,
     accounts_option,
@@ -23,6 +24,8 @@ from kvdb.cli.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.options import FILE_NAME
+from kvdb.cli.snapshot_continuous import RestoreTime, restore_url, verify_url
+from kvdb.continuous.destination import is_continuous
 from kvdb.offline import archive
 from kvdb.offline.directory import other_owner, real_disk
 from kvdb.offline.etcd_files import Source, open_source
@@ -56,7 +59,12 @@ def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
 
     FILE may also be a snapshot or a data directory of etcd.  With - as FILE, it is read
     from standard input.  The exit status is 0 if the backup is complete, otherwise 1.
+
+    FILE may also be the URL of a continuous backup, which is then replayed in a
+    temporary directory.
     """
+    if is_continuous(file):
+        return verify_url(file, is_json(as_json))
     with open_source(file) as source:
         if source.is_of_etcd:
             return _verify_etcd(source, skip_hash_check, is_json(as_json))
@@ -139,6 +147,18 @@ def _header_fields(header: BackupHeader) -> dict[str, Any]:
     type=click.IntRange(0, MAX_FIRST_REVISION),
     help=f"How far to advance revisions.  [default: {REVISION_STEP}; from etcd: 0]",
 )
+@click.option(
+    "--revision",
+    type=click.IntRange(1, 2**63 - 1),
+    metavar="N",
+    help="Of a continuous backup: restore this revision.",
+)
+@click.option(
+    "--time",
+    "moment",
+    type=RestoreTime(),
+    help="Of a continuous backup: restore this time, such as 2026-12-17T09:30:00Z.",
+)
 @hash_option
 @accounts_option
 @json_option
@@ -150,6 +170,8 @@ def restore(
     cluster: dict[int, str],
     cluster_token: str,
     revision_step: int | None,
+    revision: int | None,
+    moment: Moment | None,
     skip_hash_check: bool,
     without_accounts: bool,
     as_json: bool,
@@ -160,24 +182,35 @@ def restore(
     FILE may also be a snapshot or a data directory of etcd 3.4 to 3.6.  Its revisions,
     history, leases, users and roles are kept.
 
+    FILE may also be the URL of a continuous backup: a directory, file:///PATH or
+    s3://BUCKET/PREFIX.  Its newest state is restored, or that at --revision or --time.
+
     Run it for each member, with the same file and the same options except --id and
     --data-dir; then start the members.
     """
     owner = other_owner(data_dir)
-    with open_source(file) as source:
-        if revision_step is None:
-            revision_step = 0 if source.is_of_etcd else REVISION_STEP
-        elif not revision_step and not source.is_of_etcd:
-            raise click.BadParameter(
-                "0 is only for a source from etcd; a backup of kvdb needs at least 1",
-                param_hint="'--revision-step'",
-            )
-        new = NewCluster(
+
+    def new_cluster(is_of_etcd: bool) -> NewCluster:
+        return NewCluster(
             members=cluster,
             token=cluster_token,
-            revision_step=revision_step,
+            revision_step=_step(revision_step, is_of_etcd),
             without_accounts=without_accounts,
         )
+
+    if revision is not None and moment is not None:
+        raise click.UsageError("--revision and --time exclude each other")
+    if is_continuous(file):
+        new = new_cluster(is_of_etcd=False)
+        restore_url(file, data_dir, node, new, revision, moment, is_json(as_json))
+        warn_owner(data_dir, owner)
+        return DONE
+    if revision is not None or moment is not None:
+        raise click.UsageError(
+            f"--revision and --time need a continuous backup, and {file} is not one"
+        )
+    with open_source(file) as source:
+        new = new_cluster(source.is_of_etcd)
         with progress_bar(_label("restoring", source), source.size) as progress:
             arguments = real_disk(), source, data_dir, node, new, progress
             made = (
@@ -206,3 +239,15 @@ def restore(
     warn_unlocked(made.was_locked, without_accounts)
     warn_owner(data_dir, owner)
     return DONE
+
+
+def _step(given: int | None, is_of_etcd: bool) -> int:
+    """Return the value of `--revision-step`, whose default depends on the source."""
+    if given is None:
+        return 0 if is_of_etcd else REVISION_STEP
+    if not given and not is_of_etcd:
+        raise click.BadParameter(
+            "0 is only for a source from etcd; a backup of kvdb needs at least 1",
+            param_hint="'--revision-step'",
+        )
+    return given

@@ -10,6 +10,10 @@ from __future__ import annotations
 
 import os
 import stat
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,6 +38,10 @@ from kvdb.cli.progress import label_column
 from kvdb.cli.session import Job, Session
 from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.cli.whole_file import whole_or_not_at_all
+from kvdb.continuous.destination import is_continuous, is_url, open_storage
+from kvdb.continuous.storage import StorageError
+from kvdb.store.backup import BadBackup
+from kvdb.store.store_state import StoreFormatError
 
 STANDARD_OUTPUT: Final = "-"
 
@@ -52,7 +60,17 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
     Write a backup of the whole store to FILE, or to standard output if FILE is -.
 
     If FILE is a directory, the backup is verified, and named after its time.
+
+    If FILE is file:///PATH, s3://BUCKET/PREFIX or the directory of a continuous backup,
+    the backup is added to the continuous backup there, or begins one.
     """
+    if is_url(file) or (keep is None and is_continuous(file)):
+        if stale or keep is not None:
+            raise click.UsageError(
+                "--keep and --stale are not for a continuous backup: name a plain"
+                " directory"
+            )
+        return _save_to_url(file)
     if stale and keep is not None:
         raise click.UsageError(
             "--stale and --keep exclude each other, so that a possibly stale backup"
@@ -114,6 +132,41 @@ def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
     return job
 
 
+def _save_to_url(url: str) -> Job:
+    # Imported late, because the other destinations need no storage engine.
+    from twisted.internet.threads import deferToThread
+
+    from kvdb.cli.snapshot_upload import upload
+
+    try:
+        storage = open_storage(url, os.environ)
+    except StorageError as error:
+        raise click.UsageError(str(error)) from None
+
+    async def job(session: Session) -> None:
+        # The backup names the members, which must be known before it is stored.
+        stop = threading.Event()
+        try:
+            with tempfile.TemporaryFile(prefix="kvdb-") as file:
+                size = await _load(session, file, "a backup", stale=False)
+                with _transfer_bar(session, "uploading") as progress:
+                    full = await deferToThread(upload, file, storage, progress, stop)
+        except (BadBackup, StorageError, StoreFormatError) as error:
+            raise click.ClickException(str(error)) from None
+        except OSError as error:
+            raise click.ClickException(
+                f"a temporary file in {tempfile.gettempdir()} cannot be written:"
+                f" {error.strerror or error}"
+            ) from None
+        finally:
+            stop.set()
+        name = f"{storage.url}/{full.name}"
+        fields = {"file": name, "bytes": size, "revision": full.revision}
+        session.result(fields, f"{name}: {size_text(size)}")
+
+    return job
+
+
 def _warn_later(session: Session, path: Path) -> None:
     session.note(
         f"WARNING: {path} has the format of a later release.  Its checksum is valid,"
@@ -139,20 +192,22 @@ def _check_place(file: str) -> None:
 
 async def _load(session: Session, out: Any, name: str, stale: bool) -> int:
     """Write the backup to `out`, with progress on a terminal."""
+    with stale_reads(session, stale), _transfer_bar(session, f"saving {name}") as shown:
+        return await session.client.snapshot(out, progress=shown, stale=stale)
+
+
+@contextmanager
+def _transfer_bar(session: Session, label: str) -> Iterator[Callable[[int], None]]:
+    """Show the number of bytes that were transferred, on a terminal."""
     console = session.console
-    with (
-        stale_reads(session, stale),
-        Progress(
-            SpinnerColumn(),
-            label_column(f"saving {name}"),
-            DownloadColumn(binary_units=True),
-            TransferSpeedColumn(),
-            console=console,
-            disable=not console.is_terminal,
-            transient=True,
-        ) as bar,
-    ):
+    with Progress(
+        SpinnerColumn(),
+        label_column(label),
+        DownloadColumn(binary_units=True),
+        TransferSpeedColumn(),
+        console=console,
+        disable=not console.is_terminal,
+        transient=True,
+    ) as bar:
         task = bar.add_task("", total=None)
-        return await session.client.snapshot(
-            out, progress=lambda done: bar.update(task, completed=done), stale=stale
-        )
+        yield lambda done: bar.update(task, completed=done)

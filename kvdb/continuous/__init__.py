@@ -14,5 +14,5 @@ continue them, in a directory or in S3 (docs/internals/backup-format.md).
 `writer`       adds objects, and removes old ones
 =============  ===============================================================
 
-Every call blocks, so a member makes it from a thread.  `kvdb.offline.replay` restores.
+Every call blocks, so a member makes it from a thread.  `kvdb.offline` restores.
 """

@@ -85,6 +85,11 @@ class Catalog:
         kept = [one for one in fulls if oldest is None or one.last >= oldest.last]
         return cls(storage, kept or fulls, oldest, newest)
 
+    def lost_oldest(self) -> str:
+        """Return the name of the full backup that pruning kept, if it is missing."""
+        oldest = self.oldest
+        return "" if oldest is None or oldest in self.fulls else oldest.name
+
     def periods(self, since: Full | None = None) -> list[Period]:
         """
         Return the restorable periods, oldest first.

@@ -194,7 +194,7 @@ def read_through(
         with open(path, "rb") as file:
             return read_through(Source(path, file, b"", None), sink, progress)
     try:
-        return _read_through(path, sink, progress)
+        return read_contents(path, sink, progress)
     except (EtcdBackup, LaterBackup) as error:  # the text says what to do
         raise type(error)(f"{path.name}: {error}") from error
     except BadBackup as error:
@@ -203,9 +203,10 @@ def read_through(
         ) from error
 
 
-def _read_through(
+def read_contents(
     source: Source, sink: Callable[[Sequence[Pair]], None], progress: Progress
 ) -> Contents:
+    """Like `read_through`, but its errors name neither the source nor a remedy."""
     reader, snapshot = BackupReader(), SnapshotReader()
     digest, state = ContentDigest(), _BackupState()
     rest = iter(partial(source.file.read, ARCHIVE_READ_BYTES), b"")

@@ -50,6 +50,11 @@ class Overlay:
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         self._changes.update(batch)
 
+    def commit(self) -> None:
+        """Move the changes into the engine below, which must be writable for this."""
+        self._below.write(dict(self._changes))
+        self._changes.clear()
+
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         changed = list(self._changes.irange(low, high, (True, False)))
         place = 0
@@ -123,10 +128,11 @@ def apply_until(log: WriteAheadLog, store: Store, until: int) -> None:
     while store.applied_index < until:
         first = store.applied_index + 1
         for entry in log.entries(first, until + 1, READ_BYTES):
-            _apply(store, entry)
+            apply_entry(store, entry)
 
 
-def _apply(store: Store, entry: Entry) -> None:
+def apply_entry(store: Store, entry: Entry) -> None:
+    """Apply one committed entry, which may change the membership, to `store`."""
     if entry.type is EntryType.NORMAL:
         store.apply([entry])
         return

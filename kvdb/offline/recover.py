@@ -300,7 +300,7 @@ def recover(
         engine = engines.open()
         try:
             size = 0
-            for pairs in _in_batches(all_taken_over(source.engine)):
+            for pairs in in_batches(all_taken_over(source.engine)):
                 write_pairs(engine, pairs, without_accounts)
                 size += sum(len(key) + len(value) for key, value in pairs)
                 progress(size)
@@ -315,7 +315,7 @@ def recover(
             was_locked = store.begin_anew(cluster_id, [founder], revision)
             write_log(disk, made, node_id, store)
             digest = ContentDigest()
-            for pairs in _in_batches(RECORDS.scan(store.engine)):
+            for pairs in in_batches(RECORDS.scan(store.engine)):
                 digest.add(pairs)
         finally:
             store.close()
@@ -326,7 +326,8 @@ def recover(
     )
 
 
-def _in_batches(pairs: Iterator[Pair]) -> Iterator[list[Pair]]:
+def in_batches(pairs: Iterator[Pair]) -> Iterator[list[Pair]]:
+    """Group engine records into batches of bounded number and size."""
     batch: list[Pair] = []
     size = 0
     for key, value in pairs:

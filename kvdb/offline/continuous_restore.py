@@ -1,0 +1,109 @@
+"""
+Creates a member of a new cluster from a continuous backup.
+
+The new cluster's id is derived from the restored state, and not from the objects that
+were read.  So members get the same id exactly if they get the same store, even if a
+full backup was added or pruned between their restores.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Sequence
+
+from attrs import frozen
+
+from kvdb.continuous.storage import Storage
+from kvdb.offline.archive import ContentDigest
+from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
+from kvdb.offline.point_in_time import rebuilt
+from kvdb.offline.recover import in_batches
+from kvdb.offline.restore import NewCluster, moved_on, write_pairs
+from kvdb.store.engine.base import Engine
+from kvdb.store.pair_kinds import all_taken_over, pairs_taken_over
+from kvdb.store.store import Store
+from kvdb.store.store_state import STATE_KEY
+
+
+@frozen(slots=True)
+class RestoredPoint:
+    """
+    The result of a restore from a continuous backup.
+
+    @ivar revision: the new cluster's initial revision.
+    @ivar restored_revision: the revision of the old cluster that was restored.
+    @ivar digest: the SHA-256 of all keys with their values and revisions.
+    @ivar was_locked: see `kvdb.offline.restore.Restored`.
+    """
+
+    cluster_id: int
+    revision: int
+    restored_revision: int
+    keys: int
+    digest: str
+    was_locked: bool
+    warnings: Sequence[str]
+
+
+def restore_point(
+    disk: OfflineDisk,
+    storage: Storage,
+    directory: str,
+    node_id: int,
+    cluster: NewCluster,
+    progress: Progress,
+    *,
+    revision: int | None = None,
+    time_ms: int | None = None,
+) -> RestoredPoint:
+    """
+    Create the data directory of member `node_id` with the state at `revision` or at
+    `time_ms`, or else with the newest state.
+
+    @raise BadBackup: that state cannot be restored; nothing was created.
+    @raise StorageError: the storage cannot be read.
+    @raise UnusableDirectory: the directory is not empty, or an option is invalid.
+    """
+    cluster.check_member(node_id)
+    with new_directory(disk.filesystem, directory) as made:
+        engines = disk.engines(f"{made}/store")
+        with rebuilt(storage, engines, progress, revision, time_ms) as found:
+            old = found.store
+            first_revision = moved_on(old.revision, cluster.revision_step)
+            old.engine.flush()  # frees its write buffers before others fill
+            origin, digest = found.replay.replace(
+                lambda engine: _copy(old, engine, cluster.without_accounts)
+            )
+            store, cluster_id = found.store, cluster.cluster_id(origin)
+            was_locked = store.begin_anew(
+                cluster_id, cluster.founders(), first_revision
+            )
+            write_log(disk, made, node_id, store)
+    return RestoredPoint(
+        cluster_id,
+        first_revision,
+        old.revision,
+        digest.keys,
+        digest.text(),
+        was_locked,
+        found.warnings,
+    )
+
+
+def _copy(
+    old: Store, engine: Engine, without_accounts: bool
+) -> tuple[str, ContentDigest]:
+    """
+    Write to `engine` what a new cluster inherits from `old`.  Return a SHA-256 of all
+    of that, and the digest of the keys alone.
+    """
+    origin = hashlib.sha256(struct.pack(">QQ", old.cluster_id, old.revision))
+    digest = ContentDigest()
+    for pairs in in_batches(all_taken_over(old.engine)):
+        write_pairs(engine, pairs, without_accounts)
+        digest.add(pairs)
+        for key, value in pairs_taken_over(pairs):
+            if key != STATE_KEY:  # its position in the old log is not inherited
+                origin.update(struct.pack(">II", len(key), len(value)) + key + value)
+    return origin.hexdigest(), digest

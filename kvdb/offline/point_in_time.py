@@ -1,0 +1,243 @@
+"""
+Finds and rebuilds the state that a continuous backup has at a revision or a time.
+
+Rules:
+
+* the state at a revision is the last one with that revision, so it includes the changes
+  of users, roles and leases up to the next write;
+* the state at a time ends before the first entry that was proposed later;
+* if the requested state cannot be reached, nothing else is restored in its place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Final
+
+from attrs import frozen
+
+from kvdb.continuous.catalog import Catalog, Period
+from kvdb.continuous.names import Full, Segment
+from kvdb.continuous.owner import read_owner
+from kvdb.continuous.segment import entry_time_ms
+from kvdb.continuous.storage import Storage
+from kvdb.offline.directory import Progress
+from kvdb.offline.replay import BadObject, ObjectReader, Replay
+from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
+from kvdb.store.engine.base import Engines
+from kvdb.store.store import Store
+
+CLOCK_SKEW_MS: Final = 300_000
+"""
+How long before a requested time a full backup must have been taken to be trusted to
+contain no later write.  After that backup, the time of each entry is looked at.
+"""
+
+_SEE_LIST: Final = "`kvdbctl snapshot list` shows what can be restored"
+
+
+@frozen(slots=True)
+class Rebuilt:
+    """
+    The requested state.
+
+    @ivar warnings: damage that the restore was able to work around, and other remarks.
+    """
+
+    replay: Replay
+    warnings: Sequence[str]
+
+    @property
+    def store(self) -> Store:
+        """The store with that state."""
+        return self.replay.store
+
+
+def open_catalog(storage: Storage) -> tuple[Catalog, int]:
+    """
+    List the full backups in `storage`, and return them with the id of their cluster.
+
+    @raise BadBackup: there is no full backup.
+    """
+    owner = read_owner(storage)
+    catalog = Catalog.read(storage)
+    if not catalog.fulls:
+        if lost := catalog.oldest or catalog.newest:
+            what = lost.name if isinstance(lost, Full) else "the full backup"
+            raise BadBackup(
+                f"{storage.url}: {what} is missing: nothing can be restored"
+            )
+        raise BadBackup(f"{storage.url} holds no continuous backup")
+    if owner is not None:
+        return catalog, owner.cluster_id
+    start = next(storage.stream(catalog.fulls[-1].name), b"")
+    header = decode_header(start[:HEADER_BYTES])
+    return catalog, header.cluster_id
+
+
+@contextmanager
+def rebuilt(
+    storage: Storage,
+    engines: Engines,
+    progress: Progress,
+    revision: int | None = None,
+    time_ms: int | None = None,
+) -> Iterator[Rebuilt]:
+    """
+    Rebuild, in the empty `engines`, the state at `revision` or at `time_ms`, or else
+    the newest state.
+
+    @raise BadBackup: that state cannot be restored; the message says what can.
+    @raise StorageError: the storage cannot be read.
+    """
+    assert revision is None or time_ms is None, "both a revision and a time"
+    catalog, cluster_id = open_catalog(storage)
+    reader = ObjectReader(storage, cluster_id, progress)
+    warnings: list[str] = []
+    index = None if time_ms is None else _index_at(catalog, reader, time_ms, warnings)
+    bases = [
+        full
+        for full in catalog.fulls
+        if (revision is None or full.revision <= revision)
+        and (index is None or full.last <= index)
+    ]
+    if not bases:
+        raise BadBackup(
+            f"{storage.url}: the oldest revision that can be restored is"
+            f" {catalog.fulls[0].revision}"
+        )
+    with closing(Replay(engines, reader)) as replay:
+        damage: list[str] = []
+        periods = catalog.periods(_load_newest(replay, bases, damage, storage.url))
+        is_reached = _advance(replay, reader, periods[0], revision, index, damage)
+        store = replay.store
+        if revision is not None:
+            is_reached |= store.revision == revision
+        elif index is not None:
+            is_reached = store.applied_index == index
+        else:
+            is_reached = store.applied_index == periods[-1].last
+            is_reached &= not periods[-1].missing
+        if not is_reached:
+            raise BadBackup(f"{storage.url}: {_why_not(store, periods, damage)}")
+        warnings += [f"{text}, but this restore did not need it" for text in damage]
+        yield Rebuilt(replay, warnings)
+
+
+def in_order(period: Period) -> list[Segment]:
+    """Return the segments of `period` in the order in which they are applied."""
+    return sorted(period.segments, key=lambda one: (one.first, one.last))
+
+
+def _load_newest(
+    replay: Replay, fulls: Sequence[Full], damage: list[str], url: str
+) -> Full:
+    """Load the newest of `fulls` that is intact, and add the others to `damage`."""
+    for full in reversed(fulls):
+        try:
+            replay.load(full)
+        except BadObject as error:
+            damage.append(str(error))
+        else:
+            return full
+    raise BadBackup(
+        f"{url}: {'; '.join(damage)}.  There is no earlier full backup to start from"
+    )
+
+
+def _advance(
+    replay: Replay,
+    reader: ObjectReader,
+    period: Period,
+    revision: int | None,
+    index: int | None,
+    damage: list[str],
+) -> bool:
+    """
+    Apply the segments of `period` up to `revision` or `index`, or as far as possible.
+
+    @return: whether a command was found that leads beyond `revision`.
+    """
+    for segment in in_order(period):
+        applied = replay.store.applied_index
+        if segment.first > applied + 1 or applied == index:
+            break
+        if segment.last <= applied:
+            continue
+        try:
+            entries = reader.read_segment(segment)
+        except BadObject as error:
+            damage.append(str(error))  # an overlapping segment may stand in for it
+            continue
+        if index is not None:
+            entries = entries[: index + 1 - segment.first]
+        if revision is None or 0 < segment.revision <= revision:
+            replay.apply(entries)
+        elif replay.apply_up_to(entries, revision):
+            return True
+    return False
+
+
+def _why_not(store: Store, periods: Sequence[Period], damage: Sequence[str]) -> str:
+    """Explain why the replay of the first of `periods` has ended at `store`."""
+    reasons = list(damage)
+    if store.applied_index == periods[0].last:
+        if periods[0].missing:
+            reasons.append(f"{periods[0].missing} is missing")
+        elif len(periods) > 1 and not damage:
+            reasons.append(
+                f"the backup has a gap before revision {periods[1].fulls[0].revision}"
+            )
+    if not reasons:
+        return f"the newest revision in the backup is {store.revision}"
+    return (
+        f"{'; '.join(reasons)}.  The last revision that can be restored before that is"
+        f" {store.revision}: pass --revision {store.revision}"
+    )
+
+
+def _index_at(
+    catalog: Catalog, reader: ObjectReader, time_ms: int, warnings: list[str]
+) -> int:
+    """Return the index of the last entry of the state at `time_ms`."""
+    url = catalog.storage.url
+    start = catalog.fulls[0]
+    for full in catalog.fulls:
+        if full.time_ms <= time_ms - CLOCK_SKEW_MS:
+            start = full
+    periods = catalog.periods(start)
+    begun = [one for one in periods if one.fulls[0].time_ms <= time_ms]
+    if not begun:
+        raise BadBackup(f"{url}: the backup begins after that time; {_SEE_LIST}")
+    period = begun[-1]
+    index, revision = period.fulls[0].last, period.fulls[0].revision
+    problem = ""
+    for segment in in_order(period):
+        if segment.first > index + 1:
+            break
+        if segment.last <= index:
+            continue
+        if segment.time_ms > time_ms:
+            try:
+                entries = reader.read_segment(segment)
+            except BadObject as error:
+                problem = str(error)
+                continue
+            for entry in entries:
+                if entry.index > index and entry_time_ms(entry) > time_ms:
+                    return entry.index - 1
+        index, revision = segment.last, max(revision, segment.revision)
+    if index == period.last:
+        if time_ms <= period.time_ms:
+            return index
+        if period is periods[-1] and not period.missing:
+            warnings.append("the backup has no change after that time")
+            return index
+        problem = "that time is in a gap of the backup"
+        if period.missing:
+            problem = f"{period.missing} is missing"
+    raise BadBackup(
+        f"{url}: {problem}.  The last revision that can be restored before that is"
+        f" {revision}: pass --revision {revision}"
+    )
