@@ -29,6 +29,7 @@
     member_changes     the checks and steps of member add and member replace
     join_instructions  the command that starts a new member, which those two print
     snapshot_save      snapshot save
+    snapshot_upload    adds a backup to a continuous backup, for snapshot save
     backup_directory   a directory of backups, for snapshot save
     import_keys        import
     import_target      reads and writes the cluster, for import
@@ -43,6 +44,7 @@
 
     offline_command    shared by the commands that work on files, not on a cluster
     snapshot_restore   snapshot verify, snapshot restore
+    snapshot_continuous  snapshot list, and those two for a continuous backup
     etcd_notes         what those two tell about data from etcd
     recover            recover
     readdress          readdress

@@ -96,6 +96,10 @@ first sentence of its help.
 """
 
 SNAPSHOT_COMMANDS: Final = {
+    "list": (
+        "snapshot_continuous:list_periods",
+        "Show the periods that a continuous backup can restore, and its gaps.",
+    ),
     "restore": (
         "snapshot_restore:restore",
         "Create the data directory of one member of a new cluster from a backup.",

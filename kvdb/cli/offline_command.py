@@ -45,6 +45,7 @@ from kvdb.cli.console import (
     printable,
 )
 from kvdb.cli.progress import label_column
+from kvdb.continuous.storage import StorageError
 from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory
 from kvdb.server.options import parse_cluster
@@ -74,7 +75,14 @@ The exceptions that mean that a file's content is invalid.  Their messages say w
 do.
 """
 
-OUT_OF_REACH: Final = (DirectoryInUse, DiskFull, OSError, SyncFailed, UnusableDirectory)
+OUT_OF_REACH: Final = (
+    DirectoryInUse,
+    DiskFull,
+    OSError,
+    StorageError,
+    SyncFailed,
+    UnusableDirectory,
+)
 """
 The exceptions that mean that an offline command could not read or write its files.
 """
