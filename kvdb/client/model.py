@@ -224,6 +224,20 @@ Event = Put | Delete
 
 
 @frozen(slots=True)
+class KeyChange:
+    """
+    A put or delete in the history of one key.
+
+    @ivar value: the new value; None if the key was deleted.
+    @ivar time: when the change was proposed, in seconds since 1970; None if unknown.
+    """
+
+    revision: int
+    value: bytes | None
+    time: float | None
+
+
+@frozen(slots=True)
 class Member:
     """
     A member, as reported by the member that responded.
@@ -503,6 +517,26 @@ def _child_usage_of(value: Any, endpoint: str) -> ChildUsage:
         count=fields.number("count"),
         size=fields.number("bytes"),
     )
+
+
+def history_of(value: Any, endpoint: str) -> tuple[list[KeyChange], int | None]:
+    """Decode a page of `GET /_/history` into its changes and its field `next`."""
+    fields = _Fields(value, "the history", endpoint)
+    items = [_Fields(item, "the history", endpoint) for item in fields.many("changes")]
+    changes = [
+        KeyChange(
+            item.number("revision"),
+            None if item.maybe_flag("deleted") else item.bytes_("value"),
+            None if item.anything("time") is None else item.seconds("time"),
+        )
+        for item in items
+    ]
+    return changes, fields.maybe_number("next")
+
+
+def revision_of(value: Any, endpoint: str) -> int:
+    """Decode the revision from the response to `GET /_/revision`."""
+    return _Fields(value, "a revision", endpoint).number("revision")
 
 
 def lease_of(value: Any, endpoint: str) -> Lease:

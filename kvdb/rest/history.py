@@ -1,5 +1,5 @@
 """
-The handler that lists the changes of one key, newest first.
+The handlers that list the changes of one key, and find the revision at a time.
 
 Rules: other requests can be served between the reads of two changes, and a page has the
 same limits as a page of keys.
@@ -7,7 +7,8 @@ same limits as a page of keys.
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 from twisted.internet.defer import inlineCallbacks
 
@@ -26,6 +27,9 @@ from kvdb.rest.parsing import (
     parameter_of,
 )
 from kvdb.store.history import KeyChange
+
+_TIME: Final = re.compile(rb"([0-9]{1,12})(?:\.([0-9]{1,9}))?")
+"""Matches a time in seconds since 1970, with an optional fraction."""
 
 
 @inlineCallbacks
@@ -60,6 +64,44 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         before = change.revision
     fields = {"revision": revision, "changes": changes, "next": following}
     return json_response(200, fields)
+
+
+@inlineCallbacks
+def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
+    """
+    Serve `GET /_/revision`: return the newest revision that was proposed at or before a
+    time.  A binary search reads at most 64 entries of the history.
+    """
+    check_query(request.args, ("time", "consistency"))
+    linearizable = consistency_of(request.args)
+    given = _TIME.fullmatch(request.args.get(b"time", [b""])[0])
+    if given is None:
+        raise Problem(400, "time must be a number of seconds since 1970")
+    wanted_ms = int(given[1] + (given[2] or b"").ljust(3, b"0")[:3])
+    if linearizable:
+        yield context.database.read_barrier()
+    database = context.database
+    # Revision 1 is the empty store, which precedes every time.
+    low, high = max(database.store.history_start, 1), database.store.revision
+    low_ms = None
+    while low < high:
+        yield context.turns.turn()
+        middle = (low + high + 1) // 2
+        # Only the oldest revisions lack a time: compacted ones, and those from etcd.
+        time_ms = database.store.time_of(middle) or None
+        if time_ms is None or time_ms <= wanted_ms:
+            low, low_ms = middle, time_ms
+        else:
+            high = middle - 1
+    if low < database.store.compacted_revision or (low_ms is None and low > 1):
+        raise Problem(
+            410,
+            "the history does not reach back to that time: no time is known for"
+            f" revision {low} or earlier ones",
+            "Choose a later time, or use a revision.",
+        )
+    time = None if low_ms is None else low_ms / 1000
+    return json_response(200, {"revision": low, "time": time})
 
 
 def _fields(change: KeyChange, keys_only: bool) -> dict[str, Any]:

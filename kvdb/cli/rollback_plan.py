@@ -1,0 +1,240 @@
+"""
+Works out the writes that return a prefix to an earlier revision.
+
+Rules:
+
+* The plan holds every value that will be written.  So the rollback needs no history
+  once it writes, however much of it is compacted by those writes or while the user
+  reads the preview.
+* A key with a lease is left alone unless the user asks otherwise.  It belongs to a
+  program: deleting it would take that program's lock away, and writing it back would
+  create a lock that nobody knows they hold.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Final
+
+from attrs import define, field, frozen
+
+from kvdb.cli.gateway_calls import leases_between
+from kvdb.cli.key_differences import Difference, Kind, differences
+from kvdb.cli.key_source import SourceKey
+from kvdb.cli.sorted_keys import SortedKeys
+from kvdb.client.client import MAX_PAGE_KEYS, Client
+from kvdb.client.errors import Forbidden, NotFound
+from kvdb.client.model import KeyValue
+
+MAX_NAMED_KEYS: Final = 1000
+"""The number of keys of each kind that `rollback` names.  The others are counted."""
+
+MAX_KNOWN_LEASES: Final = 10_000
+"""The number of leases for which a plan remembers whether they have ended."""
+
+_HEADER: Final = struct.Struct(">?QQ")
+"""What precedes a stored step's value: whether it deletes, its condition, its lease."""
+
+
+class Fate(enum.Enum):
+    """What a rollback does with a key that differs.  The value is its name in JSON."""
+
+    CREATE = "create"
+    UPDATE = "update"
+    DELETE = "delete"
+    LEASE_ENDED = "lease_ended"
+    LEASE_LIVE = "lease_live"
+    CONFLICT = "conflict"
+    REFUSED = "refused"
+
+
+WRITES: Final = (Fate.CREATE, Fate.UPDATE, Fate.DELETE)
+"""The fates of the keys that a rollback changes."""
+
+
+@define(slots=True)
+class Tally:
+    """The number of keys with each fate, and the first `MAX_NAMED_KEYS` of them."""
+
+    counts: dict[Fate, int] = field(factory=lambda: dict.fromkeys(Fate, 0))
+    keys: dict[Fate, list[bytes]] = field(factory=lambda: {fate: [] for fate in Fate})
+
+    def add(self, fate: Fate, key: bytes) -> None:
+        """Count a key."""
+        self.counts[fate] += 1
+        if len(self.keys[fate]) < MAX_NAMED_KEYS:
+            self.keys[fate].append(key)
+
+    def merge(self, fate: Fate, other: Tally) -> None:
+        """Count the keys that have `fate` in `other` too."""
+        self.counts[fate] += other.counts[fate]
+        self.keys[fate] = (self.keys[fate] + other.keys[fate])[:MAX_NAMED_KEYS]
+
+    @property
+    def writes(self) -> int:
+        """The number of keys that are created, updated or deleted."""
+        return sum(self.counts[fate] for fate in WRITES)
+
+
+@frozen(slots=True)
+class Step:
+    """
+    One conditional write of a rollback.
+
+    @ivar value: the value to write; None to delete the key.
+    @ivar if_revision: the key's last change at the preview; 0 if it did not exist.
+    @ivar lease: the lease to attach the key to; 0 for none.
+    """
+
+    key: bytes
+    value: bytes | None
+    if_revision: int
+    lease: int = 0
+
+    @property
+    def fate(self) -> Fate:
+        """Whether the step creates, updates or deletes its key."""
+        if self.value is None:
+            return Fate.DELETE
+        return Fate.UPDATE if self.if_revision else Fate.CREATE
+
+
+@define(slots=True)
+class Plan:
+    """
+    The steps of a rollback in the order of their keys, with the counts for its preview.
+
+    @ivar unchanged: the number of keys that have their earlier value.
+    @ivar without_lease: the number of steps that write a key whose lease has ended.
+    """
+
+    _steps: SortedKeys
+    tally: Tally = field(factory=Tally)
+    unchanged: int = 0
+    without_lease: int = 0
+
+    def add(self, step: Step) -> None:
+        """Store a step, and count it."""
+        header = _HEADER.pack(step.value is None, step.if_revision, step.lease)
+        self._steps.put(SourceKey(step.key, header + (step.value or b""), False))
+        self.tally.add(step.fate, step.key)
+
+    def __iter__(self) -> Iterator[Step]:
+        for stored in self._steps:
+            deletes, if_revision, lease = _HEADER.unpack_from(stored.value)
+            value = None if deletes else stored.value[_HEADER.size :]
+            yield Step(stored.key, value, if_revision, lease)
+
+
+@frozen(slots=True)
+class LeasePolicy:
+    """
+    Which keys with a lease a rollback changes.
+
+    @ivar ended: write keys whose lease has ended, without a lease.
+    @ivar live: write and delete keys that have or had a lease that is still live.
+    """
+
+    ended: bool = False
+    live: bool = False
+
+
+@define(slots=True)
+class _Listing:
+    """
+    The keys with a prefix at one revision.
+
+    @ivar leases: the leases of the keys in the page that is being yielded.
+    """
+
+    _client: Client
+    _prefix: bytes
+    _revision: int
+    leases: dict[bytes, int] = field(factory=dict, init=False)
+
+    async def records(self) -> AsyncIterator[KeyValue[bytes]]:
+        """Yield the records in the order of their keys."""
+        client, revision = self._client, self._revision
+        pages = client.pages(self._prefix, page_keys=MAX_PAGE_KEYS, revision=revision)
+        async for page in pages:
+            if page.entries:
+                first, last = page.entries[0].key, page.entries[-1].key
+                self.leases = await leases_between(client, first, last, revision)
+            for entry in page.entries:
+                yield entry
+
+
+@define(slots=True)
+class Planner:
+    """Compares a prefix at two revisions, and adds the differences to a `Plan`."""
+
+    _client: Client
+    _policy: LeasePolicy
+    _plan: Plan
+    _is_live: dict[int, bool] = field(factory=dict, init=False)
+
+    async def compare(
+        self, prefix: bytes, earlier: int, current: int, progress: Callable[[], None]
+    ) -> None:
+        """
+        Plan the writes that turn the keys at `current` into those at `earlier`.
+
+        @param progress: called for each key.
+        @raise Compacted: `earlier` was compacted before all of its keys were read.
+        """
+        then = _Listing(self._client, prefix, earlier)
+        now = _Listing(self._client, prefix, current)
+        source = (
+            SourceKey(one.key, one.value, one.key in then.leases)
+            async for one in then.records()
+        )
+        async for difference in differences(source, now.records()):
+            # `differences` reads a stream no further than the record that it yields,
+            # so that record's page is still the current one.
+            key = difference.key
+            await self._add(difference, then.leases.get(key, 0), key in now.leases)
+            progress()
+
+    async def _add(self, difference: Difference, lease: int, is_leased: bool) -> None:
+        """
+        Decide the fate of one key.
+
+        @param lease: the key's lease at the earlier revision; 0 for none.
+        @param is_leased: whether the key has a lease now.
+        """
+        plan, key = self._plan, difference.key
+        # A permanent key that has since got a lease differs even with the same value,
+        # because it is going to vanish.
+        if difference.kind is Kind.SAME and (lease or not is_leased):
+            plan.unchanged += 1
+            return
+        if is_leased and not self._policy.live:
+            plan.tally.add(Fate.LEASE_LIVE, key)
+            return
+        if lease and await self._has_ended(lease):
+            if not self._policy.ended:
+                plan.tally.add(Fate.LEASE_ENDED, key)
+                return
+            plan.without_lease += 1
+            lease = 0
+        elif lease and not self._policy.live:
+            plan.tally.add(Fate.LEASE_LIVE, key)
+            return
+        source, target = difference.source, difference.target
+        value = None if source is None else source.value
+        plan.add(Step(key, value, 0 if target is None else target.revision, lease))
+
+    async def _has_ended(self, lease: int) -> bool:
+        if lease not in self._is_live:
+            if len(self._is_live) == MAX_KNOWN_LEASES:
+                self._is_live.clear()
+            self._is_live[lease] = True
+            try:
+                await self._client.lease(f"{lease:x}")
+            except NotFound:
+                self._is_live[lease] = False
+            except Forbidden:
+                pass  # it is live, and has keys that this user may not read
+        return not self._is_live[lease]
