@@ -18,11 +18,19 @@
     processes          the processes that a command starts
     console            exit statuses, and text that is safe for a terminal
     progress           progress bars
+    stale_reads        the option --stale
+    moments            times on the command line
 
     keys               get, put, delete, list, watch
     transactions       txn, compact
     leases             lease
     du                 du
+    history            history
+    rollback           rollback
+    rollback_plan      works out the writes of rollback
+    rollback_writer    applies those writes
+    history_calls      the requests of history and rollback for a cluster's past
+    gateway_calls      the requests of rollback to etcd's JSON API
     locks              lock, elect
     cluster            leader, status, health
     members            member

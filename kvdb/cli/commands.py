@@ -38,6 +38,7 @@ COMMANDS: Final = {
         "cluster:health",
         "Check whether each endpoint can serve a linearizable read.",
     ),
+    "history": ("history:history", "Print the changes of a key, newest first."),
     "import": (
         "import_keys:import_keys",
         "Copy the keys of etcd, or of any server of its v3 API, into this cluster.",
@@ -71,6 +72,10 @@ COMMANDS: Final = {
         "Create a new cluster from the data of a surviving member.",
     ),
     "role": ("role:role", "Manage roles, and their permissions on keys."),
+    "rollback": (
+        "rollback:rollback",
+        "Return the keys that begin with PREFIX to an earlier revision or time.",
+    ),
     "shell": (
         "shell:shell",
         'Read commands, one per line, until "exit" or the end of the input.',
@@ -116,7 +121,8 @@ SNAPSHOT_COMMANDS: Final = {
 }
 
 SECTIONS: Final = {
-    "Keys": "get put delete list du watch txn lease lock elect import compact",
+    "Keys": "get put delete list du watch history rollback"
+    " txn lease lock elect import compact",
     "Cluster": "status health member leader bench",
     "Access": "user role auth",
     "Machines": "init install cert",

@@ -173,6 +173,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("POST", "/_/compact", _ADMIN, "compact", compaction.post),
     Endpoint("GET", "/_/watch", _READ, "watch", watch.get, keys_in_query),
     Endpoint("GET", "/_/history", _READ, "history", history.get, keys_in_query),
+    Endpoint("GET", "/_/revision", _ROLE, "history", history.revision_at),
     Endpoint("GET", "/_/usage", _READ, "usage", usage.get, keys_in_query),
     Endpoint("GET", "/_/snapshot", _ADMIN, "snapshot", backup.get),
     Endpoint("GET", "/_/members", _ROLE, "members", _in_turn(members.list_all)),

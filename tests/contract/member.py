@@ -96,7 +96,7 @@ class Follower(LocalDatabase):
         """Apply commands immediately, and return the outcome of the last one."""
         outcome = None
         for command in commands:
-            outcome = apply_now(self.store, command, 1, 0)
+            outcome = apply_now(self.store, command, 1, 1000)
         self.watches.applied()
         self.lease_expiry.applied()
         return outcome

@@ -251,6 +251,7 @@ HTTP: Final = (
     *both_gets("folded list", f"{LIST}&delimiter=/", "read:/a/", "open_range"),
     *both_gets("count", f"{LIST}&count_only=true", "read:/a/", "open_range"),
     *both_gets("history", "/_/history?key=/a/1", "read:/a/", ""),
+    *both_gets("revision", "/_/revision?time=1", "", ""),
     *both_gets("usage", "/_/usage?prefix=/a/&delimiter=/", "read:/a/", "open_range"),
     *both_gets("snapshot", "/_/snapshot", "admin", ""),
     Path("GET watch", READ, "GET /_/watch?prefix=/a/", None, "read:/a/", "",

@@ -61,6 +61,7 @@ REQUESTS = [
             "/_/kv?count_only=true",
             "/_/kv?prefix=/&delimiter=/",
             "/_/history?key=/k",
+            "/_/revision?time=99999999999",
             "/_/usage?prefix=/&delimiter=/",
             "/_/leases",
             "/_/leases/ID",

@@ -104,6 +104,8 @@ HEAD    /_/watch?key=/app/k&prefix=/ 1333331
 GET     /_/history?key=/app/k   13+3331
 GET     /_/history?key=/other   1333331
 GET     /_/history              1333331
+GET     /_/usage?prefix=/app/   13+3331
+GET     /_/revision?time=1      1+++++1
 GET     /_/whoami               1+++++1
 HEAD    /_/snapshot             13333+1
 GET     /_/anything-new         13333+1

@@ -93,3 +93,43 @@ class HistoryTests(SynchronousTestCase):
         for query in ("", "?key=", "?key=/k&before=0", "?key=/k&x=1", "?prefix=/k"):
             reply = self.server.ask("GET", "/_/history" + query)
             self.assertEqual((query, reply.status), (query, 400))
+
+
+class RevisionAtTests(SynchronousTestCase):
+    """`GET /_/revision`."""
+
+    def setUp(self) -> None:
+        self.server = Server()
+
+    def write_at(self, *times_ms: int) -> None:
+        for time_ms in times_ms:
+            self.server.database.time_ms = time_ms
+            self.server.database.write(Put(b"/k", b""))
+
+    def at(self, time: object) -> Any:
+        """The revision at `time`, or the status of the refusal as text."""
+        reply = self.server.ask("GET", f"/_/revision?time={time}")
+        if reply.status != 200:
+            return str(reply.status)
+        return json.loads(reply.body)["revision"]
+
+    def test_the_newest_revision_at_or_before_the_time(self) -> None:
+        self.assertEqual(self.at(5), 1)
+        self.write_at(1000, 2500, 2500, 4000)
+        times = 0, 0.999, 1, 2.4999, 2.5, 3, 4, 10**11
+        self.assertEqual([self.at(time) for time in times], [1, 1, 2, 2, 4, 4, 5, 5])
+
+    def test_compacted_times(self) -> None:
+        self.write_at(1000, 2000, 3000)
+        for revision in (2, 3, 4):
+            self.server.database.write(Compact(revision))
+            self.assertEqual(self.at(revision - 1), revision)
+            self.assertEqual(self.at(revision - 1.5), "410")
+
+    def test_unknown_times_are_not_guessed(self) -> None:
+        self.write_at(0, 0, 3000)
+        self.assertEqual((self.at(2), self.at(3)), ("410", 4))
+
+    def test_invalid_times(self) -> None:
+        for time in ("", "-1", "nan", "1e3", "1.", "9" * 13):
+            self.assertEqual(self.at(time), "400")
