@@ -19,13 +19,9 @@ from attrs import define
 
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.bolt.records import KEYS, META_BUCKET, REVISION, KeyValue, decode_key_value
-from kvdb.cli.key_source import SourceKey, SourcePage
+from kvdb.cli.key_source import FILE_PAGE_BYTES, SourceKey, SourcePage, in_pages
 from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
 from kvdb.client.errors import Refused
-
-FILE_PAGE_KEYS: Final = 500  # the maximum number of keys in a page
-FILE_PAGE_BYTES: Final = 1 << 20
-"""A page of keys from an etcd file ends with the key that reaches this many bytes."""
 
 SECTOR_BYTES: Final = 512
 """The size of an etcd file without a trailing checksum is a multiple of this."""
@@ -78,16 +74,10 @@ class EtcdFile:
         _check_digest(self.file)
         with sorted_keys() as keys:
             revision = _replay(reader, prefix, keys)
-            left, size = len(keys), 0
-            entries: list[SourceKey] = []
-            for entry in keys:
-                entries.append(entry)
-                size += len(entry.key) + len(entry.value)
-                if len(entries) == FILE_PAGE_KEYS or size >= FILE_PAGE_BYTES:
-                    yield SourcePage(revision, left, entries)
-                    left, size = left - len(entries), 0
-                    entries = []
-        yield SourcePage(revision, left, entries)
+            left = len(keys)
+            for entries in in_pages(keys):
+                yield SourcePage(revision, left, entries)
+                left -= len(entries)
 
 
 def _replay(reader: BoltReader, prefix: bytes, keys: SortedKeys) -> int:

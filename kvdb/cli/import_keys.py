@@ -1,11 +1,11 @@
 """
-`import`: copies the keys of an etcd, or of a file that it wrote, into the cluster.
+`import`: copies the keys of a file, a directory, a backup or an etcd into the cluster.
 
 ::
 
-    etcd_source, etcd_file --+
-                             +--> key_differences --> copy_keys --> import_target
-    import_target (listing) -+
+    import_sources, etcd_source --+                    +--> import_target
+                                  +--> key_differences +
+    import_target (listing) ------+                    +--> import_preview
 
 Rules:
 
@@ -15,25 +15,29 @@ Rules:
 * Surplus keys are deleted only with `--delete`, and only after the whole source has
   been read and has had at least one key.  A key that the source has is never surplus,
   even if it is not copied.
-* Keys that keep their names get revisions far beyond those of the source, and older
-  ones count as compacted: programs that resume a watch here are told to list again.
-* What the cluster refuses as too long is left out, and listed at the end.
+* Keys of etcd that keep their names get revisions far beyond etcd's, and older ones
+  count as compacted: programs that resume a watch here are told to list again.  No
+  other source affects the cluster's history.
+* Keys of etcd that the cluster refuses as too long are left out, and listed at the end.
+  Any other source is validated whole before the first write.
 """
 
 from __future__ import annotations
 
 import math
-import os
-import re
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, BinaryIO, Final
+from contextlib import ExitStack
+from typing import Any, Final
 
 import click
 from attrs import asdict, define, field
 
-from kvdb.cli.console import DONE, REFUSED, escaped, printable
-from kvdb.cli.etcd_file import EtcdFile
+from kvdb.cli.console import DONE, REFUSED, escaped
 from kvdb.cli.etcd_source import EtcdSource
+from kvdb.cli.file_source import Selection
+from kvdb.cli.formats.detection import Format
+from kvdb.cli.import_preview import show_change
+from kvdb.cli.import_sources import find_stored, is_server, open_stored
 from kvdb.cli.import_target import MAX_DELETE_KEYS, Batch, ImportTarget, Listing
 from kvdb.cli.key_differences import Difference, Kind, differences, next_or_none
 from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
@@ -60,9 +64,10 @@ are only counted.
 IMPORT_PROGRESS_SECONDS: Final = 5.0
 """Seconds between two progress lines of `import`."""
 
-
-_SERVER: Final = re.compile(r"://|:[0-9]+$")
-"""Matches an import source that is a URL or `HOST:PORT`.  Any other is a file name."""
+_DELETE_NEEDS_PREFIX: Final = (
+    "--delete requires the prefix that is to match the source: give --prefix or"
+    " --dest-prefix, or --prefix '' for all keys"
+)
 
 
 @define(slots=True, kw_only=True)
@@ -70,15 +75,16 @@ class Summary:
     """
     The counts and problems of one run of `import`.
 
-    @ivar revision: the revision at which the source was read.
+    @ivar revision: the revision at which the source was read; 0 if it has none.
     @ivar leased: keys that were not copied, as they have a lease.
     @ivar left_out: keys that the cluster refused.
     @ivar surplus: keys with the prefix that the cluster has and the source lacks; None
-        if the user may not list the cluster's keys.
+        if the cluster's keys were not listed.
     @ivar deleted: surplus keys that were deleted; None without `--delete`.
     @ivar remaining: the first surplus keys that were not deleted.
     @ivar reasons: the first refused keys, each with the reason.
     @ivar hint: what to do about the last refusal.
+    @ivar dry_run: whether the counts are of changes that were only shown.
     """
 
     revision: int = 0
@@ -91,6 +97,7 @@ class Summary:
     remaining: list[bytes] = field(factory=list)
     reasons: list[str] = field(factory=list)
     hint: str = ""
+    dry_run: bool = False
 
     @property
     def read(self) -> int:
@@ -113,9 +120,16 @@ class Summary:
 
 @click.command("import", cls=Command)
 @click.argument("source", type=FILE_NAME)
-@click.option("--prefix", default="", help="Copy only keys that begin with this.")
 @click.option(
-    "--dest-prefix", help="Replaces --prefix in the copies.  By default, it is kept."
+    "--format",
+    "format_name",
+    type=click.Choice([one.value for one in Format]),
+    help="By default, it is recognized by the name and the content.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the changes, and make none.")
+@click.option("--prefix", help="Copy only keys that begin with this.")
+@click.option(
+    "--dest-prefix", help="Write the keys under this prefix, in place of --prefix."
 )
 @click.option("--leased", is_flag=True, help="Copy keys with a lease too, without it.")
 @click.option(
@@ -126,7 +140,7 @@ class Summary:
 @click.option(
     "--keep-history",
     is_flag=True,
-    help="Do not advance the revision beyond the source's, which discards the history.",
+    help="Do not advance the revision beyond etcd's, which discards the history.",
 )
 @click.option("--source-cacert", type=FILE_NAME, help="Trusted CA certificates, PEM.")
 @click.option("--source-cert", type=FILE_NAME, help="Client certificate, PEM.")
@@ -139,7 +153,9 @@ class Summary:
 )
 def import_keys(
     source: str,
-    prefix: str,
+    format_name: str | None,
+    dry_run: bool,
+    prefix: str | None,
     dest_prefix: str | None,
     leased: bool,
     delete: bool,
@@ -151,38 +167,67 @@ def import_keys(
     source_password_file: str | None,
 ) -> Job:
     """
-    Copy the keys of etcd, or of any server of its v3 API, into this cluster.
+    Copy the keys of a file, a directory, a backup or an etcd into this cluster.
 
-    SOURCE is its client URL, or a file of `etcdctl snapshot save`; options that begin
-    with --source are for a URL.  All keys are read at one revision.  Keys that have the
-    same value here are not written, so this can be repeated.  Keys that only this
-    cluster has are reported, and deleted with --delete.
+    SOURCE is a file of `kvdbctl export` or `consul kv export`, a JSON, TOML or .env
+    file, a directory, the file or URL of a backup, or - for standard input.  If any
+    part of it is invalid, nothing is written.  Keys that have the same value here are
+    not written, so this can be repeated.  Keys with the prefix that only this cluster
+    has are reported, and deleted with --delete.
 
+    SOURCE can also be the client URL of a server of etcd's v3 API, for which the
+    options that begin with --source are, or a file of `etcdctl snapshot save`.
     Revisions, leases and users are not copied.  To replace an etcd, use `kvdbctl
     snapshot restore`, which keeps them.
     """
-    of_source = key_argument(prefix, or_all=True)
-    of_copy = of_source
-    if dest_prefix is not None:
-        of_copy = key_argument(dest_prefix, or_all=True)
-    advance = of_copy == of_source and not keep_history
+    kind = None if format_name is None else Format(format_name)
+    of_source = key_argument(prefix or "", or_all=True)
+    of_copy = None if dest_prefix is None else key_argument(dest_prefix, or_all=True)
+
+    def has_scope(kind: Format) -> bool:
+        """Whether it is clear which of the cluster's keys the source stands for."""
+        return prefix is not None or dest_prefix is not None or kind is Format.ETCD
+
+    async def copy(
+        session: Session, keys: KeySource, kind: Format, chosen: Selection
+    ) -> int:
+        keeps_names = chosen.prefix == chosen.dest_prefix
+        advance = kind is Format.ETCD and keeps_names and not keep_history
+        done = await copy_keys(
+            session,
+            keys,
+            chosen.prefix,
+            chosen.dest_prefix,
+            leased,
+            advance,
+            delete,
+            dry_run,
+            find_surplus=has_scope(kind),
+        )
+        return tell(session, done)
+
     if (source_user is None) != (source_password_file is None):
         raise click.UsageError(
             "--source-user and --source-password-file require each other"
         )
-    if os.path.isfile(source) or not _SERVER.search(source):
+    if not is_server(source):
         if source_cacert or source_cert or source_key or source_user:
             raise click.UsageError("options that begin with --source require a URL")
 
         async def read_file(session: Session) -> int:
-            with _open(source) as file:
-                keys = EtcdFile(printable(source), file)
-                done = await copy_keys(
-                    session, keys, of_source, of_copy, leased, advance, delete
-                )
-            return tell(session, done)
+            with ExitStack() as cleanup:
+                stored = find_stored(source, kind, session.input, cleanup)
+                if delete and not has_scope(stored.kind):
+                    raise click.UsageError(_DELETE_NEEDS_PREFIX)
+                chosen = Selection.of(stored.kind, of_source, of_copy, leased)
+                keys = await open_stored(session, stored, chosen, delete, cleanup)
+                return await copy(session, keys, stored.kind, chosen)
 
         return read_file
+    if kind not in (None, Format.ETCD):
+        raise click.UsageError(
+            f"--format {format_name} requires a file or standard input, not a server"
+        )
     password = None
     policy = None
     try:
@@ -200,42 +245,13 @@ def import_keys(
         server = EtcdSource(
             session.reactor, url, transport, source_user, password, timeout
         )
+        chosen = Selection.of(Format.ETCD, of_source, of_copy, leased)
         try:
-            done = await copy_keys(
-                session, server, of_source, of_copy, leased, advance, delete
-            )
+            return await copy(session, server, Format.ETCD, chosen)
         finally:
             await transport.close()
-        return tell(session, done)
 
     return job
-
-
-def _open(path: str) -> BinaryIO:
-    """
-    Open the etcd file that is to be imported.
-
-    @raise click.UsageError: the file cannot be read, or is a backup of kvdb.
-    """
-    from kvdb.store.backup import (
-        BACKUP_MAGIC,  # here, so that other commands start quickly
-    )
-
-    name = printable(path)
-    try:
-        file = open(path, "rb")
-    except FileNotFoundError:
-        raise click.UsageError(
-            f"{name}: file not found; the URL of a server is http://HOST:PORT"
-        ) from None
-    except OSError as error:
-        raise click.UsageError(f"{name} cannot be read: {error.strerror}") from None
-    if file.peek(len(BACKUP_MAGIC)).startswith(BACKUP_MAGIC):
-        file.close()
-        raise click.UsageError(
-            f"{name} is a backup of kvdb, not of etcd: use kvdbctl snapshot restore"
-        )
-    return file
 
 
 async def copy_keys(
@@ -246,6 +262,8 @@ async def copy_keys(
     leased: bool,
     advance: bool = False,
     delete: bool = False,
+    dry_run: bool = False,
+    find_surplus: bool = True,
 ) -> Summary:
     """
     Copy all keys that begin with `prefix` from `source` into the cluster, replacing
@@ -254,20 +272,24 @@ async def copy_keys(
     @param leased: also copy keys that have a lease, without the lease.
     @param advance: first advance the cluster's revision beyond the source's.
     @param delete: afterwards delete the keys with `of_copy` that the source lacks.
+    @param dry_run: print the changes instead of making them.
+    @param find_surplus: list the cluster's keys with `of_copy`, as `delete` requires.
     @raise Refused: `delete` is set and the source has no key with `prefix`.
     """
     target = ImportTarget(session.client)
     pages = source.pages(prefix)
     first = await anext(pages)
-    copies = _renamed(first, pages, prefix, of_copy)
-    done = Summary(revision=first.revision)
+    copies = _renamed(first, pages, Selection(prefix, of_copy, leased))
+    done = Summary(revision=first.revision, dry_run=dry_run)
     listing: Listing | None = None
     try:
-        listing = await target.listing(of_copy)
+        listing = await target.listing(of_copy) if find_surplus else None
     except (Forbidden, Unauthorized):
         if delete:
             raise
         # A user needs permissions only for the keys that the source has.
+        session.note("surplus keys are not reported: this user may not list the prefix")
+    if listing is None:
         found, done.surplus = target.look_up(copies), None
     else:
         found = differences(copies, listing.entries)
@@ -278,6 +300,14 @@ async def copy_keys(
                 + (f" that begins with {escaped(of_copy)}" if of_copy else ""),
                 hint="Check the source and --prefix, or use kvdbctl delete --prefix.",
             )
+    if dry_run:
+        await _preview(session, found, leased, delete, done)
+        if advance:
+            session.note(
+                "the import would advance the revision beyond etcd's, which discards"
+                " the cluster's history; --keep-history prevents that"
+            )
+        return done
     if advance:
         await _advance(session, first.revision)
     found = _with_progress(session, found, done, first.left)
@@ -291,13 +321,13 @@ async def copy_keys(
 
 
 async def _renamed(
-    first: SourcePage, later: AsyncIterator[SourcePage], prefix: bytes, of_copy: bytes
+    first: SourcePage, later: AsyncIterator[SourcePage], selection: Selection
 ) -> AsyncIterator[SourceKey]:
-    """Yield the keys of all pages, with `prefix` replaced by `of_copy`."""
+    """Yield the keys of all pages, under the names that they get in the cluster."""
     page: SourcePage | None = first
     while page is not None:
         for one in page.entries:
-            yield SourceKey(of_copy + one.key[len(prefix) :], one.value, one.has_lease)
+            yield selection.renamed(one)
         page = await next_or_none(later)
 
 
@@ -311,6 +341,33 @@ async def _with_progress(
         if session.reactor.seconds() - printed_at >= IMPORT_PROGRESS_SECONDS:
             printed_at = session.reactor.seconds()
             session.note(f"{done.read} of {total} keys")
+
+
+async def _preview(
+    session: Session,
+    found: AsyncIterator[Difference],
+    leased: bool,
+    delete: bool,
+    done: Summary,
+) -> None:
+    """Print the changes that `_write` and `_delete` would make, and count each key."""
+    deleted = 0
+    async for difference in found:
+        if difference.source is None:
+            done.surplus = (done.surplus or 0) + 1
+            if delete and difference.target and difference.target.lease is None:
+                deleted += 1
+                show_change(session, difference)
+            else:
+                done.name_remaining([difference.key])
+        elif difference.source.has_lease and not leased:
+            done.leased += 1
+        elif difference.kind is Kind.SAME:
+            done.unchanged += 1
+        else:
+            done.written += 1
+            show_change(session, difference)
+    done.deleted = deleted if delete else None
 
 
 async def _write(
@@ -390,14 +447,20 @@ def _tell_counts(session: Session, done: Summary) -> None:
     if session.as_json:
         fields: dict[str, Any] = asdict(done)
         del fields["reasons"], fields["hint"], fields["remaining"]
+        if not done.dry_run:
+            del fields["dry_run"]
         fields["deleted"] = done.deleted or 0
         session.json({"read": done.read, **fields})
         return
-    deleted = "" if done.deleted is None else f", {done.deleted} deleted"
-    session.line(
-        f"revision {done.revision}: {done.read} read, {done.written} written,"
-        f" {done.unchanged} unchanged{deleted}"
+    writes, deletes = (
+        ("to write", "to delete") if done.dry_run else ("written", "deleted")
     )
+    text = f"{done.read} read, {done.written} {writes}, {done.unchanged} unchanged"
+    if done.deleted is not None:
+        text += f", {done.deleted} {deletes}"
+    if done.revision:
+        text = f"revision {done.revision}: {text}"
+    session.line(f"dry run: {text}" if done.dry_run else text)
     if done.leased:
         session.note(
             f"not copied, as they have a lease: {done.leased}. Their owners write them"
@@ -407,7 +470,6 @@ def _tell_counts(session: Session, done: Summary) -> None:
 
 def _tell_surplus(session: Session, done: Summary) -> None:
     if done.surplus is None:
-        session.note("surplus keys are not reported: this user may not list the prefix")
         return
     for key in done.remaining:
         session.note(f"surplus: {escaped(key)}")

@@ -24,9 +24,9 @@ from kvdb.cli.key_differences import Difference, next_or_none
 from kvdb.cli.key_source import SourceKey
 from kvdb.client import txn
 from kvdb.client.client import MAX_PAGE_KEYS, Client
-from kvdb.client.errors import BadRequest, Refused
+from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.exchange import HTTPRequest
-from kvdb.client.model import KeyValue, Page
+from kvdb.client.model import KeyValue, Omitted, Page
 
 MAX_WRITE_KEYS: Final = 100
 """
@@ -56,11 +56,12 @@ class Batch:
 
     def add(self, entry: SourceKey) -> Sequence[SourceKey]:
         """Add a key.  If it does not fit, take and return the keys before it."""
-        size = len(entry.key) + len(entry.value)
         fits = len(self._entries) < self.max_keys
-        full = () if fits and self._size + size <= MAX_WRITE_BYTES else self.take()
+        full = (
+            () if fits and self._size + entry.size <= MAX_WRITE_BYTES else self.take()
+        )
         self._entries.append(entry)
-        self._size += size
+        self._size += entry.size
         return full
 
     def take(self) -> Sequence[SourceKey]:
@@ -103,8 +104,8 @@ class ImportTarget:
         self, source: AsyncIterator[SourceKey]
     ) -> AsyncIterator[Difference]:
         """
-        Compare each key of `source` with the cluster's, for a user who may not list the
-        cluster's keys.  Surplus keys cannot be found in this way.
+        Compare each key of `source` with the cluster's, without listing the cluster's
+        keys.  Surplus keys cannot be found in this way.
         """
         batch = Batch()
         async for entry in source:
@@ -114,15 +115,53 @@ class ImportTarget:
             yield difference
 
     async def _compare(self, entries: Sequence[SourceKey]) -> list[Difference]:
-        found: Sequence[object] = [None] * len(entries)
+        found: list[object] = [None] * len(entries)
         if entries and all(one.key for one in entries):
             gets = [txn.Get(one.key) for one in entries]
             with suppress(BadRequest):  # a key is too long; `write` finds out which
-                found = (await self._client.txn([], gets)).results
+                found = list((await self._client.txn([], gets)).results)
+            for index, get in enumerate(gets):
+                if isinstance(found[index], Omitted):  # the response was full
+                    [found[index]] = (await self._client.txn([], [get])).results
         return [
             Difference(one.key, one, here if isinstance(here, KeyValue) else None)
             for one, here in zip(entries, found, strict=True)
         ]
+
+    async def refusal(self, entry: SourceKey) -> str | None:
+        """
+        Return why the cluster would refuse `entry` as too long, or None if it would
+        not.  No key is changed.
+        """
+        try:
+            # Permissions are left to the import itself, so a reader can do a dry run.
+            with suppress(Forbidden, Unauthorized):
+                await self._client.txn([], [txn.Get(entry.key)])
+                if entry.size > MAX_WRITE_BYTES:
+                    await self._try_value(entry.key, len(entry.value))
+        except BadRequest as error:
+            if len(entry.key) > MAX_WRITE_BYTES:  # even the request may be too long
+                return f"the key has {len(entry.key)} bytes, too many for the cluster"
+            return str(error).replace("then, item 1: get ", "the key ")
+        return None
+
+    async def _try_value(self, key: bytes, length: int) -> None:
+        """
+        Have the cluster validate a put of `length` bytes.  The put is in the failure
+        branch of a transaction without conditions, so it is never applied.
+        """
+        from kvdb.etcd.messages import TxnRequest  # slow to import, and rarely needed
+
+        with suppress(BadRequest):
+            await self._client.txn([], [], [txn.Put(key, b"x" * length)])
+            return
+        # etcd's API counts the framing of a transaction, but not that of a single put.
+        request = TxnRequest()
+        put = request.failure.add().request_put
+        put.key, put.value = key, bytes(length)
+        framing = request.ByteSize() - len(key) - length
+        fields = _etcd_put(key, bytes(max(length - framing, 0)))
+        await self._call_etcd("txn", {"failure": [{"request_put": fields}]}, length)
 
     async def write(self, entries: Sequence[SourceKey]) -> dict[bytes, BadRequest]:
         """Write a batch of keys, and return those that were refused, with the error."""
@@ -150,21 +189,20 @@ class ImportTarget:
                 raise
             # etcd's API has a limit of its own, which by default is higher: the largest
             # secrets of Kubernetes lie between the two.
-            await self._put_as_etcd_client(key, value)
+            await self._call_etcd("put", _etcd_put(key, value), len(value))
 
-    async def _put_as_etcd_client(self, key: bytes, value: bytes) -> None:
-        fields = {"key": b64encode(key).decode(), "value": b64encode(value).decode()}
+    async def _call_etcd(self, method: str, fields: object, length: int) -> None:
+        """Send a request with a value of `length` bytes to the cluster's etcd API."""
         headers = {"Content-Type": "application/json"}
-        request = HTTPRequest(
-            "POST", "/v3/kv/put", json.dumps(fields).encode(), headers
-        )
+        body = json.dumps(fields).encode()
+        request = HTTPRequest("POST", f"/v3/kv/{method}", body, headers)
         try:
             # The client's own calls bring its endpoints, credentials and retries.  A
             # retry may write the value twice, which leaves the same value.
             await self._client._calls.call(request)
         except BadRequest as error:
             raise BadRequest(
-                f"the value has {len(value)} bytes, more than the cluster accepts",
+                f"the value has {length} bytes, more than the cluster accepts",
                 hint="The limit is the server's --max-request-bytes.",
             ) from error
 
@@ -187,6 +225,10 @@ class ImportTarget:
             conditions.append(txn.Compare(key, lease="0"))
         result = await self._client.txn(conditions, [txn.Delete(key) for key in keys])
         return result.succeeded
+
+
+def _etcd_put(key: bytes, value: bytes) -> dict[str, str]:
+    return {"key": b64encode(key).decode(), "value": b64encode(value).decode()}
 
 
 async def _entries(

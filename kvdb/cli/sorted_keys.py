@@ -8,6 +8,7 @@ remains of it even after a kill.
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -30,8 +31,22 @@ class SortedKeys:
 
     def put(self, entry: SourceKey) -> None:
         """Add a key, or replace its value."""
-        row = entry.key, entry.value, entry.has_lease
-        self._database.execute("REPLACE INTO keys VALUES (?, ?, ?)", row)
+        row = entry.key, entry.has_lease, entry.value
+        self._database.execute("REPLACE INTO keys VALUES (?, ?, NULL, ?)", row)
+
+    def add(self, entry: SourceKey, place: str) -> str | None:
+        """
+        Add a key that a file has at `place`.  If an earlier call added the key, change
+        nothing, and return the place of that call.
+        """
+        # The name of a file may have surrogates, which SQLite refuses in text.
+        row = entry.key, entry.has_lease, os.fsencode(place), entry.value
+        try:
+            self._database.execute("INSERT INTO keys VALUES (?, ?, ?, ?)", row)
+        except sqlite3.IntegrityError:
+            query = "SELECT place FROM keys WHERE key = ?"
+            return os.fsdecode(self._database.execute(query, row[:1]).fetchone()[0])
+        return None
 
     def discard(self, key: bytes) -> None:
         """Remove a key if it is present."""
@@ -41,7 +56,7 @@ class SortedKeys:
         return int(self._database.execute("SELECT count(*) FROM keys").fetchone()[0])
 
     def __iter__(self) -> Iterator[SourceKey]:
-        rows = self._database.execute("SELECT * FROM keys ORDER BY key")
+        rows = self._database.execute("SELECT key, value, lease FROM keys ORDER BY key")
         return (SourceKey(key, value, bool(lease)) for key, value, lease in rows)
 
 
@@ -56,7 +71,9 @@ def sorted_keys() -> Iterator[SortedKeys]:
         with closing(sqlite3.connect("")) as database:
             database.execute(f"PRAGMA cache_size = -{SORT_CACHE_BYTES >> 10}")
             database.execute("PRAGMA journal_mode = OFF")
-            database.execute("CREATE TABLE keys (key BLOB PRIMARY KEY, value, lease)")
+            database.execute(
+                "CREATE TABLE keys (key BLOB PRIMARY KEY, lease, place, value)"
+            )
             yield SortedKeys(database)
     except sqlite3.OperationalError as error:
         raise Refused(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -99,6 +98,13 @@ def test_watches_of_the_source_are_told_to_list_again(pair):
     pair.put(pair.source, a=b"1")
     pair.copy(advance=True)
     assert (store.revision, store.compacted_revision) == before
+
+
+def test_a_dry_run_keeps_the_history(pair):
+    pair.put(pair.source, a=b"1")
+    assert pair.copy(advance=True, dry_run=True).written == 1
+    assert pair.here.store.revision == 1
+    assert "discards the cluster's history" in pair.session.errors.getvalue()
 
 
 def test_keys_are_copied_although_the_revision_may_not_be_advanced(pair):
@@ -298,7 +304,7 @@ def test_the_summary_in_json(pair: Pair) -> None:
         (("ftp://h:1",), "is not a valid endpoint"),
         (("snapshot.db",), "snapshot.db: file not found"),
         (("/no/file",), "/no/file: file not found"),
-        (("/tmp",), "/tmp cannot be read: Is a directory"),
+        (("/tmp", "--format=etcd"), "/tmp cannot be read: Is a directory"),
         (("h:1", "--source-user", "ann"), "require each other"),
         (
             ("h:1", "--source-user", "ann", "--source-password-file", "/no/file"),
@@ -311,14 +317,6 @@ def test_wrong_usage(arguments: tuple[str, ...], why: str) -> None:
     shell = Shell()
     assert shell.run("import", *arguments) == (2, b"")
     assert why in shell.error
-
-
-def test_a_backup_of_kvdb_is_for_another_command(tmp_path: Path) -> None:
-    shell = Shell()
-    path = str(tmp_path / "backup")
-    assert shell.run("snapshot", "save", path)[0] == 0
-    assert shell.run("import", path) == (2, b"")
-    assert "use kvdbctl snapshot restore" in shell.error
 
 
 @pytest.mark.slow

@@ -1,0 +1,149 @@
+"""Finds out what the argument of `import` names, and opens it as a `KeySource`."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import stat
+import tempfile
+from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import BinaryIO, Final
+
+import click
+from attrs import frozen
+
+from kvdb.cli.console import escaped, printable
+from kvdb.cli.etcd_file import EtcdFile
+from kvdb.cli.file_source import Selection, ValidatedKeys, read_text_file, validate
+from kvdb.cli.formats.detection import DETECTION_BYTES, Format, detect_format
+from kvdb.cli.formats.directory import read_directory
+from kvdb.cli.formats.entries import InvalidInput, Located
+from kvdb.cli.key_source import KeySource
+from kvdb.cli.session import Readable, Session
+from kvdb.cli.sorted_keys import sorted_keys
+from kvdb.client.errors import Refused
+from kvdb.continuous.destination import is_continuous
+
+_SERVER: Final = re.compile(r"^(?!s3:|file:).*://|^[^/]*:[0-9]+/?$", re.IGNORECASE)
+"""Matches `HOST:PORT`, and a URL that is not that of a continuous backup."""
+
+
+def is_server(source: str) -> bool:
+    """Whether the argument of `import` names a server of etcd's API."""
+    return not os.path.exists(source) and _SERVER.search(source) is not None
+
+
+@frozen(slots=True)
+class Stored:
+    """
+    A source of `import` that is not a server.
+
+    @ivar name: for messages.
+    @ivar location: its path or URL.
+    @ivar file: its content; None for a directory or a continuous backup.
+    """
+
+    name: str
+    location: str
+    kind: Format
+    file: BinaryIO | None = None
+
+
+def find_stored(
+    source: str, kind: Format | None, standard_input: Readable, cleanup: ExitStack
+) -> Stored:
+    """
+    Open the file, directory or backup `source`, and recognize its format unless `kind`
+    gives it.  `-` stands for standard input.
+
+    @raise click.UsageError: it cannot be read, or its format is unknown.
+    """
+    name = "standard input" if source == "-" else printable(source)
+    try:
+        if source == "-":
+            file, location = _spooled(standard_input, cleanup)
+        elif kind in (None, Format.BACKUP) and is_continuous(source):
+            return Stored(name, source, Format.BACKUP)
+        elif kind in (None, Format.DIRECTORY) and os.path.isdir(source):
+            return Stored(name, source, Format.DIRECTORY)
+        else:
+            file, location = cleanup.enter_context(open(source, "rb")), source
+            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                file, location = _spooled(file, cleanup)
+        start = file.read(DETECTION_BYTES)
+        file.seek(0)
+    except FileNotFoundError:
+        raise click.UsageError(
+            f"{name}: file not found; the URL of a server is http://HOST:PORT"
+        ) from None
+    except OSError as error:
+        raise click.UsageError(f"{name} cannot be read: {error.strerror}") from None
+    if kind is Format.DIRECTORY:
+        raise click.UsageError(f"{name} is not a directory")
+    if not start:
+        # Most likely the program that was to write it has failed.
+        raise Refused(f"{name} is empty")
+    kind = kind or detect_format(source, start)
+    if kind is None:
+        known = ", ".join(one.value for one in Format)
+        raise Refused(
+            f"{name}: its format is not recognized",
+            hint=f"Name it with --format: {known}.",
+        )
+    return Stored(name, location, kind, file)
+
+
+def _spooled(stream: Readable, cleanup: ExitStack) -> tuple[BinaryIO, str]:
+    """
+    Copy a pipe to a temporary file, because readers seek, and return the file and a
+    path to it.  The file has no name, so nothing remains of it even after a kill.
+    """
+    file = cleanup.enter_context(tempfile.TemporaryFile())
+    shutil.copyfileobj(stream, file)
+    file.seek(0)
+    return file, f"/dev/fd/{file.fileno()}"
+
+
+async def open_stored(
+    session: Session,
+    stored: Stored,
+    selection: Selection,
+    delete: bool,
+    cleanup: ExitStack,
+) -> KeySource:
+    """
+    Return the keys of `stored`, which can be read until `cleanup` ends.
+
+    @raise Refused: the source is invalid; the message says where.
+    """
+    if stored.kind is Format.ETCD:
+        assert stored.file is not None, "only directories and backups have no file"
+        return EtcdFile(stored.name, stored.file)
+    keys = cleanup.enter_context(sorted_keys())
+    found: Iterable[Located]
+    revision = 0
+    try:
+        with ExitStack() as reading:
+            if stored.kind is Format.BACKUP:
+                # Imported here, because it loads RocksDB.
+                from kvdb.cli.backup_source import backup_source
+
+                opening = backup_source(stored.location, name=stored.name)
+                backup = reading.enter_context(opening)
+                revision = backup.revision
+                entries = backup.keys(selection.prefix)
+                found = (Located(escaped(one.key), one) for one in entries)
+            elif stored.file is None:
+                found = read_directory(stored.location)
+            else:
+                deleting = selection.prefix if delete else None
+                found = read_text_file(stored.kind, stored.file, deleting)
+            await validate(session, found, selection, keys)
+    except InvalidInput as error:
+        raise Refused(f"{stored.name}: {error}", hint="Nothing was written.") from error
+    except OSError as error:
+        what = error.filename or stored.name
+        raise click.UsageError(f"{what} cannot be read: {error.strerror}") from None
+    return ValidatedKeys(keys, revision)
