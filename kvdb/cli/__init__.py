@@ -39,7 +39,14 @@
     snapshot_save      snapshot save
     snapshot_upload    adds a backup to a continuous backup, for snapshot save
     backup_directory   a directory of backups, for snapshot save
+    whole_file         replaces a file atomically, for snapshot save and export
+    export_keys        export
     import_keys        import
+    import_sources     finds out what the argument of import names, and opens it
+    import_preview     prints the changes of import --dry-run
+    file_source        validates all keys of a file, for import
+    formats/           the file formats of import and export
+    backup_source      reads the keys in a backup, for import and export
     import_target      reads and writes the cluster, for import
     key_differences    compares two sorted streams of keys, for import
     key_source         the interface of the sources of import

@@ -32,6 +32,10 @@ COMMANDS: Final = {
         "Print the contents of a data directory, one item per line.",
     ),
     "elect": ("locks:elect", "Lead the election NAME until interrupted."),
+    "export": (
+        "export_keys:export_keys",
+        "Write all keys, or those that begin with PREFIX, as JSON Lines.",
+    ),
     "fsck": ("inspect:fsck", "Check a data directory for errors."),
     "get": ("keys:get", "Print the value of a key."),
     "health": (
@@ -41,7 +45,7 @@ COMMANDS: Final = {
     "history": ("history:history", "Print the changes of a key, newest first."),
     "import": (
         "import_keys:import_keys",
-        "Copy the keys of etcd, or of any server of its v3 API, into this cluster.",
+        "Copy the keys of a file, a directory, a backup or an etcd into this cluster.",
     ),
     "init": (
         "init:init",
@@ -122,7 +126,7 @@ SNAPSHOT_COMMANDS: Final = {
 
 SECTIONS: Final = {
     "Keys": "get put delete list du watch history rollback"
-    " txn lease lock elect import compact",
+    " txn lease lock elect export import compact",
     "Cluster": "status health member leader bench",
     "Access": "user role auth",
     "Machines": "init install cert",
