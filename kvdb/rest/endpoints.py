@@ -4,6 +4,8 @@ The table of endpoints: everything that the API offers.
 A row defines the method and path, the permission, the label in metrics, and the
 handler.  `Allow` headers are derived from the rows.  docs/using/http-api.md and the
 client library are checked against the table (tests/rest/test_endpoints.py).
+The OpenAPI description is generated from it, so a new row also needs an entry in
+`kvdb.rest.openapi.operations`.
 
 Rules: a request that is not in the table is refused, and the reason is given only to
 clients with `admin`; permissions are checked for the decoded key, not for the path as
@@ -37,6 +39,7 @@ from kvdb.rest import (
     leases,
     listing,
     members,
+    openapi,
     probes,
     top,
     transactions,
@@ -190,6 +193,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/version", _NOTHING, "version", members.version),
     Endpoint("GET", "/metrics", Right.METRICS, "metrics", _in_turn(members.metrics)),
     Endpoint("GET", "/_/rates", Right.METRICS, "rates", _in_turn(members.rates)),
+    Endpoint("GET", "/_/openapi.json", _NOTHING, "openapi", openapi.get),
     Endpoint("GET", "/_/ui", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/FILE", _NOTHING, "ui", _dashboard),
