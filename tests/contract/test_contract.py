@@ -30,7 +30,7 @@ FAILURES = {
 WITHOUT_DATA = {
     "top",
     *("members", "leader", "status", "whoami", "live", "ready", "health", "version"),
-    *("metrics", "rates", "ui"),
+    *("metrics", "openapi", "rates", "ui"),
     "etcd",  # the JSON transport of the rows for etcd's API
 }
 """The labels of the endpoints that neither read nor write keys or leases."""

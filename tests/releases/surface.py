@@ -76,6 +76,7 @@ REQUESTS = [
             "/version",
             "/metrics",
             "/_/rates",
+            "/_/openapi.json",
             "/_/ui",
             "/_/ui/",
             "/_/ui/app.js",
@@ -291,7 +292,9 @@ def routes(url):
             yield f"{line} {response.status}"
             if "ETag" in response.headers:
                 yield f"{line} {response.status} ETag"
-            if "json" in response.headers.get("Content-Type", ""):
+            # The fields of the OpenAPI document are OpenAPI's, not kvdb's.
+            is_json = "json" in response.headers.get("Content-Type", "")
+            if is_json and target != "/_/openapi.json":
                 yield from _fields(response.json(), f"{line} {response.status} ")
             if line == "POST /_/leases":
                 lease = response.json().get("id", lease)

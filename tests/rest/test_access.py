@@ -27,6 +27,7 @@ GET     /_/ready                +++++++
 GET     /health                 +++++++
 GET     /version                +++++++
 HEAD    /version                +++++++
+GET     /_/openapi.json         +++++++
 GET     /_/ui/                  +++++++
 GET     /_/ui/app.js            +++++++
 POST    /_/ui/anything          13333+1
