@@ -385,6 +385,7 @@ class BackupShipper(PumpObserver):
             return next(upload.backup.pieces, None)
 
         try:
+            await self._await_segments(index, upload)
             await self.destination.put_full(read_piece)
         except Exception as error:
             if self._full_index is None:
@@ -410,6 +411,20 @@ class BackupShipper(PumpObserver):
             revision=upload.backup.revision,
             url=self.pump.settings.backup_url,
         )
+
+    async def _await_segments(self, index: int, upload: _Upload) -> None:
+        """
+        Wait until the chain reaches `index`, the index of the full backup `upload`.
+        A new leader continues after the newest full backup, so entries that were still
+        missing before it would never be shipped.
+        """
+        while upload.aborted is None:
+            if self._cursor is not None and self._cursor >= index:
+                return
+            if self._claimed is not None:  # after an error, wait for the interval
+                self._next_round = self._quiet_until = -math.inf
+            await deferLater(self.pump.clock, self.pump.settings.tick)
+        raise upload.aborted
 
     def _active_upload(self) -> _Upload | None:
         upload = self._upload

@@ -312,6 +312,20 @@ def test_full_backups_are_periodic_and_each_is_followed_by_pruning():
     )
 
 
+def test_a_periodic_full_backup_is_stored_only_after_the_entries_before_it():
+    # Otherwise a new leader would continue after it, and leave those entries out.
+    cluster = started(1, backup_full_interval=3.0)
+    storage = cluster.storage
+    storage.hanging = {"put_segment"}
+    cluster.write(3)
+    cluster.wait(5)
+    assert len(storage.fulls) == 1
+    storage.recover()
+    cluster.wait(1)
+    assert storage.reach(storage.fulls[0]) >= storage.fulls[1].applied_index
+    assert cluster.leader().status().backup.gaps == 0
+
+
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
     cluster = started(1)
     cluster.storage.fulls.clear()
