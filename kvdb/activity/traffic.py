@@ -31,9 +31,6 @@ PERIOD_SECONDS: Final = 10.0
 MAX_TOP_ROWS: Final = 1024
 """The most prefixes, and the most clients, that are counted in one period."""
 
-MAX_TOP_DEPTH: Final = 4
-"""The most parts, separated by slashes, of a prefix whose requests are counted."""
-
 MAX_TOP_PREFIX_BYTES: Final = 256
 """The longest prefix whose requests are counted; a longer one counts as its parent."""
 

@@ -14,7 +14,8 @@ from typing import Any, Final
 from attrs import asdict
 
 from kvdb.access.rights import reads
-from kvdb.activity.traffic import MAX_TOP_DEPTH, busiest
+from kvdb.activity.traffic import busiest
+from kvdb.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
@@ -22,9 +23,6 @@ from kvdb.json_fields import text_field
 from kvdb.key_range import range_fields, with_prefix
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import number_of
-
-MAX_TOP_ITEMS: Final = 100
-"""The most prefixes, clients or watchers that `GET /_/top` lists."""
 
 DEFAULT_TOP_ITEMS: Final = 20
 
@@ -47,6 +45,7 @@ def get(context: Context, request: ApiRequest) -> Response:
         if _may_see(request, user, address)
     )
     fields = {
+        "id": context.database.position().member_id,
         "seconds": round(window.seconds, 3),
         "revision": context.database.store.revision,
         "approximate": any(
