@@ -13,3 +13,9 @@ MAX_VALUE_BYTES: Final = 8 << 20
 The upper limit of `--max-value-bytes`.  A value must fit into a log entry, which has at
 most 16 MiB.
 """
+
+MAX_TOP_DEPTH: Final = 4
+"""The most parts, separated by slashes, of a prefix whose requests `top` counts."""
+
+MAX_TOP_ITEMS: Final = 100
+"""The most prefixes, clients or watchers that `GET /_/top` lists."""

@@ -33,6 +33,7 @@
     gateway_calls      the requests of rollback to etcd's JSON API
     locks              lock, elect
     cluster            leader, status, health
+    top                top
     members            member
     member_changes     the checks and steps of member add and member replace
     join_instructions  the command that starts a new member, which those two print

@@ -162,8 +162,8 @@ def _age_text(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
-    """The status of each reachable member, ordered by id."""
+def member_endpoints(session: Session, members: Sequence[Member]) -> list[str]:
+    """The given endpoints, and the members' client URLs that are safe to use."""
     endpoints = list(session.client.endpoints)
     secure = endpoints[0].startswith("https:")
     for one in members:
@@ -171,6 +171,11 @@ async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
         # Credentials sent over TLS must not be sent in plain text.
         if url is not None and (url.startswith("https:") or not secure):
             endpoints.append(url)
+    return list(dict.fromkeys(endpoints))
+
+
+async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
+    """The status of each reachable member, ordered by id."""
 
     async def view(endpoint: str) -> Status | None:
         try:
@@ -178,7 +183,7 @@ async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
         except (ClientError, ValueError):  # a reported client URL may be invalid
             return None
 
-    asked = [view(url) for url in dict.fromkeys(endpoints)]
+    asked = [view(url) for url in member_endpoints(session, members)]
     found = {one.id: one for one in await session.gather(asked) if one is not None}
     return [found[node] for node in sorted(found)]
 

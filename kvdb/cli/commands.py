@@ -88,6 +88,10 @@ COMMANDS: Final = {
         "cluster:status",
         "Print the state of all members, with alarms and warnings.",
     ),
+    "top": (
+        "top:top",
+        "Show the busiest prefixes and clients, and the slowest watchers.",
+    ),
     "txn": (
         "transactions:txn",
         "Execute the transaction in FILE, by default from standard input.",
@@ -127,7 +131,7 @@ SNAPSHOT_COMMANDS: Final = {
 SECTIONS: Final = {
     "Keys": "get put delete list du watch history rollback"
     " txn lease lock elect export import compact",
-    "Cluster": "status health member leader bench",
+    "Cluster": "status health top member leader bench",
     "Access": "user role auth",
     "Machines": "init install cert",
     "Files": "snapshot fsck dump recover readdress check",

@@ -8,11 +8,12 @@ import json
 from collections.abc import Callable, Sequence
 from typing import BinaryIO, Final
 
+from kvdb.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
 from kvdb.client.addresses import endpoint_url, query
 from kvdb.client.calls import Attempts, Calls
-from kvdb.client.errors import ClientError, Unavailable, error_of_read
+from kvdb.client.errors import ClientError, NotFound, Unavailable, error_of_read
 from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse
 
 STREAM_SECONDS: Final = 30.0
@@ -125,14 +126,39 @@ class ClusterCalls:
 
         @param endpoint: the member; by default, any that responds.
         """
-        request = HTTPRequest("GET", "/_/status")
-        if endpoint is None:
-            response = await self._calls.call(request)
-        else:
-            url = endpoint_url(endpoint, self._is_secure)
-            response = await self._calls.ask_one(url, request)
+        response = await self._ask_member(endpoint, "/_/status")
         value = model.json_of(response.body, "status", response.endpoint)
         return model.status_of(value, response.endpoint)
+
+    async def top(
+        self, endpoint: str | None = None, *, depth: int = 1, rows: int = 20
+    ) -> model.Top:
+        """
+        The busiest prefixes and clients of one member, and its slowest watchers.  The
+        member counts requests for a minute after each call, so the first has no counts.
+
+        @param endpoint: the member; by default, any that responds.
+        @param depth: the number of parts, each ending with a slash, in a prefix.
+        @param rows: the most prefixes, clients and watchers to return.
+        """
+        parameters = {
+            "depth": arguments.number("depth", depth, 1, MAX_TOP_DEPTH),
+            "limit": arguments.number("rows", rows, 1, MAX_TOP_ITEMS),
+        }
+        try:
+            response = await self._ask_member(endpoint, "/_/top" + query(parameters))
+        except NotFound as error:
+            error.hint = "Members of release 0.2.0 and earlier do not count traffic."
+            raise
+        value = model.json_of(response.body, "traffic", response.endpoint)
+        return model.top_of(value, response.endpoint)
+
+    async def _ask_member(self, endpoint: str | None, target: str) -> HTTPResponse:
+        request = HTTPRequest("GET", target)
+        if endpoint is None:
+            return await self._calls.call(request)
+        url = endpoint_url(endpoint, self._is_secure)
+        return await self._calls.ask_one(url, request)
 
     async def health(self, endpoint: str | None = None) -> model.Health:
         """

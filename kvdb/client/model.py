@@ -92,6 +92,53 @@ class Page(Generic[V_co]):
 
 
 @frozen(slots=True)
+class Traffic:
+    """The reads and writes of one prefix or client, and their `size` in bytes."""
+
+    reads: int
+    writes: int
+    size: int
+
+
+@frozen(slots=True)
+class SlowWatcher:
+    """
+    A watch that is `behind` by some revisions.
+
+    @ivar kind: whether `start` is the watched `key` or `prefix`, or begins a `range`.
+    @ivar end: the first key after a range; None if there is none.
+    @ivar paused: whether the member waits for the watch's client to read.
+    """
+
+    user: str | None
+    address: str
+    kind: str
+    start: bytes
+    end: bytes | None
+    behind: int
+    paused: bool
+
+
+@frozen(slots=True)
+class Top:
+    """
+    The requests that the member `id` has served in the last `seconds`, busiest first.
+
+    @ivar approximate: whether there were too many prefixes or clients to count all.
+    @ivar all_clients: false if the caller may see only the clients of its own user.
+    @ivar clients: by user and address; the user of an anonymous client is None.
+    """
+
+    id: int
+    seconds: float
+    approximate: bool
+    all_clients: bool
+    prefixes: Mapping[bytes, Traffic]
+    clients: Mapping[tuple[str | None, str], Traffic]
+    watchers: Sequence[SlowWatcher]
+
+
+@frozen(slots=True)
 class ChildUsage:
     """
     The size of a key, or of a longer prefix, directly below a prefix.
@@ -537,6 +584,43 @@ def history_of(value: Any, endpoint: str) -> tuple[list[KeyChange], int | None]:
 def revision_of(value: Any, endpoint: str) -> int:
     """Decode the revision from the response to `GET /_/revision`."""
     return _Fields(value, "a revision", endpoint).number("revision")
+
+
+def top_of(value: Any, endpoint: str) -> Top:
+    """Decode a member's recent traffic from the response to `GET /_/top`."""
+    fields = _Fields(value, "traffic", endpoint)
+
+    def rows(name: str) -> list[_Fields]:
+        return [_Fields(item, "traffic", endpoint) for item in fields.many(name)]
+
+    def traffic(row: _Fields) -> Traffic:
+        return Traffic(row.number("reads"), row.number("writes"), row.number("bytes"))
+
+    return Top(
+        id=fields.number("id"),
+        seconds=fields.seconds("seconds"),
+        approximate=bool(fields.maybe_flag("approximate")),
+        all_clients=bool(fields.maybe_flag("all_clients")),
+        prefixes={row.bytes_("prefix"): traffic(row) for row in rows("prefixes")},
+        clients={
+            (row.maybe_text("user"), row.text("address")): traffic(row)
+            for row in rows("clients")
+        },
+        watchers=[_slow_watcher_of(row) for row in rows("watchers")],
+    )
+
+
+def _slow_watcher_of(fields: _Fields) -> SlowWatcher:
+    kinds = [kind for kind in ("key", "prefix") if fields.maybe_bytes(kind) is not None]
+    return SlowWatcher(
+        user=fields.maybe_text("user"),
+        address=fields.text("address"),
+        kind=kinds[0] if kinds else "range",
+        start=fields.bytes_(kinds[0] if kinds else "start"),
+        end=fields.maybe_bytes("end"),
+        behind=fields.number("behind"),
+        paused=bool(fields.maybe_flag("paused")),
+    )
 
 
 def lease_of(value: Any, endpoint: str) -> Lease:

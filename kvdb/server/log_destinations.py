@@ -57,6 +57,14 @@ class Stream:
     def rotate(self) -> None:
         """Do nothing: a stream is not rotated."""
 
+    def fileno(self) -> int:
+        """Return the stream's file descriptor."""
+        return self._file.fileno()
+
+    def close(self) -> None:
+        """Close the stream."""
+        self._file.close()
+
 
 class _LogFile(LogFile):
     def _openFile(self) -> None:

@@ -55,9 +55,23 @@ class LogQueue:
 
     @param notice: formats the line that reports a number of dropped lines.
     @ivar dropped: the number of lines that were dropped since the start.
+    @param max_bytes, batch_bytes: see `MAX_QUEUED_LOG_BYTES` and `LOG_BATCH_BYTES`.
+    @param gather_seconds: how long the thread waits for more lines before a write.
     """
 
-    def __init__(self, destination: Destination, notice: Callable[[int], str]) -> None:
+    def __init__(
+        self,
+        destination: Destination,
+        notice: Callable[[int], str],
+        *,
+        max_bytes: int = MAX_QUEUED_LOG_BYTES,
+        batch_bytes: int = LOG_BATCH_BYTES,
+        gather_seconds: float = 0.0,
+    ) -> None:
+        self._max_bytes = max_bytes
+        self._batch_bytes = batch_bytes
+        self._gather_seconds = gather_seconds
+        self._closed = threading.Event()
         self.dropped = 0
         self._destination = destination
         self._notice = notice
@@ -94,6 +108,20 @@ class LogQueue:
             self._wait_seconds = LOG_FLUSH_SECONDS
             self._wait_until_written()
 
+    def close(self) -> bool:
+        """
+        Write the queued lines and end the thread.  Return False if that has not
+        succeeded within `LOG_FLUSH_SECONDS`.
+        """
+        with self._changed:
+            self._queue.append(0)  # an empty gap, which reports any earlier failures
+            self._closed.set()
+            self._changed.notify_all()
+        if self._thread is None:
+            return True
+        self._thread.join(LOG_FLUSH_SECONDS)
+        return not self._thread.is_alive()
+
     def write_if_never_started(self) -> None:
         """Write the queued lines of a daemon that exits before it has started."""
         while self._thread is None and self._has_work():
@@ -103,7 +131,7 @@ class LogQueue:
         """Queue a line, or drop it if the queue is full."""
         line = _encode(text)
         with self._changed:
-            if self._queued_bytes + len(line) <= MAX_QUEUED_LOG_BYTES:
+            if self._queued_bytes + len(line) <= self._max_bytes:
                 self._queued_bytes += len(line)
                 self._queue.append(line)
             else:
@@ -146,8 +174,13 @@ class LogQueue:
             with self._changed:
                 self._is_writing = False
                 self._changed.notify_all()
+                if self._closed.is_set() and not self._has_work():
+                    return
                 self._changed.wait_for(self._has_work)
                 self._is_writing = True
+                is_behind = self._queued_bytes >= self._batch_bytes
+            if self._gather_seconds and not is_behind:
+                self._closed.wait(self._gather_seconds)
             self._write_next()
 
     def _write_next(self) -> None:
@@ -179,7 +212,7 @@ class LogQueue:
         size = 0
         while self._queue and isinstance(line := self._queue[0], bytes):
             size += len(line)
-            if lines and size > LOG_BATCH_BYTES:
+            if lines and size > self._batch_bytes:
                 break
             lines.append(line)
             self._queue.popleft()

@@ -51,6 +51,7 @@ class Scrape:
     space: Space | None
     expiries: Iterable[tuple[str, float]]
     dropped_log_lines: int
+    lost_audit_lines: int
 
     def matches(self) -> dict[int, int]:
         """
@@ -430,6 +431,12 @@ METRICS: Final = (
         COUNTER,
         lambda s: s.dropped_log_lines,
         "Number of log lines that could not be written in time or at all.",
+    ),
+    Row(
+        "kvdb_audit_lines_lost",
+        COUNTER,
+        lambda s: s.lost_audit_lines,
+        "Number of lines of the audit log that could not be written.",
     ),
     Row(
         "kvdb_grpc_calls",

@@ -40,6 +40,7 @@ class Metrics(Collector):
 
     @ivar expiries: returns when certificates expire, by port.
     @ivar log_queue: None if the log is not written through a queue.
+    @ivar lost_audit_lines: returns how many lines the audit log has lost.
     """
 
     node: Node
@@ -47,6 +48,7 @@ class Metrics(Collector):
     expiries: Callable[[], Iterable[tuple[str, float]]]
     has_etcd_names: bool
     log_queue: LogQueue | None
+    lost_audit_lines: Callable[[], int] = lambda: 0
     _site: Site | None = field(init=False, default=None)
     _registry: CollectorRegistry = field(init=False)
 
@@ -90,6 +92,7 @@ class Metrics(Collector):
             space=fullest[1] if fullest else None,
             expiries=self.expiries(),
             dropped_log_lines=self.log_queue.dropped if self.log_queue else 0,
+            lost_audit_lines=self.lost_audit_lines(),
         )
         rows = METRICS + ETCD_METRICS if self.has_etcd_names else METRICS
         for row in rows:

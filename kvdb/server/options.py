@@ -320,6 +320,12 @@ class Options(usage.Options):
             "Users (TOML) with which a new cluster enables accounts.",
         ),
         _option(
+            "audit-log",
+            None,
+            "File that gets a JSON line for each write and each refused request."
+            "  [default: no audit log]",
+        ),
+        _option(
             "allowed-hosts",
             None,
             "Host names in URLs of clients: NAME, *.NAME or *, separated by commas."
@@ -534,6 +540,7 @@ class Options(usage.Options):
         listen_host = self["listen-host"] or read_url(url)[1]
         access_file = self["access-file"]
         initial = self["initial-accounts"]
+        audit_log = self["audit-log"]
         history = self["history"]
         is_by_time = isinstance(history, timedelta)
         return Settings(
@@ -558,6 +565,7 @@ class Options(usage.Options):
             peer_tls=self._tls("peer-"),
             access_file=access_file and str(Path(access_file).absolute()),
             initial_accounts=initial and str(Path(initial).absolute()),
+            audit_log=audit_log and str(Path(audit_log).absolute()),
             allowed_hosts=self["allowed-hosts"] or (),
             allowed_origins=self["allowed-origins"] or (),
             idle_seconds=self["idle-timeout"],

@@ -7,6 +7,7 @@ The tree of services, which creates and connects all parts of a member.
       Security           certificates, keys, the access file
       LogService         the lock of the data directory, the Raft log
       JoinService        the wait for an id, if the member must learn it
+      AuditService       the file of the audit log
       StoreService       the storage engine, consistent with the log
       NodeService        the Raft node and its peer connections
       HTTPService        the listeners for clients, probes and metrics
@@ -50,6 +51,7 @@ from kvdb.rest.context import RestSettings
 from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server import logs
+from kvdb.server.audit_service import AuditService
 from kvdb.server.backup_destination import open_destination
 from kvdb.server.cluster_option import cluster_warnings, peer_url_warnings
 from kvdb.server.host import Host, RealHost
@@ -148,7 +150,9 @@ class NodeService(Service):
         settings: Settings,
         security: Security,
         store_service: StoreService,
+        audit: AuditService,
     ) -> None:
+        self._audit = audit
         self._host = host
         self._settings = settings
         self._security = security
@@ -276,7 +280,7 @@ class NodeService(Service):
         log.info("{old} is taken: the peer URL is now {new}", old=url, new=new_url)
 
     def warnings(self) -> Iterator[str]:
-        """Yield the started member's warnings about its security and its settings."""
+        """Yield the member's warnings about its security, settings and audit log."""
         node, replica = self.node, self._store_service.replica
         assert node is not None and replica is not None, "the node is not started"
         other_urls = [
@@ -287,6 +291,7 @@ class NodeService(Service):
         settings = self._settings
         for warning in (*self._security.warnings(other_urls), *settings.warnings()):
             yield with_option_names(warning, settings.option_names)
+        yield from self._audit.warnings()
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
@@ -317,7 +322,9 @@ class HTTPService(Service):
         security: Security,
         node_service: NodeService,
         log_queue: LogQueue | None,
+        audit: AuditService,
     ) -> None:
+        self._audit = audit
         self._log_queue = log_queue
         self._host = host
         self._security = security
@@ -356,7 +363,12 @@ class HTTPService(Service):
         peers = self._node_service.peers
         assert peers is not None, "the node has its connections"
         metrics = Metrics(
-            node, peers, security.expiries, settings.etcd_metrics, self._log_queue
+            node,
+            peers,
+            security.expiries,
+            settings.etcd_metrics,
+            self._log_queue,
+            self._audit.lost_lines,
         )
         self._rates = rates = RecentRates(self._reactor, node)
         self.site = make_site(
@@ -366,6 +378,7 @@ class HTTPService(Service):
             metrics.exposition,
             security.guard,
             rates=rates.series,
+            audit=self._audit.log,
         )
         metrics.add_site(self.site)
         rates.start(self.site)
@@ -432,13 +445,17 @@ class Kvdb(MultiService):
         log_service = LogService(host, settings)
         self._join_service = JoinService(host, settings, security, log_service)
         store_service = StoreService(host, settings, log_service)
-        self.node_service = NodeService(host, settings, security, store_service)
+        audit = AuditService(host, settings.audit_log)
+        self.node_service = NodeService(host, settings, security, store_service, audit)
         log_queue = None if process_log is None else process_log.queue
-        self.http = HTTPService(host, settings, security, self.node_service, log_queue)
+        self.http = HTTPService(
+            host, settings, security, self.node_service, log_queue, audit
+        )
         for name, service in (
             ("security", security),
             ("log", log_service),
             ("join", self._join_service),
+            ("audit", audit),
             ("store", store_service),
             ("node", self.node_service),
             ("http", self.http),

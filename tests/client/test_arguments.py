@@ -49,6 +49,8 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "if_revision": NO_NUMBERS,
     "since": NO_NUMBERS,
     "page_keys": (*NO_NUMBERS, 0, 1001, None),
+    "depth": (*NO_NUMBERS, 0, 5, None),
+    "rows": (*NO_NUMBERS, 0, 101, None),
     "node": (*NO_NUMBERS, 0, None),
     "to": (*NO_NUMBERS, 0),
     "url": (*NO_TEXTS, None),

@@ -618,5 +618,6 @@ class Client(Settings):
     update_member = _call(twisted.Client.update_member)
     transfer_leadership = _call(twisted.Client.transfer_leadership)
     status = _call(twisted.Client.status)
+    top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
     snapshot = _call(twisted.Client.snapshot)
