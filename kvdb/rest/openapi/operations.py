@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kvdb.activity.traffic import MAX_TOP_DEPTH
-from kvdb.api_limits import MAX_REVISION
+from kvdb.api_limits import MAX_REVISION, MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.etcd.gateway import HTTP_STATUSES, PATHS
 from kvdb.rest import leases, listing, top
 from kvdb.rest.backup import BACKUP_TYPE
@@ -525,7 +524,7 @@ _STATUS: Final[dict[Row, Operation]] = {
                     maximum=MAX_TOP_DEPTH,
                 ),
             ),
-            _limit(top.DEFAULT_TOP_ITEMS, top.MAX_TOP_ITEMS),
+            _limit(top.DEFAULT_TOP_ITEMS, MAX_TOP_ITEMS),
         ),
         description="A member counts only while clients keep asking, so the first"
         " response is empty.  A user sees only what the user's permissions allow.",

@@ -370,6 +370,7 @@ _STATUS: Final[dict[str, Json]] = {
     "Traffic": record(
         "The recent requests of the responding member, with the busiest first.",
         {
+            "id": MEMBER_ID,
             "seconds": number("The period that the counts cover."),
             **_REVISION,
             "approximate": boolean("Whether the counts are only lower bounds."),
