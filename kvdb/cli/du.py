@@ -15,6 +15,7 @@ import click
 from kvdb.cli.console import escaped, size_text
 from kvdb.cli.options import Command, Count, key_argument
 from kvdb.cli.session import Session, short_job
+from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
 from kvdb.json_fields import text_field
 
@@ -120,7 +121,7 @@ class _Survey(NamedTuple):
 @click.option(
     "--delimiter", default="/", show_default=True, help="The text that ends a level."
 )
-@click.option("--stale", is_flag=True, help="Read without a quorum.")
+@stale_option
 @short_job
 async def du(
     session: Session, prefix: str, depth: int, limit: int, delimiter: str, stale: bool
@@ -133,10 +134,11 @@ async def du(
     if not delimiter:
         raise click.UsageError("the delimiter is empty")
     raw = key_argument(prefix, or_all=True)
-    total = await session.client.usage(raw, stale=stale)
     survey = _Survey(session, os.fsencode(delimiter), depth, limit, stale)
-    rows = [_Row(raw, True, 0, total.count, total.size)]
-    rows += await survey.rows_below(raw, 1)
+    with stale_reads(session, stale):
+        total = await session.client.usage(raw, stale=stale)
+        rows = [_Row(raw, True, 0, total.count, total.size)]
+        rows += await survey.rows_below(raw, 1)
     if session.as_json:
         for row in rows:
             session.json(_fields(row))

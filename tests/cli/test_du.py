@@ -48,6 +48,7 @@ def test_json(shell: Shell) -> None:
         {"key": "/a/2", "depth": 1, "count": 1, "bytes": 20},
         {"others": 1, "parent": "/a", "depth": 1, "count": 1, "bytes": 10},
     ]
+    assert "possibly stale" in shell.error
 
 
 def test_only_the_total(shell: Shell) -> None:

@@ -4,16 +4,19 @@ Screenshots for the documentation: `python -m tests.dashboard.screenshots docs/i
 The screenshots show real members under load, first healthy and then with a new member
 waiting to start.  They also show the page of keys: with 10,000 keys and a value of
 1 MiB, with a key's history, with a conflict, on a phone, and for a read-only user.
+The sizes of prefixes, the page Top, continuous backup and a member without a majority
+are each shown on a desktop and on a phone.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import socket
 import sys
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -193,16 +196,100 @@ def take_conflict(browser: Any, node: Process, where: Path) -> None:
         page.screenshot(path=path, full_page=True, animations="disabled")
 
 
+def take_both(
+    browser: Any, url: str, path: Path, prepare: Callable[[Any], Any]
+) -> None:
+    """
+    One view on a desktop, and in the dark theme on a phone.
+
+    @param prepare: waits for the page, and returns the element to show; None for all.
+    """
+    phone = path.with_name(path.name.replace("dashboard-", "dashboard-phone-"))
+    shots: list[tuple[Path, dict[str, Any]]] = [
+        (path, {}),
+        (phone, {"viewport": PHONE, "color_scheme": "dark"}),
+    ]
+    for file, options in shots:
+        with open_page(browser, **options) as page:
+            page.goto(url)
+            part = prepare(page)
+            if part is None:
+                page.screenshot(path=file, full_page=True, animations="disabled")
+            else:
+                part.screenshot(path=file)
+
+
+def take_top(browser: Any, node: Process, where: Path) -> None:
+    """The page Top under load, with a watcher that reads nothing."""
+
+    def wait_for_rates(page: Any) -> None:
+        page.locator("#top-note", has_text="averaged").wait_for()
+        for key in SAMPLE:
+            ask("GET", f"{node.url}/{key}")
+        page.wait_for_timeout(4000)
+        page.locator("#top-watchers tr").first.wait_for()
+
+    address = ("127.0.0.1", int(node.url.rpartition(":")[2]))
+    with socket.create_connection(address) as watcher, load(node):
+        watcher.sendall(b"GET /_/watch?prefix=/ HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+        watcher.recv(1)
+        for number in range(18):
+            node.put(f"reports/{number:02}", b"x" * (1 << 20))
+        url = node.url + "/_/ui/#/top"
+        take_both(browser, url, where / "dashboard-top.png", wait_for_rates)
+
+
+def take_operations(browser: Any, directory: Path, where: Path) -> None:
+    """Top, the sizes of prefixes, continuous backup, and the loss of the majority."""
+
+    def open_tree(page: Any) -> None:
+        page.get_by_role("button", name="/config/").click()
+        page.locator("#keys tr", has_text="features").get_by_text(" B").wait_for()
+
+    def open_stale_key(page: Any) -> None:
+        page.locator("#stale").wait_for()
+        page.locator("#history", has_text="current").wait_for()
+        page.locator("#list-total", has_text="In all").wait_for()
+
+    def backup_in(state: str) -> Callable[[Any], Any]:
+        return lambda page: page.locator(f"#continuous[data-state={state}]")
+
+    backups = directory / "backups"
+    with local_cluster(directory, 3, "--backup-url", str(backups)) as cluster:
+        node = cluster.leader()
+        dashboard = node.url + "/_/ui/"
+
+        def shoot(name: str, view: str, prepare: Callable[[Any], Any]) -> None:
+            path = where / f"dashboard-{name}.png"
+            take_both(browser, dashboard + view, path, prepare)
+
+        fill(node)
+        take_top(browser, node, where)
+        shoot("sizes", "#/keys", open_tree)
+        shoot("backup", "#/", backup_in("good"))
+        backups.rename(directory / "unmounted")
+        backups.touch()  # a file in the place of the directory makes every upload fail
+        node.put("config/features/upload", b"on")
+        shoot("backup-failing", "#/", backup_in("bad"))
+        for other in cluster.nodes.values():
+            if other is not node:
+                other.kill()
+        shoot("no-majority", "#/", lambda page: page.locator("#stale").wait_for())
+        shoot("stale", "#/keys?prefix=/config/&key=/config/limits", open_stale_key)
+
+
 def main(where: str) -> None:
     """Parse the command line and take the screenshots."""
     with (
         tempfile.TemporaryDirectory() as directory,
         tempfile.TemporaryDirectory() as apart,
+        tempfile.TemporaryDirectory() as backed_up,
         chromium() as browser,
         local_cluster(Path(directory), 3) as cluster,
     ):
         take(browser, cluster, Path(where))
         take_reader(browser, Path(apart), Path(where))
+        take_operations(browser, Path(backed_up), Path(where))
 
 
 if __name__ == "__main__":

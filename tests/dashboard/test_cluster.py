@@ -11,6 +11,7 @@ import pytest
 
 from tests.dashboard.browser import PATIENCE_MS, open_page, stop_clock
 from tests.dashboard.partition import parted_cluster
+from tests.dashboard.reports import BACKUP, FAILING_BACKUP, MARKUP, report_backup
 from tests.support.processes import Answer, LocalCluster, ask, local_cluster, until
 from tests.support.steady import steady_cluster
 
@@ -98,6 +99,27 @@ def test_a_plain_backup(calm: LocalCluster, page: Any) -> None:
     with page.expect_download() as download:
         page.get_by_role("button", name="Download a backup").click()
     assert download.value.suggested_filename.endswith(".backup")
+
+
+def test_continuous_backup(calm: LocalCluster, page: Any) -> None:
+    card = page.get_by_role("region", name="Continuous backup")
+    page.goto(calm.nodes[1].url + "/_/ui/")
+    see(page.locator("#headline"), "All 3")
+    expect(card).to_have_count(0)
+    backup = {**BACKUP, "age_seconds": None, "full_age_seconds": None}
+    report_backup(page, backup)
+    see(card, "Last backupnone yet")
+    see_state(card, "warn")
+    backup |= FAILING_BACKUP
+    see(card, MARKUP)
+    see(card, "Last backup12 min ago")
+    see(card, "1 period cannot be restored")
+    see_state(card, "bad")
+    backup |= BACKUP
+    see(card, "Last backup2.0 s ago")
+    see_state(card, "good")
+    expect(page.locator("#continuous-problem")).to_be_hidden()
+    expect(event(page, "Continuous backup works again")).to_be_visible()
 
 
 def test_page_of_a_follower(calm: LocalCluster, page: Any) -> None:

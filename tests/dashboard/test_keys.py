@@ -222,6 +222,34 @@ def test_tree(node: Process, page: Any) -> None:
     expect(row(page, "/tree/a/3")).to_be_visible()
 
 
+def test_sizes_of_prefixes(node: Process, page: Any) -> None:
+    """Large values spread the sizes of one level over several responses."""
+    for name in ("a/1", "a/2", "a/3", "b/1", "c/1", "d/1", "e/1"):
+        node.put(f"sizes/{name}", b"x" * 1_000_000)
+    node.put("sizes/f/1", b"x")
+    visit(page, node, "/sizes/")
+    see(row(page, "/sizes/a/"), "3 keys, 2.9 MiB")
+    see(row(page, "/sizes/f/"), "1 key, 11 B")
+    total = page.locator("#list-total")
+    expect(total).to_have_text("In all: 8 keys, 6.7 MiB")
+    expect(total).to_have_attribute("title", "7,000,081 bytes of keys and values")
+    node.put("sizes/f/1", b"x" * 90)
+    see(row(page, "/sizes/f/"), "1 key, 100 B")
+    ask("DELETE", node.url + "/_/kv?prefix=/sizes/")
+    expect(total).to_have_text("In all: 0 keys, 0 B")
+
+
+def test_a_member_that_reports_no_sizes(node: Process, page: Any) -> None:
+    node.put("unsized/a/1", b"v")
+    node.put("unsized/b/1", b"v")
+    missing = {"detail": "address not found"}
+    page.route("**/_/usage?*", lambda route: route.fulfill(status=404, json=missing))
+    with page.expect_response("**/_/usage?*"):
+        visit(page, node, "/unsized/")
+    expect(row(page, "/unsized/a/").get_by_role("cell").first).to_have_text("1 key")
+    expect(page.locator("#list-problem")).to_be_hidden()
+
+
 def test_a_key_with_the_name_of_a_prefix(node: Process, page: Any) -> None:
     for name in ("dir/a/", "dir/a/b", "dir/c"):
         node.put(name, name.encode())

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from tests.dashboard.browser import PATIENCE_MS, PHONE, open_page
+from tests.dashboard.reports import FAILING_BACKUP, TOP, report_backup
 from tests.dashboard.test_cluster import event, expect, see
 from tests.support.processes import LocalCluster, Process, until
 
-VIEWS = ["#/", "#/keys"]
+VIEWS = ["#/", "#/keys", "#/top"]
 
 
 def settle(page: Any, view: str) -> None:
@@ -22,6 +23,8 @@ def settle(page: Any, view: str) -> None:
     if view == "#/":
         see(page.locator("#headline"), "All 3")
         expect(page.locator("#members tr")).to_have_count(3)
+    elif view == "#/top":
+        expect(page.locator("#top-lists")).to_be_visible()
     else:
         see(page.locator("#live"), "Live")
 
@@ -68,9 +71,10 @@ def test_layout_fits_the_screen(
         for member in status["members"]:
             member |= {"url": "https://db-1.example.org:12379", "term": 123_456}
             member |= {"match_index": 123_456_789, "lag": 123_456_789}
-        route.fulfill(response=answer, json=status)
+        route.fulfill(response=answer, json={**status, "backup": FAILING_BACKUP})
 
     with open_page(browser, viewport={**PHONE, "width": widths[0]}) as page:
+        page.route("**/_/top?*", lambda route: route.fulfill(json=TOP))
         page.route("**/_/status", fall_behind)
         page.goto(f"{calm.nodes[1].url}/_/ui/{view}")
         settle(page, view)
@@ -102,6 +106,8 @@ def test_layout_fits_the_screen(
         (360, "dark", VIEWS[0]),
         (1280, "dark", VIEWS[1]),
         (360, "light", VIEWS[1]),
+        (1280, "light", VIEWS[2]),
+        (360, "dark", VIEWS[2]),
     ],
 )
 def test_accessibility(
@@ -117,13 +123,17 @@ def test_accessibility(
     with open_page(
         browser, viewport={**PHONE, "width": width}, color_scheme=scheme
     ) as page:
+        page.route("**/_/top?*", lambda route: route.fulfill(json=TOP))
+        report_backup(page, FAILING_BACKUP)
         page.goto(f"{node.url}/_/ui/{view}")
         settle(page, view)
+        # The notice is checked in every view, although this cluster has a majority.
+        page.evaluate("document.getElementById('stale').hidden = false")
         states = ["as it is"]
         if view == "#/":
             expect(page.locator("#chart-keys")).to_be_visible(timeout=PATIENCE_MS)
             states.append("dialog")
-        else:
+        elif view == "#/keys":
             states += ["text", "binary", "new"]
         for state in states:
             if state == "dialog":

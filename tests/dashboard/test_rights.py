@@ -62,6 +62,8 @@ def test_a_reader_of_some_prefixes(node: Process, page: Any) -> None:
     sign_in(page, node, "ann")
     rows = page.locator("#keys tr")
     expect(rows).to_have_count(2)
+    see(rows.first, "2 keys, 14 B")
+    see(rows.last, "1 key, 10 B")
     see(page.locator("#rights-note"), "User ann may read /app/… and /shared/…, and")
     expect(page.get_by_role("button", name="New key")).to_be_disabled()
     page.get_by_role("button", name="/app/").click()
@@ -95,6 +97,11 @@ def test_a_writer_of_one_prefix(node: Process, page: Any) -> None:
     value.fill("changed")
     page.get_by_role("button", name="Save").click()
     see(notification(page), "Saved /app/b")
+
+
+def test_top_of_a_user_without_admin(node: Process, page: Any) -> None:
+    sign_in(page, node, "ann", "#/top")
+    see(page.locator("#top-note"), "You see only the prefixes that you may read")
 
 
 def test_a_backup_is_downloaded(node: Process, page: Any) -> None:

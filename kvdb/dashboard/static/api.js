@@ -7,6 +7,7 @@ import { byId, mark, say } from "./dom.js";
 const ROOT = new URL("../../", document.location.href.split(/[?#]/)[0]);
 const CREDENTIALS = "kvdb.authorization"; // in sessionStorage, which lasts as long as the tab
 const MAX_WAIT_MS = 60000; // the longest Retry-After that is honoured
+const PASSING = [408, 429]; // temporary errors: retry
 const FOREIGN = "the response is not from kvdb, but perhaps from a proxy";
 
 export const POLL_TIMEOUT_MS = 4000;
@@ -34,6 +35,11 @@ export class Problem extends Error {
     // Only kvdb's own 503 means that nothing was done, not that of a proxy.
     if (this.own && (this.status === 503 || this.status === 507)) return false;
     return this.status === 0 || this.status >= 500;
+  }
+
+  /** Whether the same request would fail again. */
+  get lasting() {
+    return this.status >= 400 && this.status < 500 && !PASSING.includes(this.status);
   }
 
   get refused() {
@@ -247,7 +253,7 @@ function refused(problem, quiet) {
   // 403 means that a known user lacks a right: the caller shows it.
   if (problem.status !== 401) return;
   showSignedIn(false);
-  const isShown = byId("pulse").dataset.state === "good"; // the cluster, to everyone
+  const isShown = ["good", "stale"].includes(byId("pulse").dataset.state); // the cluster, to everyone
   if (!declined && !quiet) askForCredentials(credentials ? problem.message : isShown ? "Sign in to do this" : "Sign in to see the cluster");
 }
 

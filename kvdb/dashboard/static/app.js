@@ -4,14 +4,17 @@ import { askJSON, askText, hasCredentials, isId, onCredentials, POLL_TIMEOUT_MS,
 import { prepareBackup } from "./backup.js";
 import { Charts } from "./charts.js";
 import { picture, verdict } from "./cluster_view.js";
+import { showContinuousBackup } from "./continuous_backup.js";
 import { capital, prepareDialogs, prepareMenu } from "./dialogs.js";
 import { byId, make, mark, say } from "./dom.js";
 import { alarmChanges, changes, tell } from "./events.js";
 import { bytes, clock, count, duration } from "./format.js";
-import { Keys } from "./keys.js";
+import { address, Keys } from "./keys.js";
 import { Members } from "./members.js";
 import { parse, total } from "./metrics.js";
+import { followMajority, isStale } from "./stale.js";
 import { prepareTheme } from "./theme.js";
+import { Top } from "./top.js";
 import { Ring } from "./topology.js";
 
 const POLL_MS = 1000;
@@ -29,6 +32,7 @@ const ring = new Ring(byId("ring"));
 const members = new Members(() => poll.now());
 const charts = new Charts();
 const keys = new Keys();
+const top = new Top(address);
 
 let shown = null; // the last status and its view
 let living = []; // the other members that were last seen connected
@@ -110,8 +114,10 @@ function show(status) {
   if (up.length || seen.members.length === 1) living = up; // a member that stops loses its links first
   const [state, headline, subline] = verdict(status, seen);
   showHealth(state, headline, subline);
-  showPulse("good", `Live from member ${status.id}`);
+  followMajority(seen);
+  showPulse(isStale() ? "stale" : "good", `Live from member ${status.id}`);
   showAlarms(status);
+  showContinuousBackup(status.backup);
   facts.show(status, seen);
   ring.show(seen, status.commit_index);
   members.show(seen);
@@ -242,13 +248,15 @@ function showMetrics(status, reading) {
 
 function route() {
   const [path, query = ""] = location.hash.slice(1).split("?");
-  const wantsKeys = path === "/keys";
-  byId("view-cluster").hidden = wantsKeys;
-  byId("view-keys").hidden = !wantsKeys;
-  mark(byId("nav-cluster"), "aria-current", wantsKeys ? null : "page");
-  mark(byId("nav-keys"), "aria-current", wantsKeys ? "page" : null);
-  if (wantsKeys) keys.enter(query);
+  const view = path === "/keys" ? "keys" : path === "/top" ? "top" : "cluster";
+  for (const name of ["cluster", "keys", "top"]) {
+    byId(`view-${name}`).hidden = name !== view;
+    mark(byId(`nav-${name}`), "aria-current", name === view ? "page" : null);
+  }
+  if (view === "keys") keys.enter(query);
   else keys.leave();
+  if (view === "top") top.enter();
+  else top.leave();
 }
 
 // The link "Skip to the content" must not change the view.

@@ -2,8 +2,9 @@
 
 import { ask, hasCredentials, Problem, url } from "./api.js";
 import { capital } from "./dialogs.js";
-import { announce, byId, make, offer } from "./dom.js";
+import { announce, byId, make, offer, say } from "./dom.js";
 import { onRights, whyNot } from "./rights.js";
+import { isStale, onStale, readPath } from "./stale.js";
 
 const PATH = "_/snapshot";
 const TYPE = "application/vnd.kvdb.snapshot";
@@ -18,13 +19,14 @@ function save(address, name = "") {
 }
 
 async function download() {
+  if (isStale()) announce("This member's own data is being downloaded. The backup may lack the latest writes.");
   if (!hasCredentials()) {
-    save(url(PATH));
+    save(url(readPath(PATH)));
     return;
   }
   // The browser cannot add the credentials to a download of its own.
-  announce("The backup is being downloaded.");
-  const answer = await ask(PATH, { timeout: TIMEOUT_MS, expect: 200 });
+  if (!isStale()) announce("The backup is being downloaded.");
+  const answer = await ask(readPath(PATH), { timeout: TIMEOUT_MS, expect: 200 });
   if (answer.headers.get("content-type") !== TYPE) throw new Problem(0, "the response is not a backup");
   let whole;
   try {
@@ -41,6 +43,7 @@ async function download() {
 export function prepareBackup() {
   const button = byId("backup");
   onRights(() => offer(button, whyNot("admin")));
+  onStale(() => say(button, isStale() ? "Download a stale backup" : "Download a backup"));
   button.addEventListener("click", async () => {
     button.disabled = true;
     try {

@@ -9,6 +9,7 @@ import { announce, byId, hideProblem, make, mark, say, showProblem } from "./dom
 import { bytes, count, when } from "./format.js";
 import { History } from "./history.js";
 import { onRights, whyNotWrite } from "./rights.js";
+import { onStale, readPath, whyReadOnly } from "./stale.js";
 import { ValueEditor, viewOf } from "./value_editor.js";
 
 const FOLLOW_MS = 500; // the shortest interval between reads of a key that changes
@@ -65,9 +66,11 @@ export class Detail {
       if (this.#dirty()) event.preventDefault();
     });
     onRights(() => this.#buttons());
-    onCredentials(() => {
+    const readAgain = () => {
       if (this.key !== null && !this.#dirty()) this.#read();
-    });
+    };
+    onCredentials(readAgain);
+    onStale(() => this.#busy || this.#unsure || readAgain()); // the outcome of a write stays on the screen
   }
 
   /** Open a key, or none; asks before it discards changes. */
@@ -196,7 +199,7 @@ export class Detail {
     this.#asked = performance.now();
     hideProblem(byId("detail-problem"));
     try {
-      const { octets, etag } = await askBytes(pathOf(this.key), { signal: reading.signal });
+      const { octets, etag } = await askBytes(readPath(pathOf(this.key)), { signal: reading.signal });
       if (reading.signal.aborted) return;
       this.#put(octets, revisionOf(etag));
     } catch (error) {
@@ -278,7 +281,7 @@ export class Detail {
   #buttons() {
     const dirty = this.#dirty();
     const isThere = this.#revision !== null;
-    const why = this.key === null ? null : whyNotWrite(this.key);
+    const why = this.key === null ? whyReadOnly() : whyNotWrite(this.key);
     byId("detail-save").disabled = this.#busy || why !== null || (isThere && !dirty);
     say(byId("detail-save"), isThere ? "Save" : "Create");
     byId("detail-delete").hidden = byId("detail-reload").hidden = this.#isNew;

@@ -5,6 +5,7 @@ import { field, percent } from "./bytes.js";
 import { capital } from "./dialogs.js";
 import { byId, make, say } from "./dom.js";
 import { count, preview, when } from "./format.js";
+import { readPath } from "./stale.js";
 
 const AT_ONCE = 10; // changes that are loaded together
 
@@ -47,7 +48,7 @@ export class History {
     const query = `key=${percent(this.#key)}&limit=${AT_ONCE}` + (before === null ? "" : `&before=${before}`);
     let page;
     try {
-      page = await askJSON("_/history?" + query, isPage, { signal });
+      page = await askJSON(readPath("_/history?" + query), isPage, { signal });
     } catch (error) {
       if (signal.aborted) return;
       if (!(error instanceof Problem)) throw error;

@@ -5,9 +5,11 @@ import { field, fromText, percent, readable, toBinary, unpercent } from "./bytes
 import { Detail } from "./detail.js";
 import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, mark, offer, say, showProblem } from "./dom.js";
-import { clock, count, plural, preview } from "./format.js";
+import { bytes, clock, count, plural, preview } from "./format.js";
 import { Leases } from "./leases.js";
 import { known, onRights, readableGrants, summary, whyNot } from "./rights.js";
+import { Sizes } from "./sizes.js";
+import { isStale, onStale, readPath } from "./stale.js";
 import { Tree } from "./tree.js";
 
 const MAX_BACK = 1000; // previous pages that are remembered
@@ -20,9 +22,6 @@ const RESUME_MS = 30000; // after a longer gap the pages are read again instead 
 const MAX_CHAIN = 3; // prefixes that are opened together, as each is the only one in its level
 
 const MAX_WITH_VALUES = 4; // responses for one page that have values; further ones have keys only
-
-const PASSING = [408, 429]; // temporary errors: retry
-const isLasting = ({ status }) => status >= 400 && status < 500 && !PASSING.includes(status);
 
 const isPage = (told) => Number.isInteger(told.revision) && Array.isArray(told.keys) && Array.isArray(told.prefixes);
 
@@ -46,11 +45,16 @@ const recordOf = (told) => ({
   gone: false,
 });
 
+/** Show a number of keys with the bytes of `usage`, if that is known; the tooltip has them unrounded. */
+function showUsage(element, keys, usage) {
+  say(element, usage === null ? keys : `${keys}, ${bytes(usage.bytes)}`);
+  mark(element, "title", usage === null ? null : `${plural(usage.bytes, "byte")} of keys and values`);
+}
+
 export class Keys {
   #inside = false;
   #prefix = ""; // of all keys
   #tree = new Tree("");
-  #isMenu = false; // whether only the readable prefixes are shown, each to be opened
   #place = ""; // the prefix that was opened last
   #rows = new Map(); // id -> its elements
   #revision = 0; // all changes up to it are shown
@@ -60,6 +64,10 @@ export class Keys {
   #retrying = 0; // the timer that loads a page again
   #said = -Infinity; // when a change was last shown
   #flash = new Set();
+  #sizes = new Sizes({
+    levels: () => (this.#inside && !document.hidden ? this.#tree.levels : []),
+    measured: (level) => this.#tree.level(level.prefix) === level && this.#render(),
+  });
 
   constructor() {
     new Leases(address);
@@ -83,6 +91,7 @@ export class Keys {
     document.addEventListener("visibilitychange", () => {
       // A stream uses one of the few connections that a browser opens to a server.
       if (!this.#inside) return;
+      this.#sizes.now();
       if (document.hidden) this.#unwatch();
       else if (this.#tree.root.loaded && !this.#isMenu) this.#watch();
     });
@@ -95,6 +104,14 @@ export class Keys {
     onCredentials(() => {
       if (this.#inside) this.#begin();
     });
+    onStale(() => {
+      if (this.#inside && !this.#tree.root.loaded) this.#begin(); // its request may wait for a majority
+      else this.resume();
+    });
+  }
+
+  get #isMenu() {
+    return this.#tree.root.isMenu;
   }
 
   enter(query) {
@@ -124,7 +141,7 @@ export class Keys {
     for (const level of this.#tree.levels) level.loading?.abort();
   }
 
-  /** The member responds again: do not wait for the next retry. */
+  /** The member responds again, or has lost or regained its majority: do not wait for the next retry. */
   resume() {
     if (!this.#inside || this.#isMenu || !this.#tree.root.loaded) return;
     this.#heard = 0; // it may have been restored from a backup
@@ -150,7 +167,7 @@ export class Keys {
     await known();
     if (tree !== this.#tree || !this.#inside) return;
     const grants = this.#prefix === "" ? readableGrants() : null;
-    this.#isMenu = grants !== null && grants.length > 0;
+    tree.root.isMenu = grants !== null && grants.length > 0;
     if (this.#isMenu) this.#showMenu(grants, key);
     else await this.#load(tree.root, null, [], MAX_CHAIN);
   }
@@ -172,6 +189,7 @@ export class Keys {
     hideProblem(byId("list-problem"));
     this.#showLive("wait", "Open a prefix");
     this.#render();
+    this.#sizes.now();
   }
 
   #following(level) {
@@ -228,7 +246,7 @@ export class Keys {
     this.#render();
     showProblem(byId("list-problem"), capital(error.message) + ".", error.hint === "Try again." ? "" : error.hint,
       [["Try again", again]]);
-    if (isLasting(error)) return;
+    if (error.lasting) return;
     const tree = this.#tree;
     clearTimeout(this.#retrying);
     this.#retrying = setTimeout(() => this.#inside && tree === this.#tree && again(), Math.max(RETRY_MS, error.waitMs));
@@ -245,7 +263,7 @@ export class Keys {
       const query = [`prefix=${percent(level.prefix)}`, "delimiter=%2F", `limit=${left}`];
       if (page.next !== null) query.push(`start=${percent(page.next)}`);
       if (asked >= MAX_WITH_VALUES) query.push("keys_only=true");
-      const get = (...more) => askJSON("_/kv?" + [...query, ...more].join("&"), isPage, { signal });
+      const get = (...more) => askJSON(readPath("_/kv?" + [...query, ...more].join("&")), isPage, { signal });
       const part = !asked ? await get()
         : await get(`revision=${page.revision}`).catch((error) => (error.status === 410 ? get() : Promise.reject(error)));
       page.revision ??= part.revision;
@@ -262,7 +280,8 @@ export class Keys {
   #take(level, page) {
     hideProblem(byId("list-problem"));
     this.#heard = Date.now();
-    Object.assign(level, page, { loaded: true });
+    Object.assign(level, page, { loaded: true, isMeasured: false });
+    this.#sizes.now();
   }
 
   /** Open a prefix in the tree. */
@@ -300,6 +319,11 @@ export class Keys {
           await this.#reload(signal);
           this.detail.missed();
         }
+        if (signal.aborted) return;
+        if (isStale()) { // a watch needs a majority, and `resume` starts it again
+          this.#showLive("wait", "Possibly stale");
+          return;
+        }
         const query = `prefix=${percent(this.#prefix)}&since=${this.#revision}`;
         for await (const [name, id, data] of events("_/watch?" + query, signal)) {
           if (signal.aborted) return;
@@ -320,7 +344,7 @@ export class Keys {
         if (signal.aborted) return;
         if (error instanceof Problem) [why, asked] = [error.message, error.waitMs];
         if (error.status === 410) this.#heard = 0; // the missed changes are compacted
-        else if (isLasting(error)) {
+        else if (error.lasting) {
           this.#showLive("bad", "Not live", why);
           return;
         }
@@ -369,6 +393,7 @@ export class Keys {
         this.#later();
       }, GONE_MS);
     }
+    this.#sizes.later();
     this.#later();
   }
 
@@ -421,7 +446,7 @@ export class Keys {
         return;
       }
       say(row.name, this.#nameOf(entry, level));
-      if (isPrefix) this.#showPrefix(row, entry, level.prefixes.get(entry));
+      if (isPrefix) this.#showPrefix(row, entry, level);
       else this.#showKey(row, level.records.get(entry));
       if (!isPrefix && this.#flash.has(entry)) {
         row.row.classList.remove("changed");
@@ -487,8 +512,13 @@ export class Keys {
     mark(row.row, "data-gone", record.gone ? "yes" : null);
   }
 
-  #showPrefix(row, prefix, { count: many, more }) {
-    say(row.keys, many === null ? "" : more ? `${count(many)}+ keys` : plural(many, "key"));
+  #showPrefix(row, prefix, level) {
+    const listed = level.prefixes.get(prefix);
+    const usage = level.sizes.get(prefix) ?? null;
+    // The watch keeps a listed count up to date, unless the list gave none or only a lower bound.
+    if (listed.count !== null && !listed.more) showUsage(row.keys, plural(listed.count, "key"), usage);
+    else if (usage !== null) showUsage(row.keys, plural(usage.count, "key"), usage);
+    else showUsage(row.keys, listed.more ? `${count(listed.count)}+ keys` : "", null);
     const isOpen = Boolean(this.#tree.level(prefix));
     mark(row.open, "aria-expanded", this.#isMenu ? null : String(isOpen));
   }
@@ -519,6 +549,7 @@ export class Keys {
     if (top.start !== null) told.push(`page ${top.back.length + 1}`);
     else if (top.next !== null) told.push("first page");
     say(byId("list-note"), root.loaded ? told.join(", ") : "");
+    showUsage(byId("list-total"), root.total === null ? "" : `In all: ${plural(root.total.count, "key")}`, root.total);
   }
 
   /** The arrow keys move the focus through the tree, and open and close prefixes. */

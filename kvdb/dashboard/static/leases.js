@@ -5,6 +5,7 @@ import { field, readable, toBinary } from "./bytes.js";
 import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, say, showProblem } from "./dom.js";
 import { count, duration } from "./format.js";
+import { isStale } from "./stale.js";
 
 const POLL_MS = 2000;
 const MOST = 100; // leases, and keys of one lease
@@ -28,7 +29,11 @@ export class Leases {
     clearTimeout(this.#timer);
     const card = byId("leases-card");
     if (!card.open || document.hidden) return;
-    if (card.checkVisibility()) {
+    if (isStale()) {
+      this.#show({ leases: [] });
+      hideProblem(byId("leases-problem"));
+      say(byId("leases-note"), "Leases cannot be listed until this member reaches a majority.");
+    } else if (card.checkVisibility()) {
       try {
         this.#show(await askJSON(`_/leases?limit=${MOST}`, isList, { quiet: true }));
         hideProblem(byId("leases-problem"));

@@ -69,6 +69,7 @@ class Row {
     mark(this.page, "aria-label", `Open the dashboard of member ${member.id} in a new tab`);
     say(this.role, member.role);
     say(this.state, [...(member.own ? [] : [stateWords(member)]), ...member.conditions].join(", "));
+    mark(this.state, "data-conditions", member.conditions.length ? "yes" : null);
     say(this.size, member.storeBytes === null ? "" : bytes(member.storeBytes));
     say(this.term, count(member.term));
     const part = (value) => (value === null || !seen.last ? 0 : Math.min(100, (100 * value) / seen.last));

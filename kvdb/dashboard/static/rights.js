@@ -5,6 +5,7 @@ import { askJSON, nameUser, onCredentials, POLL_TIMEOUT_MS, Problem } from "./ap
 import { field, readable, toBinary } from "./bytes.js";
 import { byId, make } from "./dom.js";
 import { list } from "./format.js";
+import { onStale, whyReadOnly } from "./stale.js";
 
 const POLL_MS = 60000; // roles can change
 const MAX_NAMED = 8; // prefixes in a sentence
@@ -14,8 +15,11 @@ const isIdentity = (told) => Array.isArray(told.read) && Array.isArray(told.writ
 let me = null; // null while unknown: then everything is offered
 const listeners = [];
 
-/** Call `listener` when the rights have changed. */
-export const onRights = (listener) => listeners.push(listener);
+/** Call `listener` when the rights have changed, or the majority that writes need was lost or is back. */
+export function onRights(listener) {
+  listeners.push(listener);
+  onStale(listener);
+}
 
 /** A prefix, a key, or a range: `kind`, and its bounds as binary strings. */
 function grantOf(told) {
@@ -36,13 +40,13 @@ export const readableGrants = () => (me === null || me.read.some(isAll) ? null :
 
 /** Why the user may not do something; null if it may.  `right` is admin, metrics or write. */
 export function whyNot(right) {
-  if (me === null || (right === "write" ? me.write.length : me[right])) return null;
+  if (me === null || (right === "write" ? me.write.length : me[right])) return right === "write" ? whyReadOnly() : null;
   return me.user === null ? `Sign in as a user with the right "${right}".`
     : `User ${me.user} has no role with "${right}".`;
 }
 
 export function whyNotWrite(key) {
-  if (mayWrite(key)) return null;
+  if (mayWrite(key)) return whyReadOnly();
   return me.user === null ? "Sign in to change this key." : `User ${me.user} may read this key, but not change it.`;
 }
 

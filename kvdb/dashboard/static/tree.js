@@ -16,6 +16,10 @@ export class Level {
   records = new Map(); // key -> record
   prefixes = new Map(); // prefix -> { count, more }
   revision = 0; // all changes up to it are shown
+  total = null; // { count, bytes } of all keys with the prefix; null while unknown
+  sizes = new Map(); // prefix -> { count, bytes }
+  isMeasured = false; // whether `total` and `sizes` were asked for since the last change
+  isMenu = false; // whether it lists only what the user may read, each prefix to be opened
   loaded = false;
   loading = null; // aborts the request in progress
 
@@ -113,6 +117,7 @@ export class Tree {
     for (let level = this.root; level !== null;) {
       const end = key.indexOf(DELIMITER, level.prefix.length);
       const prefix = end < 0 ? null : key.slice(0, end + 1);
+      level.isMeasured = false;
       const isNews = revision > level.revision && level.has(prefix ?? key);
       if (prefix === null) {
         if (!isNews) return null;
