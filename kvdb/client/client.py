@@ -558,10 +558,9 @@ class Client(LeaseCalls, ClusterCalls):
         if delimiter is not None:
             parameters["delimiter"] = key_of("delimiter", delimiter)
             parameters["limit"] = MAX_PAGE_KEYS
-        # Only a total may have to wait for the member to count the keys.  A long call
-        # begins with a health check, which fails without a majority.
-        is_long = delimiter is None and not stale
-        calls = await self._long_calls() if is_long else self._calls
+        # A long call costs one more request, which would double the time for a walk
+        # through the children.  Asking for the total first makes the member count them.
+        calls = await self._long_calls(stale) if delimiter is None else self._calls
         try:
             response = await calls.call(
                 HTTPRequest("GET", "/_/usage" + query(parameters))
