@@ -37,7 +37,7 @@ from kvdb.offline.files import (
     is_directory,
     real_filesystem,
 )
-from kvdb.store.engine.base import Engine, EngineError, Engines
+from kvdb.store.engine.base import FULL_BACKLOG, Engine, EngineError, Engines
 from kvdb.store.engine.rocks import RocksEngines, RocksReader, current_engine
 from kvdb.store.store import Store
 from kvdb.wal.data_directory import UNFINISHED, etcd_refusal, has_log, why_unusable
@@ -50,6 +50,9 @@ VOLUME_NAMES: Final = frozenset({"lost+found", ".snapshot", ".zfs"})
 
 OWN_NAMES: Final = frozenset({"log", "store"})
 """The names of the subdirectories of a data directory."""
+
+RESTORE_BUFFER_BYTES: Final = 32 << 20
+"""The unflushed bytes in the engine at which a restore waits for the disk."""
 
 Progress = Callable[[int], None]
 """A progress callback, called with the total number of bytes read so far."""
@@ -84,6 +87,12 @@ def real_disk() -> OfflineDisk:
         lambda path: RocksEngines(filesystem, path, is_bulk=True),
         os.urandom,
     )
+
+
+def keep_pace(engine: Engine) -> None:
+    """Wait for the disk if an engine that is being filled holds much in memory."""
+    if engine.unflushed_bytes >= RESTORE_BUFFER_BYTES or engine.backlog >= FULL_BACKLOG:
+        engine.flush()
 
 
 # Existing directories.

@@ -23,8 +23,9 @@ from google.protobuf.message import DecodeError
 
 from kvdb.bolt.records import REVISION
 from kvdb.etcd.messages import KeyValue
+from kvdb.offline.directory import keep_pace
 from kvdb.store.command_codec import CommandType
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Pair
+from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.history import History, history_key
 from kvdb.store.record_codec import (
@@ -48,9 +49,6 @@ of replaced records after which they are written to the engine.
 READ_AHEAD_BYTES: Final = 16 << 20
 """The most bytes of replaced records that a restore fetches in one engine call."""
 
-RESTORE_BUFFER_BYTES: Final = 32 << 20
-"""The unflushed bytes in the engine at which a restore from etcd waits for the disk."""
-
 EVENT_RECORD_BYTES: Final = 2 << 10
 """
 The size up to which the events of consecutive revisions from etcd share one engine
@@ -68,9 +66,7 @@ _Change = tuple[int, bytes, bytes | None]
 def write_bounded(batch: WriteBatch) -> None:
     """Write `batch`, and wait for the disk if the engine holds much in memory."""
     batch.write()
-    engine = batch.engine
-    if engine.unflushed_bytes >= RESTORE_BUFFER_BYTES or engine.backlog >= FULL_BACKLOG:
-        engine.flush()
+    keep_pace(batch.engine)
 
 
 @define(slots=True, eq=False)

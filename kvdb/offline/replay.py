@@ -18,12 +18,12 @@ from kvdb.continuous.segment import decode_segment
 from kvdb.continuous.storage import MissingObject, Storage
 from kvdb.offline.archive import Contents, read_contents
 from kvdb.offline.committed import Overlay, apply_entry
-from kvdb.offline.directory import OneEngine, Progress
+from kvdb.offline.directory import OneEngine, Progress, keep_pace
 from kvdb.offline.etcd_files import Source
 from kvdb.raft.messages import Entry
 from kvdb.store.backup import BadBackup, LaterBackup
 from kvdb.store.command_codec import join_commands, split_commands
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Pair
+from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.store import Store
 
 if TYPE_CHECKING:
@@ -140,9 +140,9 @@ class Replay:
         for entry in entries:
             if entry.index > store.applied_index:
                 apply_entry(store, entry)
-                _keep_pace(store.engine)
+                keep_pace(store.engine)
         while store.compact_slice(_SWEPT_AT_ONCE):
-            _keep_pace(store.engine)
+            keep_pace(store.engine)
 
     def apply_up_to(self, entries: Sequence[Entry], revision: int) -> bool:
         """
@@ -162,7 +162,7 @@ class Replay:
                     last = entry
                     break
                 overlay.commit()
-                _keep_pace(engine)
+                keep_pace(engine)
         self.store = self._store_on(engine)
         if last is not None:
             self.apply([self._longest_part(last, revision)])
@@ -199,13 +199,7 @@ def write_all(engine: Engine, pairs: Sequence[Pair]) -> None:
     if pairs:
         batch: dict[bytes, bytes | None] = dict(pairs)
         engine.write(batch)
-        _keep_pace(engine)
-
-
-def _keep_pace(engine: Engine) -> None:
-    """Wait for the disk if the engine's write buffers are full, to bound memory."""
-    if engine.backlog >= FULL_BACKLOG:
-        engine.flush()
+        keep_pace(engine)
 
 
 class _Download(io.RawIOBase):

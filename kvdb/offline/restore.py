@@ -26,13 +26,14 @@ from kvdb.offline.directory import (
     OfflineDisk,
     Progress,
     UnusableDirectory,
+    keep_pace,
     new_directory,
     write_log,
 )
 from kvdb.offline.etcd_files import Source
 from kvdb.store.backup import BadBackup
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP, Member
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Pair
+from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.pair_kinds import is_of_accounts, pairs_taken_over
 from kvdb.store.store import Store
 
@@ -157,8 +158,7 @@ def write_pairs(
     batch: dict[bytes, bytes | None] = dict(pairs_taken_over(pairs))
     if batch:
         engine.write(batch)
-    if engine.backlog >= FULL_BACKLOG:
-        engine.flush()
+    keep_pace(engine)
 
 
 def moved_on(revision: int, step: int) -> int:
