@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from kvdb.continuous.directory import DirectoryStorage
-from kvdb.continuous.names import NEWEST_MARKER, OWNER
+from kvdb.continuous.names import FULLS, OWNER, parse_name
 from kvdb.continuous.storage import Storage, StorageError
 
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
@@ -25,8 +25,11 @@ def is_url(text: str) -> bool:
 
 def is_continuous(text: str) -> bool:
     """Whether `text` is a URL, or the path of a directory with a continuous backup."""
-    markers = (os.path.join(text, name) for name in (OWNER, NEWEST_MARKER))
-    return is_url(text) or any(map(os.path.isfile, markers))
+    if is_url(text) or os.path.isfile(os.path.join(text, OWNER)):
+        return True
+    # A backup that has lost the file with its owner can still be restored.
+    names = (f"{FULLS}/{name}" for name in _names_in(os.path.join(text, FULLS)))
+    return any(map(parse_name, names))
 
 
 def check_url(url: str) -> None:
@@ -69,3 +72,10 @@ def open_storage(url: str, environ: Mapping[str, str]) -> Storage:
         return S3Storage(found[1], found[2].lstrip("/"), environ)
     found = _FILE.fullmatch(url)
     return DirectoryStorage(os.path.abspath(unquote(found[1]) if found else url))
+
+
+def _names_in(directory: str) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except (OSError, ValueError):
+        return []

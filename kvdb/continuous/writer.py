@@ -117,7 +117,7 @@ class Writer:
         header.  If `pieces` raises an exception, nothing is stored.
         """
         reader = BackupReader()
-        checked = _checked(reader, pieces)
+        checked = _checked(reader, pieces, "the full backup was not stored")
         start = []
         while reader.header is None:
             start.append(next(checked))
@@ -146,6 +146,8 @@ class Writer:
         old = [one.name for one in list_fulls(self.storage) if one < kept]
         if not old:
             return 0
+        if kept == fulls[-1]:
+            self._check_last_full(kept)
         segments = list_segments(self.storage, 0)
         unused = [one.name for one in segments if one.last <= kept.last]
         # Readers ignore what lies before the marker, so a crash leaves no broken chain.
@@ -154,6 +156,14 @@ class Writer:
         self.storage.delete(unused)
         self.storage.delete(old)
         return len(unused) + len(old)
+
+    def _check_last_full(self, full: Full) -> None:
+        """Read the only full backup that pruning would leave, and fail if it is bad."""
+        problem = (
+            f"nothing was pruned, because {self.storage.url}/{full.name} is damaged"
+        )
+        for _ in _checked(BackupReader(), self.storage.stream(full.name), problem):
+            pass
 
     def _is_damaged(self, segment: Segment) -> bool:
         cluster_id = self._check_owner().cluster_id
@@ -181,7 +191,9 @@ class Writer:
                 self._newest = written.last
 
 
-def _checked(reader: BackupReader, pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _checked(
+    reader: BackupReader, pieces: Iterable[bytes], problem: str
+) -> Iterator[bytes]:
     """Pass `pieces` on, and fail before their end unless they form a valid backup."""
     try:
         for piece in pieces:
@@ -190,4 +202,4 @@ def _checked(reader: BackupReader, pieces: Iterable[bytes]) -> Iterator[bytes]:
             yield piece
         reader.finish()
     except BadBackup as error:
-        raise StorageError(f"the full backup was not stored: {error}") from error
+        raise StorageError(f"{problem}: {error}") from error

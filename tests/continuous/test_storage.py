@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from kvdb.continuous import s3 as s3_module
-from kvdb.continuous.destination import check_url, open_storage
+from kvdb.continuous.destination import check_url, is_continuous, open_storage
 from kvdb.continuous.storage import MissingObject, StorageError
 from tests.continuous.shipped import Shipped, restored, state_of
 from tests.support.s3 import KEY_ID, SECRET, S3Server
@@ -124,3 +124,14 @@ def test_s3_without_its_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
     with pytest.raises(StorageError, match=r"kvdb-raft\[s3\]"):
         check_url("s3://bucket")
+
+
+def test_a_directory_of_backup_files_is_not_a_continuous_backup(tmp_path):
+    (tmp_path / "full").mkdir()
+    for name in "newest", "full/monday.backup":
+        (tmp_path / name).write_bytes(b"")
+    assert not is_continuous(str(tmp_path))
+    (tmp_path / "full/monday.backup").unlink()
+    Shipped(open_storage(str(tmp_path), {})).full()
+    (tmp_path / "kvdb-backup.json").unlink()
+    assert is_continuous(str(tmp_path))

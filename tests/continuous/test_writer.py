@@ -140,7 +140,7 @@ def test_pruning_keeps_what_the_retention_needs(tmp_path, hours, oldest):
         restored(cluster.storage, oldest - 1)
 
 
-@pytest.mark.parametrize("step", range(1, 13))
+@pytest.mark.parametrize("step", range(1, 16))
 def test_a_crash_while_pruning_leaves_no_broken_chain(tmp_path, step):
     cluster = three_chains(tmp_path)
     writer = Writer(Watched(cluster.storage, at_step(step, crash)))
@@ -151,3 +151,12 @@ def test_a_crash_while_pruning_leaves_no_broken_chain(tmp_path, step):
     assert (period.revision, period.missing) == (10, "")
     cluster.writer.prune(cluster.now_ms)
     assert [len([*tmp_path.glob(f"{one}/*")]) for one in ("full", "log")] == [1, 3]
+
+
+def test_pruning_does_not_rely_on_a_damaged_last_full_backup(tmp_path):
+    cluster = three_chains(tmp_path)
+    last = max(tmp_path.glob("full/*"))
+    last.write_bytes(last.read_bytes()[:-1])
+    with pytest.raises(StorageError, match=f"{last.name} is damaged"):
+        cluster.writer.prune(cluster.now_ms)
+    assert restored(cluster.storage)[0] == 10
