@@ -283,9 +283,17 @@ class BackupShipper(PumpObserver):
         progress.full_at = self._clock_time(end.full_time_ms)
         if progress.complete_at is None:
             progress.complete_at = self._clock_time(end.time_ms)
-        if end.index != self._cursor:
-            self._shipped_content = None
-        self._cursor, self._full_index = end.index, end.full_index
+        cursor = self._cursor
+        # `kvdbctl snapshot save` may have added a full backup that is ahead of the
+        # segments.  Continuing after it would leave out the entries before it.
+        keeps_cursor = (
+            cursor is not None
+            and self.pump.log.first_index() - 1 <= cursor < end.index
+            and end.index == end.full_index
+        )
+        if end.index != cursor and not keeps_cursor:
+            self._cursor, self._shipped_content = end.index, None
+        self._full_index = end.full_index
         if end.needs_full:
             self._note_gap("an object is missing from the storage")
 

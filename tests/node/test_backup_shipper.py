@@ -326,6 +326,20 @@ def test_a_periodic_full_backup_is_stored_only_after_the_entries_before_it():
     assert cluster.leader().status().backup.gaps == 0
 
 
+def test_a_full_backup_that_a_user_adds_makes_the_leader_skip_no_entries():
+    cluster = started(1)
+    storage = cluster.storage
+    storage.down = ALL
+    cluster.write(3)
+    cluster.wait(2)
+    backup = cluster.leader().open_backup()
+    storage.fulls.append(decode_header(next(backup.pieces)))
+    backup.close()
+    storage.recover()
+    cluster.wait(2)
+    assert storage.reach(storage.fulls[0]) == storage.fulls[1].applied_index
+
+
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
     cluster = started(1)
     cluster.storage.fulls.clear()
