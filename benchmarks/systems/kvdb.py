@@ -36,7 +36,7 @@ class Kvdb(HttpCluster):
         for number, port in enumerate(ports[self.size :], 1):
             command = [self.twistd, "-n", "--pidfile=", "kvdb", "--id", str(number)]
             command += ["--cluster", ",".join(urls), "--port", str(port)]
-            command += self.tls_options()
+            command += self.member_options(number)
             process = Process(
                 f"kvdb member {number}",
                 command,
@@ -45,6 +45,10 @@ class Kvdb(HttpCluster):
                 clean_environment("KVDB_"),
             )
             self.add_member(number, port, process)
+
+    def member_options(self, number: int) -> list[str]:
+        """The options of the member `number`, besides its id and addresses."""
+        return self.tls_options()
 
     def leads(self, member: Member) -> bool:
         status = member.told(Request("GET", "/_/status"))

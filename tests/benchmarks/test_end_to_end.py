@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import wrk
+from benchmarks import option_cost, wrk
 from benchmarks.goload import BUILD_SECONDS, ETCD_CLIENT
+from benchmarks.load import Kind, Load
 from tests.support import ROOT
 from tests.support.processes import PATIENCE
 
@@ -79,3 +80,12 @@ def test_errors_are_one_line(tmp_path: Path) -> None:
     (line,) = done.stdout.splitlines()
     assert line.startswith("error: ")
     assert not done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(wrk.absence() is not None, reason=wrk.absence() or "wrk is here")
+def test_the_cost_of_an_option_is_measured_with_that_option(tmp_path: Path) -> None:
+    options = ["--backup-url", str(tmp_path / "backups/{name}")]
+    result = option_cost.measure(tmp_path, options, Load(Kind.PUT, 4, 16, 100), 1)
+    assert result.rate > 0 and result.cpu > 0
+    assert list(tmp_path.glob("backups/kvdb-*/log/*"))

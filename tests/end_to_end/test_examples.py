@@ -55,8 +55,9 @@ def served(leader: Process) -> dict[str, set[str]]:
 
 
 def test_metrics_in_examples_exist(tmp_path: Path) -> None:
-    with local_cluster(tmp_path, 3) as cluster:
+    with local_cluster(tmp_path, 3, "--backup-url", str(tmp_path / "b")) as cluster:
         leader = cluster.leader()
+        until(lambda: leader.status()["backup"]["revision"], "there is a backup")
         assert leader.put("k", b"v").status == 204
         assert ask("GET", leader.url + "/health").status == 200
         with grpc.insecure_channel(leader.url.removeprefix("http://")) as channel:
@@ -70,7 +71,7 @@ def test_metrics_in_examples_exist(tmp_path: Path) -> None:
         )
     queries = expressions()
     assert len(queries["dashboard"]) > 30
-    assert len(queries["alerts"]) == 19
+    assert len(queries["alerts"]) == 22
     there["kvdb_tls_certificate_expiry_timestamp_seconds"] = {"port"}  # only with TLS
     for where, found in queries.items():
         for query in found:
