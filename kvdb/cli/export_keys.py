@@ -28,6 +28,7 @@ from kvdb.cli.formats.json_lines import END_FIELDS, header_fields, key_fields
 from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
 from kvdb.cli.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.session import Job, Session
+from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.cli.whole_file import whole_or_not_at_all
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Compacted
@@ -40,6 +41,7 @@ class ClusterSource:
 
     _client: Client
     _revision: int | None
+    _stale: bool = False
 
     async def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
         """
@@ -47,7 +49,9 @@ class ClusterSource:
 
         @raise Compacted: the revision is compacted, or was compacted meanwhile.
         """
-        read = partial(self._client.pages, prefix, page_keys=MAX_PAGE_KEYS)
+        read = partial(
+            self._client.pages, prefix, page_keys=MAX_PAGE_KEYS, stale=self._stale
+        )
         first = await anext(read(revision=self._revision))
         yield _source_page(first)
         if first.next is None:
@@ -91,8 +95,9 @@ def _source_page(page: Page[bytes]) -> SourcePage:
     metavar="FILE_OR_URL",
     help="Read this backup instead of the cluster.",
 )
+@stale_option
 def export_keys(
-    prefix: str, output: str, revision: int | None, backup: str | None
+    prefix: str, output: str, revision: int | None, backup: str | None, stale: bool
 ) -> Job:
     """
     Write all keys, or those that begin with PREFIX, as JSON Lines.
@@ -101,6 +106,8 @@ def export_keys(
     and Base64 otherwise.  `kvdbctl import` reads the result.
     """
     wanted = key_argument(prefix, or_all=True)
+    if stale and backup is not None:
+        raise click.UsageError("--stale and --from exclude each other")
     if output != "-" and os.path.exists(output):
         if not os.path.isfile(output):
             raise click.UsageError(f"{output} is not a regular file")
@@ -108,11 +115,11 @@ def export_keys(
             raise click.UsageError(f"--output would overwrite the backup {backup}")
 
     async def job(session: Session) -> None:
-        with ExitStack() as cleanup:
+        with stale_reads(session, stale), ExitStack() as cleanup:
             write: Callable[[bytes], object] = session.write
             if output != "-":
                 write = _replacing(output, cleanup).write
-            source: KeySource = ClusterSource(session.client, revision)
+            source: KeySource = ClusterSource(session.client, revision, stale)
             if backup is not None:
                 # Imported here, because it loads RocksDB.
                 from kvdb.cli.backup_source import backup_source

@@ -25,15 +25,20 @@ class Input:
     Wraps standard input, so that a signal handler can see whether a read is blocking.
 
     @ivar is_waited_for: whether a read is blocking the process.
+    @ivar is_interrupted: whether a signal has come, after which no read may block.
     """
 
     _file: Readable
     is_waited_for: bool = False
+    is_interrupted: bool = False
 
     def read(self, size: int = -1) -> bytes:
         """Read up to `size` bytes, or to the end."""
         self.is_waited_for = True
         try:
+            if self.is_interrupted:
+                # The reactor cannot cancel the job while this read blocks it.
+                raise CancelledError
             return self._file.read(size)
         finally:
             self.is_waited_for = False
@@ -115,6 +120,7 @@ class Run:
         if self._signalled:
             os._exit(status_of(number))  # the second signal: exit immediately
         self._signalled = number
+        self._input.is_interrupted = True
         if self._input.is_waited_for:
             raise CancelledError  # otherwise the blocking read would resume
         self.reactor.callFromThread(self._cancel)

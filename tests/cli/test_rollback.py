@@ -1,15 +1,20 @@
 """`kvdbctl rollback`, on a cluster in memory and on a real member."""
 
+import io
 import json
 import os
 import pty
 import random
+import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+from twisted.internet.defer import CancelledError
 
 from kvdb.cli import rollback
+from kvdb.cli.reactor_run import Input, Run
 from kvdb.cli.rollback_writer import Writer
 from kvdb.client import txn
 from kvdb.key_range import ALL_KEYS
@@ -90,6 +95,14 @@ def test_confirmation(shell, monkeypatch, has_terminal, typed, status):
     good = make_a_mistake(shell)
     assert roll_back(shell, good, input=typed)[0] == status
     assert (b"/a/deleted" in contents(shell)) is (status == 0)
+
+
+def test_ctrl_c_just_before_the_question_is_not_lost():
+    answer = Input(io.BytesIO(b"y\n"))
+    blocked_reactor = SimpleNamespace(callFromThread=lambda function: None)
+    Run(blocked_reactor, answer)._signal(signal.SIGINT, None)
+    with pytest.raises(CancelledError):
+        answer.read(1)
 
 
 @pytest.mark.parametrize("seed", range(3))

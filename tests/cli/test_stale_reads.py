@@ -26,6 +26,7 @@ def shell():
         ("get / --prefix", b"/k\tv\n"),
         ("list", b"/k\n"),
         ("list --count", b"1\n"),
+        ("export", b'"key": "/k"'),
         ("snapshot save -", b"/k"),
     ],
 )
