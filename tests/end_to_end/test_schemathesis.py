@@ -59,7 +59,7 @@ def member(tmp_path):
 def peer_urls():
     """URLs of ports that are bound but do not listen, and so refuse connections."""
     with ExitStack() as stack:
-        held = [stack.enter_context(socket.socket()) for _ in range(4)]
+        held = [stack.enter_context(socket.socket()) for _ in range(32)]
         for one in held:
             one.bind(("127.0.0.1", 0))
         yield [f"http://127.0.0.1:{one.getsockname()[1]}" for one in held]
@@ -113,6 +113,13 @@ def test_generated_requests(member, peer_urls, tmp_path):
     assert done.returncode == 0
     assert f"Tested: {len(DESCRIPTIONS)}\n" in done.stdout
     assert member.status()["role"] == "leader"
+    # Requests that were all refused would show nothing about streams and membership.
+    assert set((tmp_path / "responses.txt").read_text().splitlines()) >= {
+        "GET /_/watch 200",
+        "GET /_/snapshot 200",
+        "POST /_/members 201",
+        "PUT /_/members/{id} 200",
+    }
 
 
 def test_responses_with_data(member, peer_urls):

@@ -30,6 +30,7 @@ object.  tests/etcd has their tests."""
 RULES_BEYOND_SCHEMAS = re.compile(
     "cannot be combined|count_only excludes|require a delimiter"  # between parameters
     "|is in the future|no other voter"  # about the cluster's state
+    "|in the query is ambiguous"  # a space in the prefix of a DELETE, sent as "+"
     "|revision must be a number from 1 to 4503599627370496"  # with "advance"
 )
 """The errors with which a request that matches the schemas may be refused."""
@@ -59,6 +60,12 @@ def before_call(context, case, kwargs):
     call = case.path_parameters.get("call")
     if isinstance(call, str) and call.replace("%2F", "/") in WAITING_CALLS:
         case.path_parameters["call"] = "maintenance/status"
+
+
+@schemathesis.hook
+def after_call(context, case, response):
+    with open("responses.txt", "a") as file:
+        print(case.method, case.path, response.status_code, file=file)
 
 
 def values_in(body):
