@@ -499,7 +499,12 @@ class Guard:
         return self._log_refusal(place, name)
 
     def _log_refusal(self, place: str, name: str | None) -> AccessDenied:
-        who = "a malformed name" if name is None else f"the name {name[:64]!r}"
+        if name is None:
+            who = "a malformed name"
+        elif name in self._users:
+            who = f"the name {name[:64]!r}"
+        else:
+            who = "an unknown name"  # which may be a secret in the wrong place
         self._warnings.warn("failed", f"{place} has shown a wrong secret for {who}")
         return AccessDenied("the name or the secret is wrong")
 

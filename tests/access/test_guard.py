@@ -407,6 +407,16 @@ class AuthenticationTests(SynchronousTestCase):
         )
         self.assertNotIn("hunter2", kept)
 
+    def test_a_secret_in_the_place_of_the_name_is_not_logged(self) -> None:
+        said: list[str] = []
+        self.guard._warnings.log = type(
+            "Log", (), {"warn": lambda self, form, text: said.append(text)}
+        )()
+        self.identify(basic("hunter2", "reader"))
+        [text] = said
+        self.assertIn("a wrong secret for an unknown name", text)
+        self.assertNotIn("hunter2", text)
+
     def test_reprs_contain_no_secrets(self) -> None:
         self.guard._key = b"the key of hashes"
         call = ApiRequest(b"GET", b"/k", {}, {"authorization": "hunter2"}, Deferred)
