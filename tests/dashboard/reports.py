@@ -40,8 +40,8 @@ TOP: Final = {
     "clients": [{**_CLIENT, **_BUSY}, {**_ANONYMOUS, **_CALM}],
     "watchers": [
         {**_CLIENT, "prefix": f"/{_LONG}/", "behind": 1_234_567, "paused": True},
-        {**_ANONYMOUS, "key": "/a", "end": "/b", "behind": 3, "paused": False},
-        {**_ANONYMOUS, "key": "/c", "end": None, "behind": 2, "paused": False},
+        {**_ANONYMOUS, "start": "/a", "end": "/b", "behind": 3, "paused": False},
+        {**_ANONYMOUS, "start": "/c", "end": None, "behind": 2, "paused": False},
         {**_ANONYMOUS, "key": MARKUP, "behind": 1, "paused": False},
     ],
 }

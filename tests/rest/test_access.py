@@ -107,6 +107,7 @@ GET     /_/history?key=/other   1333331
 GET     /_/history              1333331
 GET     /_/usage?prefix=/app/   13+3331
 GET     /_/revision?time=1      1+++++1
+GET     /_/top                  1+++++1
 GET     /_/whoami               1+++++1
 HEAD    /_/snapshot             13333+1
 GET     /_/anything-new         13333+1

@@ -29,10 +29,10 @@ const clientName = ({ user, address }) => [
 
 /** The keys that a watcher watches, in words. */
 function watched(watcher) {
-  const [prefix, key, end] = ["prefix", "key", "end"].map((name) => keyIn(watcher, name));
+  const [prefix, key, start, end] = ["prefix", "key", "start", "end"].map((name) => keyIn(watcher, name));
   if (prefix !== null) return prefix === "" ? "all keys" : `${readable(prefix)}…`;
-  if (end !== null) return `${readable(key)} to ${readable(end)}`;
-  return "end" in watcher ? `${readable(key)} to the end` : readable(key);
+  if (key !== null) return readable(key);
+  return `${readable(start)} to ${end === null ? "the end" : readable(end)}`;
 }
 
 /** The rows of prefixes or clients.  A bar shows each one's share of the busiest one's requests. */
