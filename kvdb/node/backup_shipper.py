@@ -156,10 +156,11 @@ class BackupShipper(PumpObserver):
             self._upload.abort(BackupFailed("the storage has stopped accepting data"))
         if "upkeep" in self._tasks or self._claimed is None:
             return
-        if self._is_full_due():
-            self._start("upkeep", "full backup", self._take_full())
-        elif self._full_index is not None and now >= self._next_prune:
+        # Pruning comes first, or slow full backups in a row would fill the storage.
+        if self._full_index is not None and now >= self._next_prune:
             self._start("upkeep", "pruning", self._prune())
+        elif self._is_full_due():
+            self._start("upkeep", "full backup", self._take_full())
 
     def leader_changed(self) -> None:
         """Forget the state of the storage, which another leader may change."""

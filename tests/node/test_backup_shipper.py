@@ -340,6 +340,18 @@ def test_a_full_backup_that_a_user_adds_makes_the_leader_skip_no_entries():
     assert storage.reach(storage.fulls[0]) == storage.fulls[1].applied_index
 
 
+def test_full_backups_that_outlast_their_interval_do_not_prevent_pruning():
+    cluster = started(1, backup_full_interval=1.0)
+    storage = cluster.storage
+    for _ in range(4):
+        storage.hanging = {"put_full"}
+        cluster.write(1)
+        cluster.wait(3)
+        cluster.write(1)
+        storage.recover()
+    assert len(storage.pruned) >= len(storage.fulls) - 1 == 4
+
+
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
     cluster = started(1)
     cluster.storage.fulls.clear()
