@@ -68,8 +68,9 @@ PRUNE_SECONDS: Final = 3600.0
 """The longest time between two removals of backups that exceed the retention."""
 
 MAX_RETRY_SECONDS: Final = 300.0
-"""The longest pause before a failed full backup is repeated.  The pause doubles from
-one second, because each attempt may read the whole store."""
+"""The longest pause before a failed full backup or pruning is repeated.  The pause
+doubles from one second, because an attempt may read the whole store or list the whole
+storage."""
 
 STALLED_UPLOAD_SECONDS: Final = 600.0
 """How long the storage may accept nothing of a full backup before that is abandoned.
@@ -81,6 +82,10 @@ LAST_UPLOAD_SECONDS: Final = 2.0
 RECENT_LEADER_SECONDS: Final = 15.0
 """A stopping member makes a last upload if it was the leader within so many seconds.
 It has just handed over, and its successor may be stopping too."""
+
+
+def _doubled(pause: float) -> float:
+    return min(2 * pause, MAX_RETRY_SECONDS)
 
 
 class _Abandoned(Exception):
@@ -134,7 +139,8 @@ class BackupShipper(PumpObserver):
     _next_prune: float = -math.inf
     _quiet_until: float = -math.inf
     _led_at: float = -math.inf
-    _retry_seconds: float = 1.0
+    _full_retry_seconds: float = 1.0
+    _prune_retry_seconds: float = 1.0
     _is_storage_ahead: bool = False
     _is_finishing: bool = False
     _is_stopped: bool = False
@@ -400,8 +406,8 @@ class BackupShipper(PumpObserver):
             if self._full_index is None:
                 self._cursor = None
             if not isinstance(error, _Abandoned):
-                self._next_full = clock.seconds() + self._retry_seconds
-                self._retry_seconds = min(2 * self._retry_seconds, MAX_RETRY_SECONDS)
+                self._next_full = clock.seconds() + self._full_retry_seconds
+                self._full_retry_seconds = _doubled(self._full_retry_seconds)
             raise
         finally:
             self._upload = None
@@ -410,7 +416,7 @@ class BackupShipper(PumpObserver):
             self._claimed = None  # it was stored after all, which the next claim finds
             raise _Abandoned
         self._full_index, self.progress.full_at = index, begun
-        self._retry_seconds = 1.0
+        self._full_retry_seconds = 1.0
         self._next_prune = -math.inf
         if begins_chain:
             self._note_complete(index, upload.backup.revision, begun)
@@ -445,10 +451,14 @@ class BackupShipper(PumpObserver):
 
     async def _prune(self) -> None:
         pump = self.pump
-        # This pause applies if the attempt fails.
-        self._next_prune = pump.clock.seconds() + MAX_RETRY_SECONDS
         oldest = pump.time_of_day() - pump.settings.backup_retention
-        self.progress.gaps = await self.destination.prune(time_ms_of(oldest))
+        try:
+            self.progress.gaps = await self.destination.prune(time_ms_of(oldest))
+        except Exception:
+            self._next_prune = pump.clock.seconds() + self._prune_retry_seconds
+            self._prune_retry_seconds = _doubled(self._prune_retry_seconds)
+            raise
+        self._prune_retry_seconds = 1.0
         self._next_prune = pump.clock.seconds() + PRUNE_SECONDS
 
     # Stopping.

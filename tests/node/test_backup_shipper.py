@@ -352,6 +352,17 @@ def test_full_backups_that_outlast_their_interval_do_not_prevent_pruning():
     assert len(storage.pruned) >= len(storage.fulls) - 1 == 4
 
 
+def test_a_brief_failure_of_pruning_is_shown_only_briefly():
+    storage = Storage()
+    storage.down = {"prune"}
+    cluster = BackedUp(1, storage)
+    leader = cluster.leader()
+    cluster.until(lambda: leader.status().backup.error)
+    storage.recover()
+    cluster.wait(2)
+    assert (len(storage.pruned), leader.status().backup.error) == (1, None)
+
+
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
     cluster = started(1)
     cluster.storage.fulls.clear()
