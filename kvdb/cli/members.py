@@ -152,7 +152,9 @@ def replace(target: int | str, url: str | None, port: int | None, force: bool) -
     never used, and by default the same peer URL.  A majority of the voters must run.
     """
     machines = _recorded_machines()
-    profile = click.get_current_context().ensure_object(dict).get("profile")
+    kept = click.get_current_context().ensure_object(dict)
+    # The command that resumes a replacement repeats the profile, unless it is empty.
+    profile = kept.get("profile") if profile_path(kept) else None
 
     async def job(session: Session) -> None:
         if machines:

@@ -312,4 +312,4 @@ def test_shell_completion(cluster: LocalCluster) -> None:
         check=True,
     )
     words_there = [line.partition(b",")[2] for line in done.stdout.split()]
-    assert words_there == [b"add", b"list", b"promote", b"remove", b"update"]
+    assert words_there == b"add list promote remove replace update".split()

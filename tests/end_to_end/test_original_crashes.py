@@ -178,8 +178,9 @@ def test_writes_during_a_leader_change(tmp_path: Path, how: str) -> None:
         if how == "killed":
             leader.kill()
         else:
-            gone = ask("DELETE", f"{others[0].url}/{leader.number}")
-            assert gone.status == 204
+            # On a busy machine the leader may not hand over in time; 503 asks to retry.
+            url = f"{others[0].url}/{leader.number}"
+            until(lambda: ask("DELETE", url).status == 204, "the leader is removed")
         until(lambda: others[0].put("k0", b"v").status == 204, "a write succeeds")
         acknowledged = ["k0"]
         end = time.monotonic() + 1
