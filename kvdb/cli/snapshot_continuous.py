@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import tempfile
 import time
 from collections.abc import Sequence
@@ -13,7 +12,7 @@ from typing import Any
 import click
 
 from kvdb.cli.console import DONE, FAILED, size_text
-from kvdb.cli.moments import Moment, MomentType, exact_utc
+from kvdb.cli.moments import Moment, exact_utc
 from kvdb.cli.offline_command import (
     is_json,
     json_line,
@@ -34,22 +33,6 @@ from kvdb.offline.directory import real_disk
 from kvdb.offline.point_in_time import open_catalog
 from kvdb.offline.replay import ObjectReader
 from kvdb.offline.restore import NewCluster
-
-
-class RestoreTime(MomentType):
-    """
-    The Click parameter type of `--time`.  A time without a zone is in UTC, so that it
-    means the same on the machines of all members.
-    """
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> Moment:
-        if isinstance(value, str) and re.fullmatch(r"[\d-]{8,}[T ][\d:.,]+", value):
-            moment = super().convert(f"{value}Z", param, ctx)
-            note(f"{value} has no time zone, and is taken as UTC")
-            return moment
-        return super().convert(value, param, ctx)
 
 
 @click.command("list")
@@ -188,6 +171,12 @@ def restore_url(
     )
     for text in made.warnings:
         note(f"WARNING: {text}")
+    if made.backup_end_ms is not None:
+        # The backup may have stopped long before the cluster did.
+        note(
+            f"the backup ends at {exact_utc(made.backup_end_ms)}: if the cluster had"
+            " later writes, they are not restored"
+        )
     if len(cluster.members) > 1 and revision is None:
         same = f"--revision {made.restored_revision}"
         if time_ms is not None and time_ms < time.time() * 1000:

@@ -9,7 +9,7 @@ import click
 
 from kvdb.cli.console import DONE, utc
 from kvdb.cli.etcd_notes import needed_options, restore_notes, source_notes
-from kvdb.cli.moments import Moment
+from kvdb.cli.moments import Moment, MomentType
 from kvdb.cli.offline_command import (
     NODE_ID,
     accounts_option,
@@ -24,7 +24,7 @@ from kvdb.cli.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.options import FILE_NAME
-from kvdb.cli.snapshot_continuous import RestoreTime, restore_url, verify_url
+from kvdb.cli.snapshot_continuous import restore_url, verify_url
 from kvdb.continuous.destination import is_continuous
 from kvdb.offline import archive
 from kvdb.offline.directory import other_owner, real_disk
@@ -156,7 +156,7 @@ def _header_fields(header: BackupHeader) -> dict[str, Any]:
 @click.option(
     "--time",
     "moment",
-    type=RestoreTime(),
+    type=MomentType(),
     help="Of a continuous backup: restore this time, such as 2026-12-17T09:30:00Z.",
 )
 @hash_option

@@ -35,6 +35,7 @@ class RestoredPoint:
     @ivar restored_revision: the revision of the old cluster that was restored.
     @ivar digest: the SHA-256 of all keys with their values and revisions.
     @ivar was_locked: see `kvdb.offline.restore.Restored`.
+    @ivar backup_end_ms: see `kvdb.offline.point_in_time.Rebuilt`.
     """
 
     cluster_id: int
@@ -44,6 +45,7 @@ class RestoredPoint:
     digest: str
     was_locked: bool
     warnings: Sequence[str]
+    backup_end_ms: int | None
 
 
 def restore_point(
@@ -88,6 +90,7 @@ def restore_point(
         digest.text(),
         was_locked,
         found.warnings,
+        found.backup_end_ms,
     )
 
 

@@ -80,10 +80,18 @@ class _PeriodCheck:
         except BadObject as error:
             self._report(str(error))
             return
+        restorable = self._verdict.restorable
+        before = restorable[-1:]
         while self._fulls and (last := self._fulls[0].last) <= segment.last:
             self._apply(entries[: last + 1 - segment.first])
             self._check_fulls(last)
         self._apply(entries)
+        if self._index is not None and (problem := self._replay.mismatch(segment)):
+            self._verdict.problems.append(problem)
+            self._index = None
+            # Unless a full backup has begun a new stretch, this segment is not in it.
+            if before and before[0][0] == restorable[-1][0]:
+                restorable[-1] = before[0]
 
     def _apply(self, entries: list[Entry]) -> None:
         if entries and self._index is not None and entries[0].index <= self._index + 1:

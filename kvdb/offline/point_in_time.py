@@ -42,11 +42,14 @@ class Rebuilt:
     """
     The requested state.
 
-    @ivar warnings: damage that the restore was able to work around, and other remarks.
+    @ivar warnings: damage that the restore was able to work around.
+    @ivar backup_end_ms: the time at which the backup ends, if the newest state or a
+        later time was requested.
     """
 
     replay: Replay
     warnings: Sequence[str]
+    backup_end_ms: int | None
 
     @property
     def store(self) -> Store:
@@ -94,8 +97,7 @@ def rebuilt(
     assert revision is None or time_ms is None, "both a revision and a time"
     catalog, cluster_id = open_catalog(storage)
     reader = ObjectReader(storage, cluster_id, progress)
-    warnings: list[str] = []
-    index = None if time_ms is None else _index_at(catalog, reader, time_ms, warnings)
+    index = None if time_ms is None else _index_at(catalog, reader, time_ms)
     bases = [
         full
         for full in catalog.fulls
@@ -121,8 +123,10 @@ def rebuilt(
             is_reached &= not periods[-1].missing
         if not is_reached:
             raise BadBackup(f"{storage.url}: {_why_not(store, periods, damage)}")
-        warnings += [f"{text}, but this restore did not need it" for text in damage]
-        yield Rebuilt(replay, warnings)
+        warnings = [f"{text}, but this restore did not need it" for text in damage]
+        end_ms = periods[-1].time_ms
+        wants_end = revision is None and (time_ms is None or time_ms > end_ms)
+        yield Rebuilt(replay, warnings, end_ms if wants_end else None)
 
 
 def in_order(period: Period) -> list[Segment]:
@@ -158,6 +162,7 @@ def _advance(
     Apply the segments of `period` up to `revision` or `index`, or as far as possible.
 
     @return: whether a command was found that leads beyond `revision`.
+    @raise BadBackup: a segment does not lead to the revision that it names.
     """
     for segment in in_order(period):
         applied = replay.store.applied_index
@@ -172,10 +177,16 @@ def _advance(
             continue
         if index is not None:
             entries = entries[: index + 1 - segment.first]
+        before = replay.store.revision
         if revision is None or 0 < segment.revision <= revision:
             replay.apply(entries)
         elif replay.apply_up_to(entries, revision):
             return True
+        if problem := replay.mismatch(segment):
+            raise BadBackup(
+                f"{reader.storage.url}: {problem}.  The last revision that can be"
+                f" restored before that is {before}: pass --revision {before}"
+            )
     return False
 
 
@@ -197,9 +208,7 @@ def _why_not(store: Store, periods: Sequence[Period], damage: Sequence[str]) -> 
     )
 
 
-def _index_at(
-    catalog: Catalog, reader: ObjectReader, time_ms: int, warnings: list[str]
-) -> int:
+def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int) -> int:
     """Return the index of the last entry of the state at `time_ms`."""
     url = catalog.storage.url
     start = catalog.fulls[0]
@@ -229,10 +238,7 @@ def _index_at(
                     return entry.index - 1
         index, revision = segment.last, max(revision, segment.revision)
     if index == period.last:
-        if time_ms <= period.time_ms:
-            return index
-        if period is periods[-1] and not period.missing:
-            warnings.append("the backup has no change after that time")
+        if time_ms <= period.time_ms or (period is periods[-1] and not period.missing):
             return index
         problem = "that time is in a gap of the backup"
         if period.missing:

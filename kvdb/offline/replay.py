@@ -168,6 +168,22 @@ class Replay:
             self.apply([self._longest_part(last, revision)])
         return last is not None
 
+    def mismatch(self, segment: Segment) -> str:
+        """
+        If the store has just reached the end of `segment`, but has another revision
+        than the cluster had there, return a sentence that says so.
+        """
+        store = self.store
+        if store.applied_index != segment.last or segment.revision in (
+            0,
+            store.revision,
+        ):
+            return ""
+        return (
+            f"{segment.name} does not continue the objects before it (it leads to"
+            f" revision {store.revision}), as when a copy of the cluster has written it"
+        )
+
     def close(self) -> None:
         """Close the store's engine."""
         self.store.close()

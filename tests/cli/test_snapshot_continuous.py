@@ -73,12 +73,26 @@ def test_members_get_the_same_store_from_other_objects(tmp_path, cluster):
 
 
 @pytest.mark.parametrize(
-    "time", ["2023-11-15T00:30:00Z", "2023-11-15 00:30", "2023-11-15T02:30+02:00"]
+    "time", ["2023-11-15T00:30:00Z", "2023-11-15 00:30Z", "2023-11-15T02:30+02:00"]
 )
 def test_restore_a_time(tmp_path, cluster, time):
     result = restore(cluster.storage.url, tmp_path / "new", "--time", time)
     assert json.loads(result.stdout)["restored_revision"] == 3
     assert "--time 2023-11-15T00:30:00.000Z" in result.stderr
+    assert "the backup ends" not in result.stderr
+
+
+def test_a_time_without_a_zone_is_refused_as_by_rollback(tmp_path, cluster):
+    time = "2023-11-15 00:30"
+    with pytest.raises(click.UsageError, match="has no time zone"):
+        status(restore(cluster.storage.url, tmp_path / "new", "--time", time))
+
+
+@pytest.mark.parametrize("options", [(), ("--time", "10m")])
+def test_a_restore_says_when_the_backup_ends(tmp_path, cluster, options):
+    result = restore(cluster.storage.url, tmp_path / "new", *options)
+    assert json.loads(result.stdout)["restored_revision"] == 8
+    assert "the backup ends at 2023-11-15T05:13:20.000Z" in result.stderr
 
 
 def test_options_that_do_not_fit(tmp_path, cluster):

@@ -221,3 +221,16 @@ def test_verify_compares_the_replay_with_full_backups(storage, cluster):
     cluster.full()
     [problem] = verified(storage).problems
     assert "has other keys than the segments" in problem
+
+
+def test_segments_of_a_copy_of_the_cluster_are_not_mixed_in(tmp_path, storage, cluster):
+    copy = Shipped(DirectoryStorage(str(tmp_path / "copy")))
+    while copy.store.applied_index < cluster.store.applied_index:
+        copy.write(Put(b"/a", b"1"), Put(b"/b", b"2"))
+    copy.writer, copy.unshipped = cluster.writer, len(copy.log)
+    copy.puts(2)
+    with pytest.raises(BadBackup, match=r"does not continue.* --revision 9$"):
+        restored(storage)
+    assert restored(storage, 9) == state_of(cluster.store)
+    verdict = verified(storage)
+    assert (verdict.restorable, len(verdict.problems)) == ([(1, 9)], 1)
