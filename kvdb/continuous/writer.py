@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Final
 
@@ -22,7 +23,7 @@ from kvdb.continuous.catalog import Catalog, list_fulls, list_segments
 from kvdb.continuous.names import NEWEST_MARKER, OLDEST_MARKER, Full, Segment
 from kvdb.continuous.owner import ForeignBackup, Owner, claim, read_owner
 from kvdb.continuous.segment import decode_segment, encode_segment, entry_time_ms
-from kvdb.continuous.storage import Storage, StorageError
+from kvdb.continuous.storage import MissingObject, Storage, StorageError
 from kvdb.raft.messages import Entry
 from kvdb.store.backup import BackupHeader, BackupReader, BadBackup, LaterBackup
 
@@ -91,6 +92,17 @@ class Writer:
             full.size,
             needs_full=bool(end.missing),
         )
+
+    def entry_at(self, index: int) -> Entry | None:
+        """Return the stored entry with `index`; None if no intact segment has it."""
+        cluster_id = self._check_owner().cluster_id
+        for segment in list_segments(self.storage, index - 1):
+            if segment.first <= index:
+                with suppress(BadBackup, MissingObject):
+                    data = self.storage.get(segment.name)
+                    entries = decode_segment(cluster_id, segment, data)
+                    return entries[index - segment.first]
+        return None
 
     def gaps(self) -> int:
         """Count the gaps between restorable periods.  This lists all objects."""

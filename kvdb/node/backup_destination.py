@@ -34,6 +34,7 @@ class ChainEnd:
     @ivar full_index: the applied index of the chain's full backup.
     @ivar full_time_ms: when that full backup was started, in milliseconds since 1970.
     @ivar needs_full: whether an object is missing, so that the chain cannot continue.
+    @ivar last_entry: the entry at `index`; None if no segment has it.
     """
 
     index: int
@@ -42,6 +43,7 @@ class ChainEnd:
     full_index: int
     full_time_ms: int
     needs_full: bool = False
+    last_entry: Entry | None = None
 
 
 class BackupDestination(Protocol):

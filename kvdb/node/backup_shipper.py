@@ -264,6 +264,9 @@ class BackupShipper(PumpObserver):
             except DatabaseError:
                 raise _Abandoned from None
             self._is_storage_ahead |= end.index > pump.store.applied_index
+        if end is not None and end.last_entry is not None:
+            # A cluster that has lost entries may have written others in their place.
+            self._is_storage_ahead |= self._has_other_entry(end.last_entry)
         if self._is_storage_ahead:
             # Other entries at the same indexes would make the stored ones ambiguous.
             raise BackupFailed(
@@ -280,6 +283,15 @@ class BackupShipper(PumpObserver):
         # whose first full backup is still being uploaded.
         if upload is None or (upload is self._upload and self._full_index is not None):
             self._continue_at(end)
+
+    def _has_other_entry(self, stored: Entry) -> bool:
+        """Whether this member has applied another entry at the index of `stored`."""
+        if stored.index > self.pump.store.applied_index:
+            return False
+        try:
+            return self.pump.log.entries(stored.index, stored.index + 1, 0)[0] != stored
+        except (LogCompacted, CorruptLog):
+            return False  # then a gap follows, and a new chain begins
 
     def _continue_at(self, end: ChainEnd | None) -> None:
         if end is None:

@@ -54,6 +54,7 @@ class ThreadedDestination:
                 full_index=found.full_index,
                 full_time_ms=found.full_time_ms,
                 needs_full=found.needs_full,
+                last_entry=self._writer.entry_at(found.index),
             )
 
         return self._in_thread(work)

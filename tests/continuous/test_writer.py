@@ -122,6 +122,16 @@ def test_resuming_drops_the_remains_of_an_unfinished_upload(tmp_path):
     assert restored(cluster.storage)[0] == 10
 
 
+def test_the_stored_entry_at_an_index(tmp_path):
+    cluster = three_chains(tmp_path)
+    last = cluster.log[-1]
+    cluster.full()
+    assert cluster.writer.entry_at(last.index) == last
+    assert cluster.writer.entry_at(last.index + 1) is None
+    max(tmp_path.glob("log/*")).write_bytes(b"kvdbsegm")
+    assert cluster.writer.entry_at(last.index) is None
+
+
 def test_a_truncated_full_backup_is_not_stored(tmp_path):
     cluster = Shipped(DirectoryStorage(str(tmp_path)))
     with pytest.raises(StorageError, match="truncated"):

@@ -25,6 +25,7 @@ class Storage:
 
     def __init__(self):
         self.fulls, self.segments, self.pruned = [], [], []
+        self.entries = {}
         self.down, self.hanging, self.waiting = set(), set(), []
 
     def _call(self, name, work):
@@ -60,6 +61,7 @@ class Storage:
                 time_ms=full.time_ms,
                 full_index=full.applied_index,
                 full_time_ms=full.time_ms,
+                last_entry=self.entries.get(self.reach(full)),
             )
 
         return self._call("claim", work)
@@ -67,6 +69,7 @@ class Storage:
     def put_segment(self, entries, revision, now_ms):
         first, last = entries[0].index, entries[-1].index
         assert [entry.index for entry in entries] == [*range(first, last + 1)]
+        self.entries |= {entry.index: entry for entry in entries}
         return self._call("put_segment", lambda: self.segments.append((first, last)))
 
     def put_full(self, read_piece):
@@ -380,6 +383,18 @@ def test_storage_that_is_ahead_of_the_cluster_is_left_alone():
     cluster.write(30)
     cluster.wait(3)
     assert storage.segments == written
+    assert "holds changes that this cluster lacks" in node.status().backup.error
+
+
+def test_storage_with_other_entries_is_left_alone_once_the_cluster_has_passed_it():
+    original, copy = started(1), started(1)
+    original.write(3, size=2)
+    original.catch_up()
+    copy.write(30)
+    written = [*original.storage.segments]
+    node = copy.restart(1, original.storage)
+    copy.wait(3)
+    assert original.storage.segments == written
     assert "holds changes that this cluster lacks" in node.status().backup.error
 
 
