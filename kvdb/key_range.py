@@ -6,12 +6,10 @@ not including, a last one.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from attrs import frozen
-
-from kvdb.json_fields import text_field
 
 
 @frozen(slots=True)
@@ -83,15 +81,3 @@ def with_prefix(prefix: bytes) -> KeyRange:
     if not bare:
         return KeyRange(prefix, None)
     return KeyRange(prefix, bare[:-1] + bytes([bare[-1] + 1]))
-
-
-def range_fields(keys: KeyRange) -> Mapping[str, str | None]:
-    """
-    Describe a range of keys in JSON, as a `key`, a `prefix`, or `start` and `end`.
-    """
-    if keys.is_one_key:
-        return text_field("key", keys.low)
-    if keys == with_prefix(keys.low):
-        return text_field("prefix", keys.low)
-    end = {"end": None} if keys.high is None else text_field("end", keys.high)
-    return {**text_field("start", keys.low), **end}

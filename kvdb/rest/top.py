@@ -20,7 +20,8 @@ from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.json_fields import text_field
-from kvdb.key_range import range_fields, with_prefix
+from kvdb.key_range import with_prefix
+from kvdb.range_json import range_fields
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import number_of
 

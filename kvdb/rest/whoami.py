@@ -8,7 +8,8 @@ from typing import Any
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
-from kvdb.key_range import KeyRange, range_fields, with_prefix
+from kvdb.key_range import KeyRange, with_prefix
+from kvdb.range_json import range_fields
 from kvdb.rest.context import Context
 
 
