@@ -192,9 +192,14 @@ class BackupShipper(PumpObserver):
         return wal.bytes_between(self._cursor, applied) >= SHIP_EARLY_BYTES
 
     def _is_full_due(self) -> bool:
+        return (
+            self.pump.clock.seconds() >= self._next_full
+            and self.pump.health.allows(Ability.BACKUP)
+            and self._needs_full()
+        )
+
+    def _needs_full(self) -> bool:
         pump, now = self.pump, self.pump.clock.seconds()
-        if now < self._next_full or not pump.health.allows(Ability.BACKUP):
-            return False
         if self._full_index is None or self.progress.full_at is None:
             return True
         is_old = now - self.progress.full_at >= pump.settings.backup_full_interval
@@ -283,6 +288,9 @@ class BackupShipper(PumpObserver):
         # whose first full backup is still being uploaded.
         if upload is None or (upload is self._upload and self._full_index is not None):
             self._continue_at(end)
+        if not self._needs_full():
+            # An upload that has failed may have been stored, and then is not repeated.
+            self._record("full backup", None)
 
     def _has_other_entry(self, stored: Entry) -> bool:
         """Whether this member has applied another entry at the index of `stored`."""

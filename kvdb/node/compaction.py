@@ -64,6 +64,11 @@ GARBAGE: Final = 4
 data deleted since the last such request exceeds the fraction 1 / `GARBAGE` of the
 store's size."""
 
+LOW_SPACE_UNSHIPPED_BYTES: Final = 16 << 20
+"""The most bytes of entries that stay in the log for continuous backup while free space
+is low.  With none, a busy member would remove entries between two uploads, and each gap
+would abort the full backup that the previous one has started."""
+
 RECLAIM_SECONDS: Final = 60.0
 """For this many seconds after a disk was last full, the storage engine is still asked
 to give the space of deleted data back to the file system.  Clients usually continue to
@@ -365,14 +370,16 @@ class Compaction(PumpObserver):
         """
         The index, at most `durable`, up to which entries can be removed from the log
         without causing a gap in the continuous backup.  A gap is accepted if the log
-        would exceed `NodeSettings.max_unshipped_bytes`, or if free space is short.
+        would exceed `NodeSettings.max_unshipped_bytes`, or if the disk is full.
         """
         shipped, disk = self.shipped_index(), self.pump.disk
         if shipped is None or shipped >= durable:
             return durable
-        if disk.full is not None or disk.low_space():
+        if disk.full is not None:
             return durable
         bound = self.pump.settings.max_unshipped_bytes
+        if disk.low_space():
+            bound = min(bound, LOW_SPACE_UNSHIPPED_BYTES)
         return max(shipped, self.pump.log.first_within(durable, bound) - 1)
 
     def _compacted(self, result: Outcome | Failure) -> None:

@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 
-from kvdb.node import backup_shipper
+from kvdb.node import backup_shipper, compaction
 from kvdb.node.backup_destination import BackupFailed, ChainEnd
 from kvdb.node.backup_progress import OLD_SECONDS
 from kvdb.peer.report import decode_report, encode_report
@@ -222,6 +222,21 @@ def test_beyond_the_bound_the_log_is_cut_and_a_new_chain_begins():
     assert [node.status().backup.gaps for node in cluster.nodes()] == [1, 1, 1]
 
 
+@pytest.mark.parametrize("is_within_bound", [True, False])
+def test_low_free_space_keeps_few_unshipped_entries(monkeypatch, is_within_bound):
+    if not is_within_bound:
+        monkeypatch.setattr(compaction, "LOW_SPACE_UNSHIPPED_BYTES", 20_000)
+    cluster = started(1, snapshot_count=10)
+    cluster.machines[1].disk.space = 200 << 20
+    cluster.until(lambda: cluster.leader().status().alarms)
+    cluster.storage.down = ALL
+    cluster.write(100, size=1000)
+    cluster.wait(1)
+    cluster.storage.recover()
+    cluster.catch_up()
+    assert len(cluster.storage.fulls) == (1 if is_within_bound else 2)
+
+
 def test_unshipped_entries_do_not_make_writes_wait_at_the_bound_of_the_log():
     cluster = started(1, snapshot_bytes=50_000, catch_up_bytes=1, max_log_bytes=400_000)
     cluster.storage.hanging = ALL
@@ -364,6 +379,40 @@ def test_a_brief_failure_of_pruning_is_shown_only_briefly():
     storage.recover()
     cluster.wait(2)
     assert (len(storage.pruned), leader.status().backup.error) == (1, None)
+
+
+def test_failing_pruning_stops_neither_segments_nor_full_backups():
+    storage = Storage()
+    storage.down = {"prune"}
+    cluster = BackedUp(1, storage, backup_full_interval=2.0)
+    for _ in range(3):
+        cluster.write(1)
+        cluster.wait(3)
+    leader = cluster.leader()
+    assert len(storage.fulls) >= 3
+    assert storage.reach(storage.fulls[0]) == leader.store.applied_index
+    assert leader.status().backup.error
+
+
+def test_a_failed_full_backup_that_was_stored_after_all_is_no_longer_an_error():
+    cluster = started(1, backup_full_interval=20.0)
+    storage, leader = cluster.storage, cluster.leader()
+    put_full = storage.put_full
+
+    def lose_response(read_piece):
+        put_full(read_piece)
+        storage.put_full, storage.down = put_full, ALL
+        return fail(BackupFailed("the response was lost"))
+
+    storage.put_full = lose_response
+    cluster.write(1)
+    cluster.wait(19)
+    cluster.until(lambda: leader.status().backup.error)
+    cluster.write(1)
+    cluster.wait(2 * INTERVAL)
+    storage.recover()
+    cluster.wait(5 * INTERVAL)
+    assert (len(storage.fulls), leader.status().backup.error) == (2, None)
 
 
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
