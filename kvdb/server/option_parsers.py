@@ -128,6 +128,9 @@ def parse_long_time(text: str) -> float:
 
 def parse_backup_url(text: str) -> str:
     """Parse `--backup-url`, and make the path of a directory absolute."""
+    # A mistyped URL must not become a directory on the member's own disk.
+    if text.lower().startswith(("s3:", "file:")) and not is_url(text):
+        raise ValueError("a URL has the form s3://BUCKET/PREFIX or file:///PATH")
     url = text if is_url(text) else os.path.abspath(parse_path(text))
     try:
         check_url(url)

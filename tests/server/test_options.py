@@ -51,6 +51,8 @@ class OptionsTests(SynchronousTestCase):
             ("--backup-url", ""),
             ("--backup-url", "ftp://host/backups"),
             ("--backup-url", "s3://key:hidden@bucket"),
+            ("--backup-url", "s3:/bucket/kvdb"),
+            ("--backup-url", "s3:key:hidden@bucket"),
             ("--backup-retention", "7"),
             ("--backup-full-interval", "0s"),
         ]:
