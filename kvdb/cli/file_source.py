@@ -143,6 +143,35 @@ async def validate(
             raise InvalidInput(f"{extreme.place}: {why}")
 
 
+async def protect_neighbours(
+    session: Session, selection: Selection, keys: SortedKeys
+) -> None:
+    """
+    Refuse to make the prefix /app match `keys` if they all go under /app/, and the
+    cluster has a key such as /apple.  The user has most likely left out the slash.
+
+    @raise InvalidInput: `--delete` would delete such a key.
+    """
+    prefix = selection.dest_prefix
+    if not prefix or prefix.endswith(b"/") or not len(keys):
+        return
+    rests = (one.key[len(selection.prefix) :] for one in keys)
+    if any(rest and not rest.startswith(b"/") for rest in rests):
+        return
+    # The neighbours sort before and after the directory; "0" is the byte after "/".
+    for start in (prefix + b"\0", prefix + b"0"):
+        pages = session.client.pages(prefix, start=start, page_keys=1, keys_only=True)
+        for one in (await anext(pages)).entries:
+            if not one.key.startswith(prefix + b"/"):
+                options = f"--prefix {escaped(selection.prefix)}/"
+                if prefix != selection.prefix:
+                    options += f" --dest-prefix {escaped(prefix)}/"
+                raise InvalidInput(
+                    f"its keys go under {escaped(prefix)}/, but --delete would also"
+                    f" delete {escaped(one.key)}: use {options}"
+                )
+
+
 def _report_excluded(session: Session, count: int, prefix: bytes, others: int) -> None:
     shown = escaped(prefix)
     if not others:

@@ -217,7 +217,9 @@ def import_keys(
         async def read_file(session: Session) -> int:
             with ExitStack() as cleanup:
                 stored = find_stored(source, kind, session.input, cleanup)
-                if delete and not has_scope(stored.kind):
+                # An empty --dest-prefix alone may be an unset variable of a script.
+                is_explicit = prefix is not None or bool(dest_prefix)
+                if delete and not is_explicit and stored.kind is not Format.ETCD:
                     raise click.UsageError(_DELETE_NEEDS_PREFIX)
                 chosen = Selection.of(stored.kind, of_source, of_copy, leased)
                 keys = await open_stored(session, stored, chosen, delete, cleanup)

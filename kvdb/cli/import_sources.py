@@ -16,7 +16,13 @@ from attrs import frozen
 
 from kvdb.cli.console import escaped, printable
 from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.file_source import Selection, ValidatedKeys, read_text_file, validate
+from kvdb.cli.file_source import (
+    Selection,
+    ValidatedKeys,
+    protect_neighbours,
+    read_text_file,
+    validate,
+)
 from kvdb.cli.formats.detection import DETECTION_BYTES, Format, detect_format
 from kvdb.cli.formats.directory import read_directory
 from kvdb.cli.formats.entries import InvalidInput, Located
@@ -141,6 +147,8 @@ async def open_stored(
                 deleting = selection.prefix if delete else None
                 found = read_text_file(stored.kind, stored.file, deleting)
             await validate(session, found, selection, keys)
+        if delete:
+            await protect_neighbours(session, selection, keys)
     except InvalidInput as error:
         raise Refused(f"{stored.name}: {error}", hint="Nothing was written.") from error
     except OSError as error:

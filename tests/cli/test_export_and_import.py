@@ -323,6 +323,39 @@ def test_delete_needs_a_prefix_that_the_file_covers(shell):
     assert keys_of(shell) == {b"/app/B": b"1", b"/apple": b"2"}
 
 
+@pytest.mark.parametrize("neighbour", ["/app-2/x", "/app0", "/apple"])
+@pytest.mark.parametrize(
+    ("content", "option"),
+    [
+        ('{"app": {"a": 1}}', "--prefix=/app"),
+        ('{"key": "/app/a", "value": "1"}', "--prefix=/app"),
+        ('{"key": "/a", "value": "1"}', "--dest-prefix=/app"),
+    ],
+)
+def test_delete_spares_the_neighbours_of_a_directory(shell, content, option, neighbour):
+    put(shell, {"/app": "", "/app/old": ""})
+    assert run_import(shell, "-", content, option, "--delete")[0] == 0
+    put(shell, {"/app/a": "2", neighbour: ""})
+    assert run_import(shell, "-", content, option, "--delete")[0] == 4
+    assert f"would also delete {neighbour}" in shell.error
+    assert keys_of(shell) == {b"/app/a": b"2", neighbour.encode(): b""}
+
+
+def test_delete_with_a_prefix_that_is_not_a_directory(shell):
+    put(shell, {"/DB_OLD": ""})
+    assert run_import(shell, "-", "DB_A=1", "--prefix=DB_", "--delete")[0] == 0
+    assert keys_of(shell) == {b"/DB_A": b"1"}
+
+
+def test_an_empty_dest_prefix_alone_does_not_delete_all_keys(shell):
+    put(shell, {"/other": ""})
+    assert run_import(shell, "-", "A=1", "--dest-prefix=", "--delete")[0] == 2
+    assert keys_of(shell) == {b"/other": b""}
+    options = "--prefix=", "--dest-prefix=", "--delete"
+    assert run_import(shell, "-", "A=1", *options)[0] == 0
+    assert keys_of(shell) == {b"A": b"1"}
+
+
 def test_a_dry_run_shows_what_the_import_does(shell):
     put(shell, {"/a": "same", "/b": "x" * 99 + "1", "/d\x1b": b"\xff"})
     put(shell, {"/lock": ""}, ttl=3600)
