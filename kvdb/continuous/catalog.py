@@ -74,12 +74,17 @@ class Catalog:
     newest: Full | Segment | None
 
     @classmethod
-    def read(cls, storage: Storage) -> Catalog:
-        """List the full backups in `storage`."""
+    def read(cls, storage: Storage, *, with_newest: bool = True) -> Catalog:
+        """
+        List the full backups in `storage`.
+
+        @param with_newest: whether to read the marker of the newest object.  On some S3
+            servers that fails while the marker is being replaced.
+        """
         # A marker is written after the object that it names, so it is read first.
         oldest, newest = (
             _marker(storage, OLDEST_MARKER),
-            _marker(storage, NEWEST_MARKER),
+            _marker(storage, NEWEST_MARKER) if with_newest else None,
         )
         fulls = list_fulls(storage)
         kept = [one for one in fulls if oldest is None or one.last >= oldest.last]

@@ -72,7 +72,11 @@ class Writer:
 
     def position(self) -> Position | None:
         """Return where to continue; None if there is no full backup yet."""
-        catalog = Catalog.read(self.storage)
+        try:
+            catalog = Catalog.read(self.storage)
+        except StorageError:
+            # An unreadable marker must not prevent the next upload, which replaces it.
+            catalog = Catalog.read(self.storage, with_newest=False)
         if not catalog.fulls:
             return None
         full = catalog.fulls[-1]
@@ -106,7 +110,8 @@ class Writer:
 
     def gaps(self) -> int:
         """Count the gaps between restorable periods.  This lists all objects."""
-        return max(len(Catalog.read(self.storage).periods()) - 1, 0)
+        catalog = Catalog.read(self.storage, with_newest=False)
+        return max(len(catalog.periods()) - 1, 0)
 
     def put_segment(
         self, entries: Sequence[Entry], revision: int | None, now_ms: int
@@ -147,7 +152,7 @@ class Writer:
         and return their number.  The newest full backup and its segments always stay.
         """
         self._check_owner()
-        fulls = Catalog.read(self.storage).fulls
+        fulls = Catalog.read(self.storage, with_newest=False).fulls
         if not fulls:
             return 0
         kept = fulls[0]

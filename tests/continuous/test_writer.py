@@ -7,6 +7,7 @@ from attrs import evolve
 
 from kvdb.continuous.catalog import Catalog
 from kvdb.continuous.directory import DirectoryStorage
+from kvdb.continuous.names import NEWEST_MARKER
 from kvdb.continuous.owner import ForeignBackup, Owner, claim, read_owner
 from kvdb.continuous.storage import StorageError
 from kvdb.continuous.writer import Writer
@@ -170,3 +171,16 @@ def test_pruning_does_not_rely_on_a_damaged_last_full_backup(tmp_path):
     with pytest.raises(StorageError, match=f"{last.name} is damaged"):
         cluster.writer.prune(cluster.now_ms)
     assert restored(cluster.storage)[0] == 10
+
+
+def test_an_unreadable_newest_marker_stops_neither_resuming_nor_pruning(tmp_path):
+    class Unreadable(Watched):
+        def get(self, name):
+            return crash() if name == NEWEST_MARKER else self._storage.get(name)
+
+    cluster = three_chains(tmp_path)
+    writer = Writer(Unreadable(cluster.storage))
+    writer.claim(OWNER)
+    assert writer.position() == cluster.writer.position()
+    assert writer.prune(cluster.now_ms) > 0
+    assert writer.gaps() == 0
