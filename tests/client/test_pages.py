@@ -146,7 +146,7 @@ def test_examples_of_kvdbctl() -> None:
             out += b"\n"  # as on a terminal
         found = shell.error + out.decode()
         wanted = "".join(part[4:] for part in expected.splitlines(keepends=True))
-        wanted = wanted.replace("0.2.0", __version__)
+        wanted = wanted.replace("0.3.0", __version__)
         assert sorted(found.splitlines()) == sorted(wanted.splitlines()), line
 
 
