@@ -22,8 +22,16 @@ def main() -> NoReturn:
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, terminate)
-    arguments = sys.argv[1:]
-    is_named_etcd = os.path.basename(sys.argv[0]) == "etcd"
+    try:
+        _run(os.path.basename(sys.argv[0]), sys.argv[1:])
+    except BrokenPipeError:
+        # The reader of the help or the version has left, as `head` does.
+        terminate(signal.SIGPIPE, None)
+    sys.exit()
+
+
+def _run(program: str, arguments: list[str]) -> None:
+    is_named_etcd = program == "etcd"
     if is_named_etcd or arguments[:1] == ["etcd"]:
         from kvdb.server.etcd_command.main import run as run_as_etcd
 
@@ -32,7 +40,6 @@ def main() -> NoReturn:
         from kvdb.server.foreground import run
 
         run(arguments)
-    sys.exit()
 
 
 def terminate(number: int, _: object) -> NoReturn:

@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -262,3 +263,19 @@ def test_the_last_line_is_the_error(
     else:
         assert reason in done.stdout.splitlines()[-1]
     assert "Traceback" not in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("words", ["--help", "--version", "etcd --help"])
+def test_a_reader_that_leaves_early_causes_no_traceback(words):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed:
+        done = subprocess.run(
+            [Path(sys.executable).with_name("kvdb"), *words.split()],
+            env={**os.environ, "PYTHONUNBUFFERED": "1"},
+            stdout=closed,
+            stderr=subprocess.PIPE,
+            timeout=PATIENCE,
+            check=False,
+        )
+    assert (done.returncode, done.stderr) == (-signal.SIGPIPE, b"")
