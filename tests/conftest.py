@@ -52,6 +52,16 @@ SLOW: Final = (
 )
 """Packages of tests that are marked `slow` as a whole."""
 
+SLOW_IN_PROCESS: Final = (
+    "cli",
+    "continuous",
+    "deploy",
+    "embed",
+    "simulation",
+    "testing",
+)
+"""Packages whose slow tests run the code under test in their own process."""
+
 LONGEST: Final = (
     "test_three_machines.py",
     "test_install.py",
@@ -79,9 +89,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if _is_slow(item.path):
             item.add_marker(pytest.mark.slow)
-        # Of the slow tests only simulated runs count lines: others have theirs run by
-        # other processes.
-        if item.get_closest_marker("slow") and "simulation" not in item.path.parts:
+        # Most slow tests have their lines run by other processes, so counting would
+        # only delay them.
+        is_counted = item.path.parent.name in SLOW_IN_PROCESS
+        if item.get_closest_marker("slow") and not is_counted:
             item.add_marker(pytest.mark.no_cover)
         # Other tests cover the same lines, with one example instead of dozens.
         if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
