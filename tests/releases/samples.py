@@ -5,6 +5,7 @@ Samples of what each released state has stored, made by that state's own code.
 
 A sample has `data/`, the directory of a member that was killed, with a part of the
 writes in its log alone; `backup`; and `reads.json`, what a client got from that member.
+From 0.3.0 on it also has `continuous/`, the member's continuous backup.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
@@ -13,14 +14,16 @@ and a read here, before its sample is made.
 import json
 import sys
 import tarfile
+import time
 from base64 import b64encode
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.support.processes import LocalCluster, ask
+from tests.support.processes import LocalCluster, ask, until
 from tests.support.releases import RELEASES, code_of
 
 SAMPLES = Path(__file__).with_name("samples")
+WITH_CONTINUOUS_BACKUP = list(RELEASES)[list(RELEASES).index("5ce5d46") + 1 :]
 LEARNER = 9
 NOWHERE = "http://127.0.0.1:1"
 RETRY = {"Idempotency-Key": "retried"}
@@ -117,20 +120,40 @@ def read(url, request):
     return {**found, "body": json.loads(response.body, object_hook=lasting)}
 
 
+def wait_until_shipped(node):
+    """Wait until the continuous backup has everything that was written so far."""
+    # The backup's revision would not tell, because a change of accounts has none.
+    written = time.monotonic()
+
+    def is_shipped():
+        waited = time.monotonic() - written
+        age = send(node.url, "GET /_/status").json()["backup"]["age_seconds"]
+        return age is not None and age < waited - 1
+
+    until(is_shipped, "the continuous backup is complete")
+
+
 def make(commit, directory):
     """Make the sample of a state, with an empty directory to work in."""
     protocol = RELEASES[commit]
-    cluster = LocalCluster(directory, ["--data-dir", "data"])
+    (directory / "code").mkdir()
+    code = code_of(commit, directory / "code")
+    names, options = ["data", "backup", "reads.json"], ["--data-dir", "data"]
+    if commit in WITH_CONTINUOUS_BACKUP:
+        names.append("continuous")
+        options += ["--backup-url", str(directory / "continuous")]
+    cluster = LocalCluster(directory, options)
     cluster.prepare(1)
     node = cluster.nodes[1]
-    (directory / "code").mkdir()
-    node.tree = code_of(commit, directory / "code")
+    node.tree = code
     try:
         for part in (1, 2):
             cluster.start()
             for request in writes(protocol, part):
                 response = send(node.url, *request)
                 assert response.status < 300, (request[0], response)
+            if commit in WITH_CONTINUOUS_BACKUP:
+                wait_until_shipped(node)
             if part == 1:
                 node.stop()
         assert send(node.url, f"POST /{LEARNER}", NOWHERE).status == 204
@@ -147,7 +170,7 @@ def make(commit, directory):
     finally:
         cluster.end()
     with tarfile.open(SAMPLES / f"{commit}.tar.xz", "x:xz") as sample:
-        for name in ("data", "backup", "reads.json"):
+        for name in names:
             sample.add(directory / name, name, filter=_without_the_machine)
 
 

@@ -8,11 +8,11 @@ import pytest
 from kvdb.cli.commands import tree
 from kvdb.offline.directory import read_log, read_store
 from kvdb.store.releases import MAX_VERSION
-from tests.releases.samples import LEARNER, SAMPLES, read, send
+from tests.releases.samples import LEARNER, SAMPLES, WITH_CONTINUOUS_BACKUP, read, send
 from tests.support.processes import LocalCluster, until
 from tests.support.releases import RELEASES
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", RELEASES)]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -49,6 +49,7 @@ def check_reads(node, *kinds):
             assert contains(found, recorded), (request, found, recorded)
 
 
+@pytest.mark.parametrize("commit", RELEASES)
 def test_the_directory(cluster, commit):
     node = cluster.nodes[1]
     kvdbctl("fsck data")
@@ -69,11 +70,20 @@ def test_the_directory(cluster, commit):
         assert (log.identity.is_format_1, store.known_version) == (False, MAX_VERSION)
 
 
-def test_the_backup(cluster):
+@pytest.mark.parametrize(
+    ("commit", "source"),
+    [(commit, "backup") for commit in RELEASES]
+    + [(commit, "continuous") for commit in WITH_CONTINUOUS_BACKUP],
+)
+def test_the_backup(cluster, source):
     node = cluster.nodes[1]
     (node.directory / "data").rename("lost")
-    kvdbctl("snapshot verify backup")
-    kvdbctl(f"snapshot restore backup --data-dir data --id 1 --cluster {node.peer_url}")
+    if source == "continuous":
+        source = (node.directory / source).as_uri()
+    kvdbctl(f"snapshot verify {source}")
+    kvdbctl(
+        f"snapshot restore {source} --data-dir data --id 1 --cluster {node.peer_url}"
+    )
     kvdbctl("fsck data")
     cluster.start()
     check_reads(node, "data")

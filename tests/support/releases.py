@@ -8,7 +8,14 @@ import pytest
 
 from tests.support import ROOT
 
-RELEASES = {"f4a6f46": 2, "d933311": 3, "c318dde": 4, "4e194d6": 5, "5ce5d46": 6}
+RELEASES = {
+    "f4a6f46": 2,
+    "d933311": 3,
+    "c318dde": 4,
+    "4e194d6": 5,
+    "5ce5d46": 6,
+    "7563ac7": 6,
+}
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
 
