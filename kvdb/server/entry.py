@@ -11,7 +11,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from typing import NoReturn
+from io import TextIOWrapper
+from typing import Final, NoReturn
+
+_ONLY_PRINTING: Final = frozenset({"h", "help", "version"})
+"""The options, without their dashes, that print a text instead of starting a member."""
 
 
 def main() -> NoReturn:
@@ -22,6 +26,11 @@ def main() -> NoReturn:
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, terminate)
+    only_prints = any(word.lstrip("-") in _ONLY_PRINTING for word in sys.argv[1:])
+    if only_prints and isinstance(sys.stdout, TextIOWrapper):
+        # Otherwise a closed pipe would be noticed only while Python exits, which
+        # prints the exception and cannot be handled.
+        sys.stdout.reconfigure(line_buffering=True)
     try:
         _run(os.path.basename(sys.argv[0]), sys.argv[1:])
     except BrokenPipeError:

@@ -266,13 +266,14 @@ def test_the_last_line_is_the_error(
 
 
 @pytest.mark.parametrize("words", ["--help", "--version", "etcd --help"])
-def test_a_reader_that_leaves_early_causes_no_traceback(words):
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_reader_that_leaves_early_causes_no_traceback(words, unbuffered):
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as closed:
         done = subprocess.run(
             [Path(sys.executable).with_name("kvdb"), *words.split()],
-            env={**os.environ, "PYTHONUNBUFFERED": "1"},
+            env={**os.environ, "PYTHONUNBUFFERED": unbuffered},
             stdout=closed,
             stderr=subprocess.PIPE,
             timeout=PATIENCE,
