@@ -151,6 +151,7 @@ def query_of(request: RangeRequest) -> RangeQuery:
         request.min_create_revision,
         request.max_create_revision,
         request.count_only,
+        request.keys_only,
     )
 
 

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from attrs import define, evolve, field
+from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.etcd import errors, limit_errors
@@ -153,8 +153,6 @@ class _Responder:
 
     def _read(self, request: RangeRequest, part: ResponseOp) -> None:
         reads, query = self.reads, query_of(request)
-        if request.keys_only:
-            query = evolve(query, keys_only=True)
         part.response_range.header.revision = reads.revision
         if request.range_end:
             self._begin_range(part, query, request.revision)

@@ -296,6 +296,11 @@ def _selected(query: RangeQuery, found: list[Found]) -> list[Found]:
     return [one for one in found if query.selects(one[1])]
 
 
+def _without_values(found: list[Found]) -> list[Found]:
+    """The keys of `found`, each with only the header of its record."""
+    return [(key, record[: RECORD.size]) for key, record in found]
+
+
 def _serialize(query: RangeQuery, part: RangePart, encode: Encoder) -> list[bytes]:
     """Serialize the records of `part` that pass the query's filters."""
     if query.has_filter:
@@ -385,7 +390,7 @@ class _Collector:
             most = query.limit + (query.order is not None)
             found = found[: max(0, most - before)]
         if query.keys_only and query.order is not Target.VALUE:
-            found = [(key, record[: RECORD.size]) for key, record in found]
+            found = _without_values(found)
         self.kept += found
         self.kept_bytes += sum([len(key) + len(record) for key, record in found])
         self.kept_bytes += len(found) * OVERHEAD_BYTES
@@ -428,6 +433,9 @@ class _Collector:
             self._sort()
             if query.limit:
                 del self.kept[query.limit :]
+        if query.keys_only and query.order is Target.VALUE:
+            # Only the sort needed the values.  They must not count as a response's.
+            self.kept = _without_values(self.kept)
         return RangeResult(revision, count, more, self.kept)
 
 
