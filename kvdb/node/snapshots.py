@@ -152,11 +152,14 @@ class Snapshots(PumpObserver):
         """
         Start receiving the snapshot that another member offers in `message`.
 
-        @raise SnapshotRefused: the previous snapshot is not installed yet, or there is
-            too little free space.
+        @raise SnapshotRefused: the previous snapshot is not installed or removed yet,
+            or there is too little free space.
         """
         if self._received is not None:
             raise SnapshotRefused("the previous snapshot is still being installed")
+        if self.store.engines.is_discarding:
+            # Otherwise each broken transfer to a slow disk would add its write buffers.
+            raise SnapshotRefused("an earlier copy of the store is still being removed")
         size = self.store_bytes_of(message.from_)
         has_failed = self.pump.clock.seconds() < self._require_full_size_until
         self._require_free_space(size if has_failed else size // 2)

@@ -104,6 +104,7 @@ class OneEngine:
 
     _engine: Engine
     directory: str
+    is_discarding = False
 
     def open(self) -> Engine:
         return self._engine

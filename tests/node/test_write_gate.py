@@ -165,6 +165,14 @@ def test_a_snapshot_that_did_not_fit_is_not_begun_again():
         node.begin_snapshot(message)
 
 
+def test_no_snapshot_is_begun_while_the_last_one_holds_memory():
+    node = Cluster(1).leader()
+    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    node.store.engines.is_discarding = True
+    with pytest.raises(SnapshotRefused, match="still being removed"):
+        node.begin_snapshot(message)
+
+
 def test_a_snapshot_is_received_as_fast_as_the_disk_takes_it(monkeypatch):
     cluster = Cluster(1)
     node = cluster.leader()

@@ -1,7 +1,7 @@
 """What RocksDB does beside the writes: flushes, compactions, its own log."""
 
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -9,7 +9,8 @@ import pytest
 
 from kvdb.store.engine import compactions, rocks
 from kvdb.store.engine.base import FULL_BACKLOG
-from kvdb.store.engine.rocks import RocksEngine
+from kvdb.store.engine.rocks import RocksEngine, RocksEngines
+from kvdb.wal.filesystem import OneThread, RealFileSystem
 from tests.support.processes import until
 
 
@@ -71,3 +72,27 @@ def test_space_is_reclaimed_once_what_is_left_fits(engine, monkeypatch):
     until(lambda: size_of(engine) < 200_000, "the space is free")
     until(lambda: not engine._compactions.is_paused, "they go on")
     assert len(engine.get(b"0")) == 100_000
+
+
+def test_the_threads_that_writes_wait_for_have_the_usual_priority(engine):
+    for _ in range(2):
+        write(engine, 1)
+        engine.flush()
+    engine._compactions._compact_all()
+    priorities = set()
+    for name in Path("/proc/self/task").glob("*/comm"):
+        with suppress(OSError):  # the thread has ended
+            if name.read_text().startswith("rocksdb"):
+                priorities.add(os.getpriority(os.PRIO_PROCESS, int(name.parent.name)))
+    assert priorities == {os.getpriority(os.PRIO_PROCESS, 0)}
+
+
+def test_an_engine_counts_as_being_discarded_until_it_is_removed(tmp_path):
+    waiting = []
+    filesystem = RealFileSystem(OneThread(None))
+    engines = RocksEngines(filesystem, str(tmp_path), waiting.append)
+    with closing(engines.open()):
+        engines.discard(engines.stage())
+        assert engines.is_discarding
+        waiting.pop()()
+        assert not engines.is_discarding

@@ -201,3 +201,10 @@ class Engines(Protocol):
 
     def discard(self, staged: Engine) -> None:
         """Close and remove an engine that `stage` created."""
+
+    @property
+    def is_discarding(self) -> bool:
+        """
+        Whether an engine is still being closed and removed.  It keeps its write buffers
+        until the disk has taken them.
+        """

@@ -142,6 +142,7 @@ class MemoryEngines:
     flush_polls: int = 0
     directory: str = "memory"
     current: MemoryEngine = field(init=False)
+    is_discarding: bool = field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.current = MemoryEngine(self.flush_polls)

@@ -16,8 +16,8 @@ Memory is bounded: `WRITE_BUFFER_BYTES` times `WRITE_BUFFERS` for unflushed writ
 records, for the indexes and filters of at most `OPEN_FILES` files.  Indexes and filters
 are kept outside the cache, where blocks that are read only once would evict them.
 
-Requests wait for the same disk and CPUs as RocksDB's threads.  So those threads have a
-low priority, and their files are written in small pieces (see `Writeback`).
+Requests wait for the same disk as RocksDB's threads.  So RocksDB's files are written in
+small pieces (see `Writeback`).
 
 When these threads fall behind, RocksDB would make writes wait, and flushes too, even
 those that are not waited for.  That would block the reactor.  So RocksDB's limits are
@@ -152,10 +152,9 @@ def _options(is_bulk: bool = False) -> Options:
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(WRITE_BUFFER_FILTER)
     options.set_max_background_jobs(2)
-    env = Env()
-    env.lower_thread_pool_cpu_priority()
-    env.lower_high_priority_thread_pool_cpu_priority()
-    options.set_env(env)
+    # The threads keep their normal priority.  Writes wait for flushes and compactions
+    # (`backlog`), and on a busy machine a low priority would leave those no CPU time.
+    options.set_env(Env())
     options.set_max_open_files(OPEN_FILES)
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(INFO_LOG_BYTES)
@@ -538,6 +537,7 @@ class RocksEngines:
     in_background: Callable[[Callable[[], None]], object] = lambda work: work()
     _current: RocksEngine | None = None
     is_bulk: bool = field(default=False, kw_only=True)
+    _discarded: set[RocksEngine] = field(factory=set, init=False)  # and not yet removed
 
     def open(self) -> Engine:
         self.filesystem.make_directory(self.directory)
@@ -612,4 +612,15 @@ class RocksEngines:
 
     def discard(self, staged: Engine) -> None:
         assert isinstance(staged, RocksEngine)
-        self.in_background(staged.remove)
+        self._discarded.add(staged)
+        self.in_background(partial(self._remove, staged))
+
+    def _remove(self, engine: RocksEngine) -> None:
+        try:
+            engine.remove()
+        finally:
+            self._discarded.discard(engine)
+
+    @property
+    def is_discarding(self) -> bool:
+        return bool(self._discarded)
