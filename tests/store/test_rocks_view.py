@@ -1,11 +1,12 @@
 """A view of RocksDB steps over a run of deleted keys only once."""
 
+import sys
 from random import Random
 
 import pytest
 from rocksdict import Options, Rdict
 
-from kvdb.store.engine.rocks import RocksView
+from kvdb.store.engine.rocks import RocksView, _bounded_iterator
 
 
 class NotingIterator:
@@ -55,3 +56,16 @@ def test_scans_in_any_order_find_their_keys(db):
         low, high = random.choices(names, k=2)
         found = [key for key, _ in view.scan(low, high)]
         assert found == [key for key in present if low <= key < high]
+
+
+def test_an_iterator_keeps_its_bound_alive(db):
+    db[b"a"] = db[b"z"] = b"v"
+    bound = bytes(bytearray(b"middle"))  # not a constant, which would live on anyway
+    before = sys.getrefcount(bound)
+    iterator = _bounded_iterator(db, bound)
+    assert sys.getrefcount(bound) > before
+    del bound
+    iterator.seek(b"a")
+    assert iterator.key() == b"a"
+    iterator.next()
+    assert not iterator.valid()

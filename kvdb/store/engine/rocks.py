@@ -175,6 +175,22 @@ def _options(is_bulk: bool = False) -> Options:
     return options
 
 
+class _BoundedIterator:
+    """
+    A RocksDB iterator together with its upper bound.  rocksdict holds only a raw
+    pointer to the bound's bytes, so they must live as long as the iterator.
+    """
+
+    def __init__(self, iterator: Any, bound: bytes) -> None:
+        self._iterator, self._bound = iterator, bound
+        # For speed, the methods that every scan calls bypass `__getattr__`.
+        self.key, self.value, self.next = iterator.key, iterator.value, iterator.next
+        self.seek, self.status = iterator.seek, iterator.status
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._iterator, name)
+
+
 def _bounded_iterator(db: Rdict, high: bytes) -> Any:
     """
     An iterator with the upper bound `high`: without it, RocksDB would read through all
@@ -182,7 +198,7 @@ def _bounded_iterator(db: Rdict, high: bytes) -> Any:
     """
     options = ReadOptions()
     options.set_iterate_upper_bound(high)
-    return db.iter(options)
+    return _BoundedIterator(db.iter(options), high)
 
 
 def _scan(
