@@ -22,6 +22,7 @@ full, or keys are deleted to free space, because their values stay in the histor
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Final
 
 from attrs import define, field
@@ -34,7 +35,7 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
 from kvdb.node.timestamps import time_ms_of
 from kvdb.store.commands import Compact, Outcome
-from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.history import MARK_BYTES
 
 log = Logger(namespace="kvdb.node")
@@ -74,6 +75,9 @@ RECLAIM_SECONDS: Final = 60.0
 to give the space of deleted data back to the file system.  Clients usually continue to
 delete keys after the disk has stopped being full."""
 
+READ_FAILURE_LOG_SECONDS: Final = 10.0
+"""The least time between two log messages about failed reads of the store."""
+
 
 @define(slots=True, eq=False)
 class Compaction(PumpObserver):
@@ -93,6 +97,7 @@ class Compaction(PumpObserver):
     _flushing: bool = False
     _compacting: bool = False
     _next_age_check: float = 0.0
+    _next_read_failure_log: float = 0.0
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
     _had_space_at: float = field(init=False)
@@ -120,7 +125,8 @@ class Compaction(PumpObserver):
         store = self.pump.store
         # Reading a corrupt block here would stop a member that can still vote.
         if not store.engine.damage.reason:
-            store.compact_slice(events)
+            with suppress(EngineUnreadable):  # a later slice reads the same again
+                store.compact_slice(events)
 
     def _is_flush_due(self) -> bool:
         """
@@ -214,8 +220,8 @@ class Compaction(PumpObserver):
         state = is_urgent, store.compacted_revision
         if state == self._last_reclaim_state or not store.is_swept:
             return
-        self._last_reclaim_state = state
         discarded = store.discarded_bytes()
+        self._last_reclaim_state = state
         least = max(store.size_bytes // GARBAGE, self.pump.settings.segment_bytes)
         if is_urgent or (
             discarded - self._reclaimed_bytes > least and disk.low_space()
@@ -247,11 +253,25 @@ class Compaction(PumpObserver):
         if self._flushing:
             self._cut_log()
         self._keep_log_bounded()
-        store = self.pump.store
         self._sweep(SLICE_EVENTS)
-        store.continue_count()
-        self._schedule_reclaim()
-        self._run_scheduled_reclaim()
+        self.pump.store.continue_count()
+        with suppress(EngineUnreadable):  # the next tick tries again
+            self._schedule_reclaim()
+            self._run_scheduled_reclaim()
+            self._limit_history()
+        self._log_read_failure()
+
+    def _log_read_failure(self) -> None:
+        """Log the last failed read of the store, whichever work or request met it."""
+        damage, now = self.pump.store.engine.damage, self.pump.clock.seconds()
+        if damage.read_failure and now >= self._next_read_failure_log:
+            log.error("{why}", why=damage.read_failure)
+            damage.read_failure = ""
+            self._next_read_failure_log = now + READ_FAILURE_LOG_SECONDS
+
+    def _limit_history(self) -> None:
+        """On the leader, propose a compaction if the history exceeds its limits."""
+        store = self.pump.store
         if self.pump.leading and not self._compacting and self.pump.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:

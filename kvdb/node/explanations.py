@@ -17,6 +17,7 @@ from kvdb.raft.log import AcknowledgedLost, CommittedConflict
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.engine.base import EngineError
 from kvdb.store.store import Store
+from kvdb.wal.filesystem import CannotRead
 
 log = Logger(namespace="kvdb.node")
 
@@ -73,7 +74,7 @@ def log_fatal_error(failure: Failure, log_directory: str) -> str:
     """Log the error that stops the node, and return its text with any known remedy."""
     why = str(failure.value)
     remedy = REMEDIES.get(type(failure.value))
-    if failure.check(EngineError):  # the engine's messages include their remedies
+    if failure.check(EngineError, CannotRead):  # their messages include their remedies
         log.critical("the node stops: {why}", why=why)
     elif remedy is None:
         log.failure("the node stops: {error}", failure, error=failure.value)

@@ -10,7 +10,7 @@ Rules: one snapshot is received at a time; it replaces the store completely or n
 all; a snapshot that the core no longer wants is discarded.  It is received no faster
 than the disk takes it, and takes no space that the store in use needs.  A member that
 has refused one is offered the next after a pause, and so is one whose snapshot could
-not be read from a damaged store.
+not be read from the store.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot
-from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged
+from kvdb.store.engine.base import SLOW_BACKLOG, EngineError
 from kvdb.store.snapshot import SnapshotReceiver
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
@@ -133,10 +133,10 @@ class Snapshots(PumpObserver):
                     else "arrived"
                 ),
             )
-            lasting = SnapshotDeclined, EngineDamaged
+            lasting = SnapshotDeclined, EngineError
             if isinstance(result, Failure) and result.check(*lasting):
                 # The Raft core offers another snapshot as soon as it learns of the
-                # failure.  This cause will last, so report the failure only after a
+                # failure.  This cause may last, so report the failure only after a
                 # pause.
                 self._paused_until[message.to] = self.pump.clock.seconds() + self._pause
                 self._pause = min(2 * self._pause, PAUSE_SECONDS)

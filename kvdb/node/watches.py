@@ -47,7 +47,7 @@ from kvdb.database import (
 )
 from kvdb.key_range import KeyRange, with_prefix
 from kvdb.store.command_codec import CommandType
-from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.record_codec import Event
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
@@ -534,6 +534,11 @@ class Watches:
                 self._abandon_pass()
             except EngineDamaged as error:
                 self.end_all(error)
+            except EngineUnreadable as error:
+                # Their clients resume them.  The other watches need no history.
+                for watch in list(self._reading.watches):
+                    if watch.state is not WatchState.ENDED:  # by another one's listener
+                        self._end(watch, error)
             if self._cursor >= self._goal:
                 for watch in list(self._reading.watches):
                     self._remove(watch)

@@ -25,7 +25,7 @@ from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import consistency_of
-from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.rest")
@@ -89,6 +89,10 @@ class Sending:
         except EngineDamaged:
             # The member logs the damage and its remedy once, as a condition.
             log.warn("a backup was aborted: the store is damaged")
+            sink.abort()
+            return
+        except EngineUnreadable as error:
+            log.warn("a backup was aborted: {why}", why=str(error))
             sink.abort()
             return
         except Exception:

@@ -384,19 +384,21 @@ class History:
         @param goal: the last revision to remove; by default the one before the
             compacted revision.
         """
-        swept = 0
-        before = self.swept
+        # Read everything first, so that a failed read changes nothing.
+        entries, count = [], 0
         goal = self.compacted - 1 if goal is None else goal
-        for entry in self._entries(batch, before, goal):
-            self._sweep_entry(batch, entry)
-            swept += sum(len(events) for _, events in entry)
-            if swept >= max_events:
+        for entry in self._entries(batch, self.swept, goal):
+            entries.append(entry)
+            count += sum(len(events) for _, events in entry)
+            if count >= max_events:
+                goal = entry[-1][0]
                 break
-        else:
-            self.swept = goal
-        low, high = b"b" + _U64.pack(before + 1), b"b" + _U64.pack(self.swept + 1)
-        marks = batch.engine.scan(low, high)
-        batch.changes.update((key, None) for key, _ in marks)
+        low, high = b"b" + _U64.pack(self.swept + 1), b"b" + _U64.pack(goal + 1)
+        marks = [key for key, _ in batch.engine.scan(low, high)]
+        for entry in entries:
+            self._sweep_entry(batch, entry)
+        batch.changes.update(dict.fromkeys(marks))
+        self.swept = goal
 
     def _sweep_entry(
         self, batch: WriteBatch, entry: Sequence[tuple[int, Sequence[Event]]]
@@ -412,6 +414,4 @@ class History:
                     changes[history_key(event.key, event.previous)] = None
                 if event.operation is CommandType.DELETE:
                     changes[history_key(event.key, revision)] = None
-        last = entry[-1][0]
-        changes[b"h" + _U64.pack(last)] = None
-        self.swept = last
+        changes[b"h" + _U64.pack(entry[-1][0])] = None

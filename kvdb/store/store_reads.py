@@ -18,7 +18,7 @@ from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.store.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
 from kvdb.store.commands import Outcome, Record
-from kvdb.store.engine.base import Engine, EngineDamaged, EngineError, Pair
+from kvdb.store.engine.base import Engine, EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
 from kvdb.store.history import History, KeyChange
@@ -190,8 +190,8 @@ class StoreReads:
         index = self._keys.index
         try:
             return index.count(ALL_KEYS) if index.count_slice(ALL_KEYS) else None
-        except EngineDamaged:
-            return None  # the member's health reports it
+        except EngineError:
+            return None  # the engine has recorded it, and the member reports it
 
     def continue_count(self) -> None:
         """

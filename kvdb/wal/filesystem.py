@@ -46,6 +46,7 @@ __all__ = [
     "LONGEST_PAUSE_SECONDS",
     "QUICK_SECONDS",
     "CannotLock",
+    "CannotRead",
     "DirectoryInUse",
     "DiskFull",
     "File",
@@ -73,6 +74,16 @@ class SyncFailed(Exception):
 
 class CannotLock(OSError):
     """The file system does not support locks, like some network file systems."""
+
+
+class CannotRead(OSError):
+    """The operating system has failed a read.  The file's contents may be intact."""
+
+    def __str__(self) -> str:
+        return (
+            f"the disk could not read {self.filename} ({self.strerror}).  Start again:"
+            " the error may have passed.  If it persists, check the disk"
+        )
 
 
 class DirectoryInUse(Exception):
@@ -258,7 +269,10 @@ class RealFile:
         return os.fstat(self._fd).st_size
 
     def read(self, offset: int, length: int) -> bytes:
-        return read_at(self._fd, offset, length)
+        try:
+            return read_at(self._fd, offset, length)
+        except OSError as error:
+            raise CannotRead(error.errno, error.strerror, self.path) from error
 
     def write(self, offset: int, data: bytes) -> None:
         end = offset + len(data)

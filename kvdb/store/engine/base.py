@@ -46,9 +46,16 @@ class EngineError(Exception):
     """The engine has failed; the message names its directory."""
 
 
+class EngineUnreadable(EngineError, Unavailable):
+    """
+    The operating system has failed a read of the engine's files.  The data may be
+    intact, and the next read may succeed.
+    """
+
+
 class EngineDamaged(EngineError, Unavailable):
     """
-    A read has found stored data that is corrupt, or that the disk cannot return.
+    A read has found stored data that is corrupt or missing.
 
     To a client this means that the member is unavailable: another one has the data.
     """
@@ -62,13 +69,17 @@ class Damage:
     Read errors are caught in many places.  Recording the failure here, as it is raised,
     lets the member learn that its data is damaged, whichever request did the read.
 
-    @ivar reason: the message of the first failure, with the remedy; empty if none.
+    @ivar reason: the message of the first read that found wrong contents, with the
+        remedy; empty if none.
+    @ivar read_failure: the message of the last `EngineUnreadable`, which is no damage;
+        empty once the member has logged it.
     """
 
     reason: str = ""
+    read_failure: str = ""
 
     def found(self, reason: str) -> EngineDamaged:
-        """Record a failed read, and return the error to raise for it."""
+        """Record that a read found wrong contents, and return the error to raise."""
         self.reason = self.reason or reason
         return EngineDamaged(reason, "Ask another member.")
 

@@ -55,6 +55,7 @@ from kvdb.store.engine.base import (
     Damage,
     Engine,
     EngineError,
+    EngineUnreadable,
     Pair,
 )
 from kvdb.store.engine.compactions import (
@@ -401,6 +402,15 @@ class RocksEngine:
         shutil.rmtree(self.path, ignore_errors=True)
 
 
+def _may_pass(text: str) -> bool:
+    """
+    Whether RocksDB's error `text` says that the operating system has failed a call,
+    which shows nothing about the store's contents, unless a file is missing.
+    """
+    # Anywhere in the text: RocksDB wraps some of these errors as "Corruption".
+    return "IO error" in text and "No such file" not in text
+
+
 def _engine_error(path: str, error: Exception) -> Exception:
     text = str(error)
     if "No space left" in text or "quota exceeded" in text:
@@ -412,6 +422,12 @@ def _engine_error(path: str, error: Exception) -> Exception:
             f"RocksDB in {path} cannot go on ({text}).  Run kvdb as the owner of these"
             " files, or change the owner of all of them to the user that runs it"
         )
+    if _may_pass(text):
+        return EngineError(
+            f"RocksDB in {path} cannot go on ({text}).  Start this member again: the"
+            " error may have passed.  If it persists, check the disk.  Only if the disk"
+            " has failed, replace this member, or in a cluster of one restore a backup"
+        )
     return EngineError(
         f"RocksDB in {path} cannot go on ({text}).  Check the disk.  If the other"
         " members are healthy, remove this one from the cluster and add it under a new"
@@ -421,15 +437,16 @@ def _engine_error(path: str, error: Exception) -> Exception:
 
 def _read_error(path: str, damage: Damage, error: Exception) -> Exception:
     """
-    The error to raise for a failed read of RocksDB.  Unless the cause is temporary (too
-    many open files, no memory), the failure is also recorded in `damage`, so that the
-    member learns that its data is damaged.
+    The error to raise for a failed read of RocksDB.  It is also recorded in `damage`,
+    so that the member learns of it.
     """
-    failure = _engine_error(path, error)
-    text = str(error)
-    if "Too many open files" in text or "Cannot allocate memory" in text:
-        return failure  # the files are intact, and the next read may succeed
-    return damage.found(str(failure))
+    if not _may_pass(str(error)):
+        return damage.found(str(_engine_error(path, error)))
+    damage.read_failure = (
+        f"RocksDB in {path} could not read ({error}).  Try again: the error may have"
+        " passed.  If it persists, restart this member and check the disk"
+    )
+    return EngineUnreadable(damage.read_failure, "Try again, or ask another member.")
 
 
 def current_engine(filesystem: FileSystem, directory: str) -> str | None:
