@@ -101,6 +101,12 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Deployments in all namespaces have the same peer URLs, so the token gives
+            # each its own cluster id.  If pods of several Kubernetes clusters can reach
+            # each other, set a value here that is unique among all of them.
+            - name: KVDB_CLUSTER_TOKEN
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
           ports:
             - {name: peers, containerPort: 12379}
             - {name: clients, containerPort: 12380}

@@ -501,9 +501,14 @@ class Node(PumpObserver):
         """
         return self.admission.judge(hello)
 
+    def known_instance(self, node_id: int) -> int:
+        """The instance id by which this member recognizes the member `node_id`."""
+        return self.admission.known_instance(node_id)
+
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         """Process Raft messages from the member `sender`."""
-        self.pump.receive(messages)
+        if not self.admission.may_have_lost_data:
+            self.pump.receive(messages)
 
     def report(self) -> MemberReport:
         """
@@ -550,12 +555,16 @@ class Node(PumpObserver):
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
         """
-        Handle the refusal of this member's connection by the member `node_id`.  This
-        member stops if it was removed, or if its data directory is the wrong one or an
-        older copy.
+        Handle a refusal from the address of the member `node_id`.  This member stops if
+        its own cluster says that it was removed, or that its data directory is the
+        wrong one or an older copy.
         """
+        believed = self.admission.believed(node_id, refusal)
+        if not believed:
+            return
         if refusal.code is RefusalCode.REMOVED_MEMBER:
-            self.membership.told_removed(node_id)
+            for member in believed:
+                self.membership.told_removed(member)
             self.monitor.refresh()
         elif refusal.code in (RefusalCode.WRONG_INSTANCE, RefusalCode.ROLLED_BACK):
             self.pump.halt("this member's data directory is not the one it had")

@@ -30,7 +30,7 @@ import enum
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from attrs import frozen
+from attrs import evolve, frozen
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
@@ -48,6 +48,7 @@ from kvdb.peer.handshake import (
     Hello,
     Purpose,
     Refusal,
+    RefusalCode,
     decode_hello,
     decode_refusal,
     encode_hello,
@@ -341,11 +342,15 @@ class PeerConnection(FrameProtocol):
             self._ended_deliberately = True
             self._end()
 
-    def refuse(self, refusal: Refusal) -> None:
-        """Send `refusal` to the other side as the connection's final frame."""
+    def refuse(self, refusal: Refusal, mine: Hello | None = None) -> None:
+        """
+        Send `refusal` to the other side as the connection's final frame.
+
+        @param mine: this member's HELLO, if the other side has not received it.
+        """
         if self.state is not ConnectionState.CLOSING:
             self.note(f"refused: {refusal.text}")
-            self.part(FrameType.REFUSE, encode_refusal(refusal))
+            self.part(FrameType.REFUSE, encode_refusal(refusal, mine))
 
     def protocol_broken(self, error: ProtocolError) -> None:
         """Abort the connection, because the other side has violated the protocol."""
@@ -419,9 +424,11 @@ class DialledConnection(PeerConnection):
     def refused(self, refusal: Refusal) -> None:
         """
         Close the connection, and pass the peer's refusal to the service that owns the
-        connection.  The refusal can be trusted, because this member chose the address
-        that it dialled.
+        connection.  The refusal names its sender, because the dialled address may have
+        passed to a member of another cluster.
         """
+        if self.hello is not None:
+            refusal = evolve(refusal, sender=self.hello.identity)
         super().refused(refusal)
         self._owner.refused(self.target, refusal)
 
@@ -473,7 +480,9 @@ class AcceptedConnection(PeerConnection):
         # Verify first: `judge` may learn the cluster id from the peer.
         refusal = self._owner.verify(self, theirs) or self._owner.judge(mine, theirs)
         if refusal is not None:
-            self.refuse(refusal)
+            # A peer without a valid certificate learns nothing about this member.
+            is_trusted = refusal.code is not RefusalCode.WRONG_CERTIFICATE
+            self.refuse(refusal, mine if is_trusted else None)
             return
         self._channel = self._owner.channel_for(self, theirs)
         self.send_frame(FrameType.HELLO, encode_hello(mine))

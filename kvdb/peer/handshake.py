@@ -7,8 +7,8 @@ both are in docs/internals/protocol.md.
 
 Rules:
 
-* These two layouts, and the frame's, never change, since they are used to negotiate
-  the version.
+* These two layouts, and the frame's, are used to negotiate the version.  So they only
+  gain fields at their ends, which earlier releases ignore.
 * Cluster ids are compared first: node ids of different clusters are unrelated.
 * A refusal names its remedy.  It reports a fault in the configuration; a network
   failure is never a refusal.
@@ -26,7 +26,7 @@ import struct
 from collections.abc import Collection, Mapping
 from typing import Final, Protocol
 
-from attrs import frozen
+from attrs import field, frozen
 
 from kvdb.peer.addresses import MAX_URL_BYTES, parse_peer_url
 from kvdb.peer.framing import ProtocolError
@@ -64,6 +64,7 @@ NOT_A_PEER_RESPONSE: Final = (
 
 _HELLO: Final = struct.Struct(">8sHHQQQQBH")
 _REFUSAL: Final = struct.Struct(">HH")
+_INSTANCE: Final = struct.Struct(">Q")
 
 
 class Purpose(enum.IntEnum):
@@ -101,10 +102,13 @@ class Refusal:
     The reason why a member refuses a connection with a peer.
 
     @ivar text: the reason and the remedy, as an error message.
+    @ivar sender: the peer from which the refusal was received; `ANONYMOUS` if that peer
+        did not identify itself.  None for a refusal that was made in this process.
     """
 
     code: RefusalCode
     text: str
+    sender: MemberIdentity | None = field(default=None, eq=False)
 
 
 @frozen(slots=True)
@@ -127,11 +131,18 @@ class MemberIdentity:
     starts: Starts = Starts()
 
 
+ANONYMOUS: Final = MemberIdentity(NO_NODE, NO_INSTANCE, NO_CLUSTER, "")
+"""The sender of a refusal that names no sender, as those of releases up to 0.3.0."""
+
+
 @frozen(slots=True)
 class Hello:
     """
     The first frame that each side of a peer connection sends: the sender's identity,
     the member it wants to reach, and the protocol versions it speaks.
+
+    @ivar target_instance: the instance id by which the sender knows the member
+        `target`; `NO_INSTANCE` if it knows none, or its release does not send it.
     """
 
     identity: MemberIdentity
@@ -139,6 +150,7 @@ class Hello:
     purpose: Purpose
     min_version: int = MIN_VERSION
     max_version: int = MAX_VERSION
+    target_instance: int = NO_INSTANCE
 
 
 class PeerPolicy(Protocol):
@@ -174,8 +186,12 @@ def encode_hello(hello: Hello) -> bytes:
         hello.purpose,
         len(url),
     )
-    starts = encode_starts(identity.starts)
-    return fixed + url + (starts if hello.max_version >= STARTS_VERSION else b"")
+    if hello.max_version < STARTS_VERSION:
+        return fixed + url
+    body = fixed + url + encode_starts(identity.starts)
+    if hello.target_instance != NO_INSTANCE:
+        body += _INSTANCE.pack(hello.target_instance)
+    return body
 
 
 def decode_hello(body: bytes) -> Hello:
@@ -205,28 +221,32 @@ def decode_hello(body: bytes) -> Hello:
         raise ProtocolError(f"a HELLO with an invalid URL: {error}") from None
     if len(encoded) < length:
         raise ProtocolError("a HELLO with a truncated URL")
-    starts = Starts()
+    starts, target_instance = Starts(), NO_INSTANCE
     # Releases that speak only earlier versions end their HELLO after the URL.
     if high >= STARTS_VERSION:
         try:
             starts = decode_starts(body[_HELLO.size + length :])
         except (struct.error, ValueError) as error:
             raise ProtocolError(f"a HELLO with invalid starts: {error}") from None
+        rest = body[_HELLO.size + length + len(encode_starts(starts)) :]
+        if len(rest) >= _INSTANCE.size:
+            [target_instance] = _INSTANCE.unpack_from(rest)
     identity = MemberIdentity(node, instance, cluster, url, starts)
-    return Hello(identity, target, Purpose(purpose), low, high)
+    return Hello(identity, target, Purpose(purpose), low, high, target_instance)
 
 
-def encode_refusal(refusal: Refusal) -> bytes:
-    """Encode the body of a REFUSE frame."""
+def encode_refusal(refusal: Refusal, sender: Hello | None = None) -> bytes:
+    """Encode the body of a REFUSE frame, in which `sender` identifies this member."""
     text = refusal.text.encode()[:MAX_REFUSAL_BYTES]
-    return _REFUSAL.pack(refusal.code, len(text)) + text
+    hello = b"" if sender is None else encode_hello(sender)
+    return _REFUSAL.pack(refusal.code, len(text)) + text + hello
 
 
 def decode_refusal(body: bytes) -> Refusal:
     """
     Decode the body of a REFUSE frame.
 
-    @raise ProtocolError: the body is truncated, or its text is too long.
+    @raise ProtocolError: the body is truncated or invalid, or its text is too long.
     """
     if len(body) < _REFUSAL.size:
         raise ProtocolError(f"a REFUSE of {len(body)} bytes")
@@ -237,7 +257,9 @@ def decode_refusal(body: bytes) -> Refusal:
     # A later release may send a code that is unknown here; its text still helps.
     known = number in RefusalCode._value2member_map_
     code = RefusalCode(number) if known else RefusalCode.OTHER
-    return Refusal(code, text.decode("utf-8", "replace"))
+    rest = body[_REFUSAL.size + length :]
+    sender = decode_hello(rest).identity if rest.startswith(PEER_MAGIC) else ANONYMOUS
+    return Refusal(code, text.decode("utf-8", "replace"), sender)
 
 
 def negotiate(mine: Hello, theirs: Hello) -> int | None:

@@ -68,6 +68,7 @@ from kvdb.peer.snapshots import (
 )
 from kvdb.raft.messages import Message
 from kvdb.telemetry.histogram import Histogram
+from kvdb.wal.starts import NO_INSTANCE
 
 MAX_HANDSHAKES: Final = 64
 """
@@ -153,8 +154,8 @@ class PeerHandler(PeerPolicy, Protocol):
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
         """
-        Handle member `node_id`'s refusal of this member.  Called at each attempt to
-        connect.
+        Handle a refusal from the address of member `node_id`, where a stranger may
+        listen (see `Refusal.sender`).  Called at each attempt to connect.
         """
 
     def cluster_learned(self, cluster_id: int) -> None:
@@ -214,6 +215,7 @@ class Peers(Service):
         settings: PeerSettings | None = None,
         authenticator: Authenticator = accept_any,
         former_urls: FormerURLs | None = None,
+        instance_of: Callable[[int], int] = lambda node_id: NO_INSTANCE,
     ) -> None:
         """
         Prepare the service, which neither listens nor dials until `startService`.
@@ -221,6 +223,7 @@ class Peers(Service):
         @param random: randomizes the delays between attempts to connect.
         @param dial: returns the endpoint for a member's URL.
         @param authenticator: verifies the identity of a peer that dialled.
+        @param instance_of: returns the instance id by which a member is known here.
         """
         self.clock = clock
         self.random = random
@@ -232,6 +235,7 @@ class Peers(Service):
         self._handler = handler
         self._listen = listen
         self._authenticator = authenticator
+        self._instance_of = instance_of
         self._members: dict[int, str] = {}
         self._links: dict[int, Link] = {}
         self._inboxes: dict[int, Inbox] = {}
@@ -392,9 +396,17 @@ class Peers(Service):
         Create the HELLO with which this member introduces itself to member `target`.
         """
         identity, settings = self._handler.identity, self.settings
-        return Hello(
-            identity, target, purpose, settings.min_version, settings.max_version
-        )
+        versions = settings.min_version, settings.max_version
+        return Hello(identity, target, purpose, *versions, self._expected(target))
+
+    def _expected(self, node: int) -> int:
+        """The instance id that the peer `node` must have; `NO_INSTANCE` if unknown."""
+        inbox = self._inboxes.get(node)
+        if node not in self._members and inbox and inbox.connection:
+            # A peer that is dialled back must be the one that has dialled.
+            assert inbox.connection.hello is not None, "an inbox without a handshake"
+            return inbox.connection.hello.identity.instance_id
+        return self._instance_of(node)
 
     def judge(self, mine: Hello, theirs: Hello) -> Refusal | None:
         """

@@ -239,6 +239,7 @@ class NodeService(Service):
             security.dial(tcp_dial(reactor)),
             authenticator=security.authenticator(url),
             former_urls=FormerURLs(evolve(file, name=FORMER_URLS), node.fail),
+            instance_of=node.known_instance,
         )
         node.attach(self.peers)
         self.node = node

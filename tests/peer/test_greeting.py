@@ -86,6 +86,15 @@ class Refused(SynchronousTestCase):
         logged = self.check(b, RefusalCode.WRONG_INSTANCE)
         self.assertTrue(any("refuses this node" in w for w in logged), logged)
         self.assertTrue(any("DELETE /2" in w for w in logged), logged)
+        self.assertEqual({r.sender for _, r in b.refusals}, {self.a.identity})
+
+    def test_a_peer_is_dialled_back_by_its_instance_id(self) -> None:
+        self.a.know(1)
+        self.a.start()
+        b = Member(self.network, 2, members=(1, 2)).start()
+        self.network.run(1.0)
+        hello = self.a.peers.greeting(2, Purpose.MESSAGES)
+        self.assertEqual(hello.target_instance, b.identity.instance_id)
 
     def test_a_peer_that_expected_another_member(self) -> None:
         c = Member(self.network, 3, members=(3, 2))
@@ -184,6 +193,7 @@ class Refused(SynchronousTestCase):
         self.a.know(1)
         self.network.run(0.1)
         self.assertEqual({c.code for _, c in b.refusals}, {RefusalCode.REMOVED_MEMBER})
+        self.assertEqual({r.sender for _, r in b.refusals}, {self.a.identity})
         self.assertEqual(self.a.peers.status(), {})
         self.assertNotIn(("disconnected", 2), self.a.events)
 

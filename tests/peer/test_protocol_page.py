@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+from attrs import evolve
 from google_crc32c import value as crc32c
 
 from kvdb.peer.codec import TRAVELLING, encode_message
@@ -74,7 +75,9 @@ def test_hello():
         "if the highest": 15,
         "number of ids": 1,
         "the ids": 16,
+        "optional": 17,
     }
+    hello = evolve(hello, target_instance=17)
     assert laid_out("Handshake", values, n=10) == encode_hello(hello)
 
 
