@@ -37,6 +37,7 @@ class Caller:
     @ivar patience: the timeout of a request, in seconds.
     @ivar is_premature: given a member and when a request was sent to it, returns
         whether that member cannot have given up waiting for the outcome yet.
+    @ivar authorization: the credentials that are sent with each request; may be empty.
     @ivar to: the member that was asked last.
     @ivar asked_at: the virtual time at which the last request began.
     @ivar was_sent: whether the last request was sent; if not, nothing was done.
@@ -48,6 +49,7 @@ class Caller:
     members: Callable[[], Sequence[int]]
     patience: float
     is_premature: Callable[[int, float], bool] = lambda node, sent: False
+    authorization: str = ""
     to: int = 0
     asked_at: float = 0.0
     was_sent: bool = False
@@ -98,6 +100,7 @@ class Caller:
         def connected(conversation: Any) -> None:
             if asked == self._asked and self._then is not None:
                 self._conversation = conversation
+                conversation.authorization = self.authorization
                 self.was_sent = True
                 conversation.ask(*request)
             else:

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from attrs import define, field, frozen
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
@@ -23,6 +23,7 @@ from kvdb.key_range import ALL_KEYS, KeyRange, with_prefix
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Role
+from kvdb.simulation.accounts import AUTHORIZATION
 from kvdb.simulation.callers import Caller, Client
 from kvdb.simulation.chronicle import Chronicle, Moment
 from kvdb.simulation.clients import (
@@ -124,6 +125,8 @@ EXPECTED_FAILURES: Final = (
 )
 """Errors that a node may log with a traceback: those of its disk."""
 
+_LeaseClient = TypeVar("_LeaseClient", bound=LeaseClient)
+
 
 @frozen(slots=True, kw_only=True)
 class Plan:
@@ -131,6 +134,8 @@ class Plan:
     The parameters from which a simulated cluster is built.
 
     @ivar size: the initial number of members.
+    @ivar has_accounts: whether clients send credentials, so that a fault may enable
+        accounts.  Watchers and the operator send none.
     """
 
     seed: int
@@ -141,6 +146,7 @@ class Plan:
     latency: tuple[float, float] = (0.0002, 0.002)
     split: float = 0.02
     flush_polls: int = 2
+    has_accounts: bool = False
 
 
 @define(slots=True, eq=False)
@@ -207,11 +213,10 @@ class Cluster:
             self.watchers.append(self._watcher(number))
         for number in range(plan.workload.transaction_clients):
             self.transaction_clients.append(self._transaction_client(number))
-        for number in range(plan.workload.lease_clients):
-            self.lease_clients.append(self._lease_client(number, LeaseClient))
+        for _ in range(plan.workload.lease_clients):
+            self.add_lease_client(LeaseClient)
         for _ in range(plan.workload.lease_holders):
-            holder = self._lease_client(len(self.lease_clients), LeaseHolder)
-            self.lease_clients.append(holder)
+            self.add_lease_client(LeaseHolder)
 
     def random(self, purpose: str) -> Random:
         """The random source for one purpose."""
@@ -225,6 +230,7 @@ class Cluster:
             members=self.who_responds,
             patience=self.plan.workload.patience,
             is_premature=self._is_premature,
+            authorization=AUTHORIZATION if self.plan.has_accounts else "",
         )
 
     def _is_premature(self, node: int, sent: float) -> bool:
@@ -308,9 +314,11 @@ class Cluster:
         self.network.up.add(visitor.caller.reactor.host)
         visitor.do(request, node_id)
 
-    def _lease_client(self, number: int, make: type[LeaseClient]) -> LeaseClient:
+    def add_lease_client(self, make: Callable[..., _LeaseClient]) -> _LeaseClient:
+        """Create a lease client with the constructor `make`; it is not started."""
+        number = len(self.lease_clients)
         random = self.random(f"lease client {number}")
-        return make(
+        client = make(
             number=FIRST_LEASE_CLIENT + number,
             random=random,
             caller=self._caller(f"10.4.0.{number + 1}", random, GrpcConversation),
@@ -321,6 +329,8 @@ class Cluster:
             book=self.leases,
             moment=self.moment,
         )
+        self.lease_clients.append(client)
+        return client
 
     @property
     def all_clients(self) -> Sequence[Client]:
@@ -377,7 +387,9 @@ class Cluster:
     def _observe(self, machine: Machine) -> None:
         if self.broken is not None:
             return
-        # The observer's reads must not be the ones that find a corrupt block.
+        # The observer's reads must not be the ones that find a corrupt block, and
+        # they take no time.
+        read_seconds, machine.read_seconds = machine.read_seconds, 0.0
         engine = machine.memory.current
         corrupt_keys, engine.corrupt_keys = engine.corrupt_keys, frozenset()
         try:
@@ -386,6 +398,7 @@ class Cluster:
             self.fail(error)
         finally:
             engine.corrupt_keys = corrupt_keys
+            machine.read_seconds = read_seconds
 
     def _ended(self, machine: Machine, why: str, status: int) -> None:
         node_id = machine.node_id

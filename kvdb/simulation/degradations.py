@@ -60,7 +60,7 @@ def _probe(
             cluster.timeline.after(seconds * random.random(), read, node)
 
 
-def _write(
+def put_once(
     cluster: Cluster, node: int, key: bytes, *reads: Read, size: int = 0
 ) -> None:
     """Put a new value of at least `size` bytes, and read in the same transaction."""
@@ -134,7 +134,9 @@ def _delay_across_election(cluster: Cluster, random: Random) -> bool:
     _probe(cluster, random, [leader.node_id], seconds, 0.1, stale=0.0)
     for _ in range(8):
         at = random.uniform(before, seconds)
-        cluster.timeline.after(at, _write, cluster, random.choice(others), b"/delayed")
+        cluster.timeline.after(
+            at, put_once, cluster, random.choice(others), b"/delayed"
+        )
     return True
 
 
@@ -177,7 +179,7 @@ def _long_replay(cluster: Cluster, random: Random) -> bool:
     node = machine.node_id
     for _ in range(random.randint(4, 12)):  # each is applied in a turn of its own
         cluster.timeline.after(
-            0.4 * random.random(), lambda: _write(cluster, node, b"/big", size=17_000)
+            0.4 * random.random(), lambda: put_once(cluster, node, b"/big", size=17_000)
         )
 
     def stop() -> None:
@@ -209,7 +211,7 @@ def _lock_burst(cluster: Cluster, random: Random) -> bool:
     _slow_cpu(cluster, machine, random.choice([0.00005, 0.0002]), 1.0)
     for number in range(400 if random.random() < 0.1 else 20):
         key = LOCKS.low + b"%d" % (number % LOCK_KEYS)
-        _write(cluster, machine.node_id, key, Read(LOCKS, limit=1))
+        put_once(cluster, machine.node_id, key, Read(LOCKS, limit=1))
     return True
 
 

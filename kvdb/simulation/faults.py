@@ -31,6 +31,8 @@ from kvdb.simulation.machine import (
     Machine,
     address,
 )
+from kvdb.simulation.slowness import SLOWNESS
+from kvdb.simulation.twins import TWINS
 from kvdb.wal.segment import Segment, from_place
 
 Way = tuple[str, str]
@@ -561,6 +563,12 @@ KINDS: Final[dict[str, Strike]] = {
 }
 """Maps the name of each kind of fault to the function that injects it."""
 
+HARDSHIPS: Final[dict[str, Strike]] = SLOWNESS | TWINS
+"""
+The faults during which the cluster must make progress (`kvdb.simulation.progress`).  A
+run that has one of them has no other fault.
+"""
+
 
 def draw_schedule(
     random: Random, kinds: Sequence[str], first: float, last: float, every: float
@@ -584,7 +592,7 @@ def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule each of `faults` to be injected into `cluster` at its time."""
 
     def strike(fault: Fault) -> None:
-        inject = (KINDS | CROSSINGS | DEGRADATIONS)[fault.kind]
+        inject = (KINDS | CROSSINGS | DEGRADATIONS | HARDSHIPS)[fault.kind]
         if not cluster.mended and inject(cluster, Random(fault.seed)):
             cluster.counts[f"fault: {fault.kind}"] += 1
             cluster.trace(f"fault: {fault.kind}")
@@ -599,13 +607,15 @@ def mend(cluster: Cluster) -> None:
     network = cluster.network
     network.slow.clear()
     network.delays.clear()
+    network.lines.clear()
+    network.strangers.clear()
     network.heal()
     for machine in cluster.machines.values():
         disk = machine.filesystem
         disk.space, disk.hung, disk.sync_delay = None, False, 0.001
         disk.crash_at, disk.bad_reads, disk.sync_fails = 0, 0, False
         machine.excuses.pop(SYNC_FAILS, None)
-        machine.reactor.work_seconds = 0.0
+        machine.reactor.work_seconds = machine.read_seconds = 0.0
         machine.reactor.run_at(1.0)
         if machine.reactor.paused:
             machine.reactor.resume()

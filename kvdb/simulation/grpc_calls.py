@@ -43,10 +43,12 @@ class GrpcConnection(Protocol):
     status of its current call.
 
     @ivar is_open: whether calls can be made.
+    @ivar authorization: the metadata `authorization` of each call; empty for none.
     """
 
     def __init__(self) -> None:
         self.is_open = True
+        self.authorization = ""
         self._http2 = Connection(Role.CLIENT)
         self._stream = 0
         self._method = ""
@@ -56,8 +58,10 @@ class GrpcConnection(Protocol):
     def begin(self, method: str) -> None:
         """Begin a call; `method` is a key of `METHODS`."""
         self._method, self._reader, self._status = method, MessageReader(), None
-        path = (b":path", b"/" + method.encode())
-        self._stream = self._http2.send_request([path, *_HEADERS])
+        headers = [(b":path", b"/" + method.encode()), *_HEADERS]
+        if self.authorization:
+            headers.append((b"authorization", self.authorization.encode()))
+        self._stream = self._http2.send_request(headers)
 
     def send(self, message: Any, is_last: bool = False) -> None:
         """Send a request of the call."""

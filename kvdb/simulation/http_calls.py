@@ -27,16 +27,20 @@ class Conversation(Protocol):
     An HTTP connection, for one request at a time.
 
     @ivar told: called with the response, or with None when the connection is lost.
+    @ivar authorization: the header `Authorization` of each request; empty for none.
     """
 
     told: Callable[[Reply | None], None]
     _data: bytearray = field(factory=bytearray)
     is_open: bool = True
+    authorization: str = ""
 
     def ask(self, method: str, path: str, body: bytes, headers: Any) -> None:
         """Send an HTTP/1.1 request, whose response goes to the callback `told`."""
         lines = [f"{method} {path} HTTP/1.1", "Host: kvdb"]
         lines += [f"{name}: {value}" for name, value in headers.items()]
+        if self.authorization:
+            lines.append(f"Authorization: {self.authorization}")
         if method in ("PUT", "POST"):
             lines.append(f"Content-Length: {len(body)}")
         self.transport.write("\r\n".join(lines).encode() + b"\r\n\r\n" + body)  # type: ignore[union-attr]

@@ -25,6 +25,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.server.service import Kvdb
 from kvdb.server.settings import Settings
+from kvdb.simulation.engine import TimedEngines
 from kvdb.simulation.filesystem import Crashed, SimulatedFileSystem
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
 from kvdb.simulation.timeline import Timeline
@@ -111,6 +112,7 @@ class Machine:
     @ivar started_at: the virtual time of its last start.
     @ivar boots: how often it lost power.
     @ivar clock_error: offset of the wall clock, in seconds.
+    @ivar read_seconds: how long each read of the storage engine blocks the member.
     """
 
     node_id: int
@@ -124,12 +126,13 @@ class Machine:
     ended: Callable[[Machine, str, int], None]
     reactor: Any = field(init=False)
     filesystem: SimulatedFileSystem = field(init=False)
-    memory: MemoryEngines = field(factory=MemoryEngines)
+    memory: MemoryEngines = field()
     service: Kvdb | None = None
     lives: int = 0
     started_at: float = 0.0
     boots: int = 0
     clock_error: float = 0.0
+    read_seconds: float = 0.0
     excuses: dict[str, float] = field(factory=dict)
     was_excused: bool = False
     _starting: bool = False
@@ -143,6 +146,15 @@ class Machine:
             host=address(self.node_id),
         )
         self.filesystem = SimulatedFileSystem(self.reactor, self.random, quick_part=0.5)
+
+    @memory.default
+    def _new_engines(self) -> MemoryEngines:
+        # Not a method, because a deep copy of the engines would then copy the machine.
+        def wait_for_reads(count: int) -> None:
+            if self.read_seconds:
+                self.reactor.spend(count * self.read_seconds)
+
+        return TimedEngines(on_read=wait_for_reads)
 
     # Host.
 

@@ -6,6 +6,10 @@ partition does not lose bytes; it delays them until it heals, so connections end
 by the timeouts of their users.  A reset may deliver part of a frame.  A machine that
 loses power sends nothing; its peers get a reset once it is back.
 
+Bandwidth is unlimited, except on the ways that share a `Line`::
+
+    write --> unsent --line--> delayed --> buffer --latency--> the other protocol
+
 Rules: all randomness comes from the given source; a protocol gets data and the end
 of its connection in an event of its own machine, never within a call by another.
 """
@@ -45,6 +49,32 @@ from kvdb.simulation.timeline import MachineClock, Timeline
 TRANSPORT_BYTES: Final = 2**16
 """Buffer size above which a transport pauses its producer."""
 
+KERNEL_BYTES: Final = 2**17
+"""The bytes that wait in the sender's kernel for a `Line`, in addition to those in the
+transport's own buffer."""
+
+BURST_BYTES: Final = 2**13
+"""The most bytes that one connection has in the queue of a `Line`."""
+
+
+@define(slots=True, eq=False)
+class Line:
+    """
+    A link of limited bandwidth.  The connections that use it take turns in its queue.
+
+    @ivar rate: the bandwidth, in bytes per second.
+    @ivar pauses: how often a sender was paused because the line did not keep up.
+    """
+
+    rate: float
+    pauses: int = 0
+    _free_at: float = 0.0
+
+    def enqueue(self, now: float, length: int) -> float:
+        """Queue `length` bytes, and return the time at which they have crossed."""
+        self._free_at = max(now, self._free_at) + length / self.rate
+        return self._free_at
+
 
 @implementer(ITCPTransport, IPushProducer)
 class SimulatedTransport:
@@ -55,6 +85,7 @@ class SimulatedTransport:
     @ivar buffer: bytes written here and not yet delivered there.
     @ivar _delayed: what was written on a way with a delay (`SimulatedNetwork.delays`)
         and is not yet in `buffer`, each with the time at which it gets there.
+    @ivar _unsent: what was written on a way with a `Line`, and has not crossed it yet.
     """
 
     def __init__(
@@ -72,6 +103,7 @@ class SimulatedTransport:
         self.protocol: Any = None
         self.buffer = bytearray()
         self._delayed: deque[tuple[float, bytes]] = deque()
+        self._unsent = bytearray()
         self.lost = False
         self.disconnecting = False
         self._gone: Callable[[Failure], None] = lambda _: None
@@ -87,6 +119,48 @@ class SimulatedTransport:
     def write(self, data: bytes) -> None:
         if self.lost or self.disconnecting or not data:
             return
+        line = self.network.lines.get(self.way)
+        if line is None and not self._unsent:
+            self._travel(data)
+            return
+        is_crossing = bool(self._unsent)
+        self._unsent += data
+        if not is_crossing:
+            self._enqueue()
+        is_full = len(self._unsent) > KERNEL_BYTES + TRANSPORT_BYTES
+        if line is not None and is_full and self._pause_producer():
+            line.pauses += 1
+
+    def _enqueue(self) -> None:
+        """Put the next burst into the line's queue, or send all if the line is gone."""
+        timeline, line = self.network.timeline, self.network.lines.get(self.way)
+        if line is None:
+            timeline.after(0, self._crossed, len(self._unsent))
+        else:
+            length = min(len(self._unsent), BURST_BYTES)
+            timeline.at(line.enqueue(timeline.now, length), self._crossed, length)
+
+    def _crossed(self, length: int) -> None:
+        if self.lost:
+            return
+        data = bytes(self._unsent[:length])
+        del self._unsent[:length]
+        if self._unsent:
+            self._enqueue()
+        self._travel(data)
+        if self._producer_waits and len(self._unsent) <= KERNEL_BYTES:
+            self.clock.arrange(self._kernel_took_all)
+
+    def _kernel_took_all(self) -> None:
+        """Resume the producer, unless the other end has stopped reading."""
+        has_space = (
+            len(self._unsent) <= KERNEL_BYTES and len(self.buffer) <= TRANSPORT_BYTES
+        )
+        if has_space and self._producer_waits and self._producer is not None:
+            self._producer_waits = False
+            self._producer.resumeProducing()
+
+    def _travel(self, data: bytes) -> None:
         delay = self.network.delays.get(self.way, 0.0)
         if not delay and not self._delayed:
             self._send(data)
@@ -109,14 +183,17 @@ class SimulatedTransport:
 
     def _send(self, data: bytes) -> None:
         self.buffer += data
-        if (
-            self._streaming
-            and not self._producer_waits
-            and len(self.buffer) > TRANSPORT_BYTES
-        ):
-            self._producer_waits = True
-            self._producer.pauseProducing()
+        if len(self.buffer) > TRANSPORT_BYTES:
+            self._pause_producer()
         self.plan()
+
+    def _pause_producer(self) -> bool:
+        """Pause the producer, and return whether there was one that was running."""
+        if not self._streaming or self._producer_waits:
+            return False
+        self._producer_waits = True
+        self._producer.pauseProducing()
+        return True
 
     def writeSequence(self, data: Any) -> None:
         self.write(b"".join(data))
@@ -160,7 +237,7 @@ class SimulatedTransport:
         """
         Once all written bytes are delivered, resume the producer or finish closing.
         """
-        if self.lost or self.buffer or self._delayed:
+        if self.lost or self.buffer or self._delayed or self._unsent:
             return
         if self._producer is not None:
             if self._producer_waits or not self._streaming:
@@ -273,6 +350,20 @@ class SimulatedTransport:
 
 
 @define(slots=True, eq=False)
+class Stranger:
+    """
+    A machine of another network that accepts the connections to one port of an address.
+
+    @ivar reactor: the machine's reactor.
+    @ivar connections: the number of connection attempts that have reached it.
+    """
+
+    reactor: SimulatedReactor
+    port: int
+    connections: int = 0
+
+
+@define(slots=True, eq=False)
 class SimulatedNetwork:
     """
     The network between simulated machines, with latency, partitions and delays.
@@ -282,6 +373,8 @@ class SimulatedNetwork:
     @ivar delays: seconds by which each write between such pairs arrives later.  Unlike
         a cut or a slow link, a delay keeps the intervals between the writes, so the
         receiver sees a steady stream of old messages.
+    @ivar lines: the line that limits the bandwidth between such pairs.
+    @ivar strangers: hosts whose address now leads to a machine of another network.
     @ivar up: the hosts whose machines are running.
     @ivar least, most: the range of the latency, in seconds.
     @ivar split: the probability that only a part of the buffer is delivered.
@@ -294,6 +387,8 @@ class SimulatedNetwork:
     cut: set[tuple[str, str]] = field(factory=set)
     slow: dict[tuple[str, str], float] = field(factory=dict)
     delays: dict[tuple[str, str], float] = field(factory=dict)
+    lines: dict[tuple[str, str], Line] = field(factory=dict)
+    strangers: dict[str, Stranger] = field(factory=dict)
     up: set[str] = field(factory=set)
     least: float = 0.0002
     most: float = 0.002
@@ -384,6 +479,11 @@ class Connector:
         if host not in network.up or self._life != self._reactor.life:
             return
         listener = network.listeners.get((host, self._address.port))
+        stranger = network.strangers.get(host)
+        if stranger is not None and stranger.port == self._address.port:
+            stranger.connections += 1
+            reactor = stranger.reactor
+            listener = reactor.network.listeners.get((reactor.host, stranger.port))
         if listener is None:
             self._reactor.arrange(self._failed, ConnectionRefusedError())
         else:

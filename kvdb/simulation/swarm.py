@@ -19,7 +19,7 @@ from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
-from kvdb.simulation.faults import KINDS, Fault, draw_schedule
+from kvdb.simulation.faults import HARDSHIPS, KINDS, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
 
 SECONDS: Final = 36.0
@@ -31,8 +31,22 @@ REACH_SEEDS: Final = 200
 DEGRADED_DIGITS: Final = (7, 9)
 """The last digits of the seeds whose runs have `DEGRADATIONS`."""
 
+HARDSHIP_DIGIT: Final = 3
+"""The last digit of the seeds, from 10 on, whose runs have one of the `HARDSHIPS`.
+These seeds take the kinds in turn."""
+
+ONSET_SECONDS: Final = 4.0
+"""When a hardship begins that is not there from the start; a leader is elected by then.
+"""
+
 REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
+    *(f"fault: {kind}" for kind in HARDSHIPS),
+    "connections to a twin",
+    "leaders elected during a hardship",
+    "renewals confirmed by a lagging member",
+    "requests completed during a hardship",
+    "senders paused by a line",
     "backups restored",
     "copies refused",
     "corrupt blocks found by a read",
@@ -89,6 +103,10 @@ def not_reached(counts: Counter[str]) -> list[str]:
 
 def draw_case(seed: int, seconds: float = SECONDS) -> Case:
     """Draw the size, load, settings and faults of a seed."""
+    turn, digit = divmod(seed, 10)
+    if turn and digit == HARDSHIP_DIGIT:
+        kinds = list(HARDSHIPS)
+        return draw_hardship(seed, kinds[(turn - 1) % len(kinds)], seconds)
     random = Random(f"{seed} case")
     kinds = sorted(KINDS)
     chosen = [kind for kind in kinds if random.random() < 0.4]
@@ -150,6 +168,44 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
         faults=sorted(faults, key=lambda fault: fault.at),
         seconds=seconds,
     )
+
+
+def draw_hardship(seed: int, kind: str, seconds: float = SECONDS) -> Case:
+    """
+    Draw a case whose only fault is the hardship `kind`.  The members keep their default
+    timing, since they must cope without tuning.
+    """
+    random = Random(f"{seed} hardship")
+    # The slowness is drawn as a share of this timeout, so a long one allows more.
+    timeout = random.choice([5.0, 5.0, 10.0]) if kind == "slow syncs" else 5.0
+    has_accounts = kind == "lagging member" and random.random() < 0.6
+    sizes = [3, 3, 3, 5]
+    if kind in ("slow syncs", "slow reads", "slow CPUs"):
+        sizes.append(1)
+    workload = Workload(
+        clients=3,
+        pause=1.0,
+        patience=timeout + 2.0,
+        tokens=0.0,  # a retry would hide a failure
+        big_values=0.0,
+        transaction_clients=random.choice([0, 1]),
+        lease_clients=random.choice([0, 1]),
+        watchers=0 if has_accounts else random.choice([0, 1]),
+        grpc_watchers=random.choice([0, 1]),
+    )
+    plan = Plan(
+        seed=seed,
+        size=random.choice(sizes),
+        node=NodeSettings(request_timeout=timeout, segment_bytes=256 << 10),
+        workload=workload,
+        clock_drift=random.choice([0.0, 0.01]),
+        split=random.choice([0.0, 0.02, 0.3]),
+        has_accounts=has_accounts,
+    )
+    may_be_first = kind in ("slow syncs", "distant members", "slow CPUs")
+    at = 0.0 if may_be_first and random.random() < 0.3 else ONSET_SECONDS
+    fault = Fault(at, kind, random.getrandbits(32))
+    return Case(plan=plan, faults=[fault], seconds=seconds)
 
 
 def _degrade(plan: Plan, faults: list[Fault], last: float) -> tuple[Plan, list[Fault]]:

@@ -9,6 +9,7 @@ paused machine wait; those of a stopped one are dropped.
 
 An event normally takes no time.  To simulate a slow CPU, a clock can advance whenever
 the program reads it; timers then wait until virtual time has caught up with the clock.
+On a machine that `blocks`, all other events wait for that too.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Timer:
         clock = self._clock
         if token != self._token or life != clock.life or self._work is None:
             return
-        if clock.paused:
+        if clock.paused or clock.is_blocked:
             clock.waiting.append((self._due, (token, life)))
             return
         left = self.time - clock.peek()
@@ -76,7 +77,7 @@ class Timer:
         clock.reached = max(clock.reached, self.time)
         work, self._work = self._work, None
         work(*self._args, **self._kw)
-        clock.worked()
+        clock.end_event()
 
     def getTime(self) -> float:
         return self.time
@@ -151,11 +152,14 @@ class MachineClock:
 
     @ivar rate: the clock's speed relative to virtual time.
     @ivar life: increases when the machine stops; events of earlier lives are dropped.
-    @ivar waiting: events that were due while it was paused.
+    @ivar waiting: events that were due while it was paused or blocked.
     @ivar worked: called after each event.
     @ivar reached: the lowest time that it may show.
     @ivar work_seconds: the CPU time that the program uses between two readings of the
         clock.
+    @ivar blocks: whether the time that an event uses delays all later events, as in a
+        reactor.  Otherwise it delays only timers.
+    @ivar is_blocked: whether events wait now for the time that the last one has used.
     """
 
     timeline: Timeline
@@ -166,13 +170,33 @@ class MachineClock:
     waiting: list[tuple[Work, tuple[Any, ...]]] = field(factory=list)
     reached: float = 0.0
     work_seconds: float = 0.0
+    blocks: bool = False
+    is_blocked: bool = False
     _base: float = 0.0
     _since: float = 0.0
 
     def seconds(self) -> float:
         if self.work_seconds and self.busy_seconds < MAX_BUSY_SECONDS:
-            self.reached = self.peek() + self.work_seconds
+            self.spend(self.work_seconds)
         return self.peek()
+
+    def spend(self, seconds: float) -> None:
+        """Make the current event take `seconds` longer."""
+        self.reached = self.peek() + seconds
+
+    def end_event(self) -> None:
+        """Finish an event, and hold back the next one for the time that it has used."""
+        self.worked()
+        if self.blocks and not self.is_blocked and self.busy_seconds > ROUNDING_SECONDS:
+            self.is_blocked = True
+            self.timeline.after(self.busy_seconds / self.rate, self._unblock, self.life)
+
+    def _unblock(self, life: int) -> None:
+        if life == self.life:
+            self.is_blocked = False
+            while self.waiting and not (self.paused or self.is_blocked):
+                work, args = self.waiting.pop(0)
+                work(*args)
 
     def peek(self) -> float:
         """Read the clock from outside the machine, which costs it no CPU time."""
@@ -216,13 +240,13 @@ class MachineClock:
     def end(self) -> None:
         """Drop all events: the machine has stopped."""
         self.life += 1
-        self.paused = False
+        self.paused = self.is_blocked = False
         self.waiting = []
 
     def arrange(self, work: Work, *args: Any) -> None:
-        """Run `work` on this machine now, or after its pause."""
-        if self.paused:
+        """Run `work` on this machine now, or once it is neither paused nor blocked."""
+        if self.paused or self.is_blocked:
             self.waiting.append((self.arrange, (work, *args)))
         else:
             work(*args)
-            self.worked()
+            self.end_event()

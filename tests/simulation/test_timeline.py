@@ -27,3 +27,30 @@ def test_with_a_slow_cpu_work_takes_time_and_delays_the_next_turn():
     clock.callLater(0, lambda: turns.append(timeline.now))
     timeline.run(1.0)
     assert turns == [0.5]
+
+
+def test_on_a_machine_that_blocks_events_wait_in_order_for_earlier_work():
+    timeline = Timeline()
+    clock = MachineClock(timeline, lambda: None, blocks=True)
+    begun = []
+
+    def work(name):
+        begun.append((name, timeline.now))
+        clock.spend(1.0)
+
+    clock.arrange(work, "first")
+    timeline.at(0.25, clock.arrange, work, "received")
+    clock.callLater(0.5, work, "timer")
+    timeline.run(9.0)
+    assert begun == [("first", 0.0), ("received", 1.0), ("timer", 2.0)]
+
+
+def test_a_machine_that_stops_while_it_is_blocked_drops_its_events():
+    clock = MachineClock(Timeline(), lambda: None, blocks=True)
+    done = []
+    clock.arrange(clock.spend, 1.0)
+    clock.arrange(done.append, "old")
+    clock.end()
+    clock.arrange(done.append, "new")
+    clock.timeline.run(9.0)
+    assert done == ["new"]

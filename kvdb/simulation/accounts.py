@@ -1,0 +1,39 @@
+"""
+The one account of simulated clients.  With accounts, a member checks permissions before
+it serves a request, and so may wait for things that it otherwise does not need.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from kvdb.access.secrets import SALT_BYTES, SCRYPT_BYTES, Hashed
+from kvdb.node.node import Node
+from kvdb.store.account_change import AccountChange, ChangeAccounts
+
+ROOT_SECRET: Final = "simulated"
+
+AUTHORIZATION: Final = f"Bearer root.{ROOT_SECRET}"
+"""The header `Authorization` with which a simulated client acts as the user root."""
+
+CHEAPEST_LOG_N: Final = 10
+"""The lowest cost of scrypt that a member accepts, which keeps simulated runs fast."""
+
+
+def enable_accounts(node: Node) -> None:
+    """Have `node` propose the commands that add the user root and enable accounts."""
+    salt = bytes(SALT_BYTES)
+    digest = hashlib.scrypt(
+        ROOT_SECRET.encode(),
+        salt=salt,
+        n=1 << CHEAPEST_LOG_N,
+        r=1,
+        p=1,
+        dklen=SCRYPT_BYTES,
+    )
+    secret = str(Hashed(CHEAPEST_LOG_N, 1, 1, salt, digest)).encode()
+    node.write(ChangeAccounts(AccountChange.ADD_USER, b"root", secret=secret))
+    node.write(ChangeAccounts(AccountChange.ADD_ROLE, b"root"))
+    node.write(ChangeAccounts(AccountChange.GRANT_ROLE, b"root", b"root"))
+    node.write(ChangeAccounts(AccountChange.ENABLE))
