@@ -226,3 +226,14 @@ def test_nested_operations_are_bounded() -> None:
     assert (
         world.txn(*[nested] * 30) == f"{too_many}: the limit is 4096, with nested ones"
     )
+
+
+def test_a_nested_transaction_that_only_reads_does_not_hide_a_change():
+    database = LocalDatabase()
+    txn = Txn(KV(backend_of(database, Clock()))).txn
+    nested = {"request_txn": {"success": [{"request_range": {"key": b"k"}}]}}
+    request = TxnRequest(success=[{"request_put": {"key": b"k"}}, nested])
+    applied = database.store.applied_index
+    call_unary(txn, request, CALLER)
+    assert database.store.applied_index == applied + 1
+    assert database.store.get(b"k") is not None

@@ -285,3 +285,27 @@ def test_a_block_that_cannot_be_split_does_not_fail_a_write():
     assert store.engine.damage.reason
     store.engine.corrupt_keys = frozenset()
     assert store.count_keys() == 1000
+
+
+def test_serialized_records_count_against_the_memory_of_the_cache():
+    cache = block_cache.BlockCache()
+    block = cache.load(b"a", [(b"a", bytes(1000)), (b"b", bytes(1000))])
+    before = cache.memory
+    serialized = block.serialize(encode, 0, 2)
+    assert cache.memory - before >= sum(map(len, serialized))
+
+
+def test_a_read_in_flight_stops_using_the_index_that_a_snapshot_replaces():
+    store = new_store()
+    fill(store, range(1000))
+    for _ in range(3):
+        list(parts_of(store.read, ALL_KEYS))
+    index, revision = store._keys.index, store.revision
+    assert index.reaches(revision) and index.cache.memory
+    receiver = store.receive_snapshot()
+    for chunk in store.open_snapshot().chunks():
+        receiver.write(chunk)
+    receiver.finish()
+    store.install(receiver)
+    assert not index.reaches(revision)
+    assert not index.cache.memory
