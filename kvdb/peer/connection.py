@@ -82,10 +82,11 @@ class PeerSettings:
     @ivar retry_first_seconds: approximate delay before a lost connection is dialled
         again; each failure doubles it.
     @ivar retry_most_seconds: the longest delay before a member is dialled again.
-    @ivar snapshot_progress_seconds: time without progress after which a snapshot is
-        aborted.
-    @ivar snapshot_install_seconds: how long the receiver may take to install a snapshot
-        that it has received completely.
+    @ivar snapshot_progress_seconds: how long the receiver of a snapshot waits for more
+        of it, and how long it may be silent itself if its silence has ended the
+        previous transfer.
+    @ivar snapshot_install_seconds: the longest that the receiver of a snapshot may be
+        silent, as it is while it opens or installs a store on a very slow disk.
     @ivar min_version: the lowest protocol version to use.
     @ivar max_version: the highest protocol version to use.
     """
@@ -203,6 +204,8 @@ class PeerConnection(FrameProtocol):
 
     @ivar hello: the other side's HELLO, once received.
     @ivar version: the negotiated protocol version; 0 until the connection is open.
+    @ivar silence_seconds: silence of the other side after which it is disconnected.
+    @ivar fell_silent: whether the connection was aborted for such a silence.
     """
 
     def __init__(self, owner: Owner, channel: Channel | None = None) -> None:
@@ -210,6 +213,8 @@ class PeerConnection(FrameProtocol):
         self.state = ConnectionState.GREETING
         self.hello: Hello | None = None
         self.version = 0
+        self.silence_seconds = owner.settings.silence_seconds
+        self.fell_silent = False
         self._owner = owner
         self._channel = channel
         self._deadline = 0.0
@@ -251,8 +256,9 @@ class PeerConnection(FrameProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Parse received bytes into frames, and record that the peer is not silent."""
-        self._last_received = self._owner.now()
         super().dataReceived(data)
+        # Afterwards, because the time that the frames take here is not the peer's.
+        self._last_received = self._owner.now()
 
     def send_frame(self, kind: FrameType, body: bytes = b"") -> None:
         """
@@ -300,10 +306,12 @@ class PeerConnection(FrameProtocol):
                     self.note(f"no handshake in {settings.handshake_seconds:g} s")
                 self.abort()
             return
-        silent = now - self._last_received
-        # While this side has paused reading, silence says nothing about the peer.
-        if silent >= settings.silence_seconds and not self.held:
-            self.note(f"silent for {settings.silence_seconds:g} s")
+        if self.held:
+            # While this side has paused reading, silence says nothing about the peer.
+            self._last_received = now
+        elif now - self._last_received >= self.silence_seconds:
+            self.fell_silent = True
+            self.note(f"silent for {self.silence_seconds:g} s")
             self.abort()
             return
         if not self._sent_since_tick:

@@ -124,6 +124,11 @@ class FrameParser:
         self._buffer: bytes | bytearray = b""
         self._offset = 0
 
+    @property
+    def pending_bytes(self) -> int:
+        """The bytes that were received, and not yet returned as part of a frame."""
+        return len(self._buffer) - self._offset
+
     def feed(self, data: bytes) -> None:
         """Add received bytes to the buffer from which `next` takes frames."""
         buffer = self._buffer

@@ -11,6 +11,8 @@ Rules:
   chunks in memory, whatever the size of the state or the speed of the other side.
 * The receiver responds once: early if it refuses the snapshot, otherwise when it
   is installed.  Only "installed" is success; a lost connection is not.
+* The sender waits for as long as the receiver is alive, however slowly it stores or
+  installs the snapshot: a new transfer would be no faster.
 * A receiver accepts one snapshot at a time.
 
 This module does not interpret the state, and never passes the SNAP to the core: the
@@ -142,10 +144,17 @@ class SnapshotStreamSender:
         after that.
     @ivar started_at: the clock's time when the transfer began, in seconds.
     @ivar bytes_sent: bytes of the state given to the transport.
+    @ivar silence_seconds: silence of the receiver after which the transfer fails.
+    @ivar met_silence: whether the transfer has failed for such a silence.
     """
 
     def __init__(
-        self, owner: Owner, to: int, message: Message, chunks: Iterator[bytes]
+        self,
+        owner: Owner,
+        to: int,
+        message: Message,
+        chunks: Iterator[bytes],
+        silence_seconds: float | None = None,
     ) -> None:
         """
         Prepare to send a snapshot to member `to`; sending starts in `opened`.
@@ -159,12 +168,12 @@ class SnapshotStreamSender:
         self.done: Deferred[None] = Deferred()
         self.started_at = owner.now()
         self.bytes_sent = 0
-        self._owner = owner
+        self.silence_seconds = silence_seconds or owner.settings.silence_seconds
+        self.met_silence = False
         self._begin = encode_message(message)
         self._chunks = chunks
         self._checksum = 0
         self._connection: PeerConnection | None = None
-        self._progress_at = self.started_at
         self._all_sent = False
         self._is_settled = False
 
@@ -174,7 +183,7 @@ class SnapshotStreamSender:
         sending chunks.
         """
         self._connection = connection
-        self._progress_at = self._owner.now()
+        connection.silence_seconds = self.silence_seconds
         connection.send_frame(FrameType.SNAPSHOT_BEGIN, self._begin)
         connection.transport.registerProducer(  # type: ignore[attr-defined]
             self, False
@@ -185,7 +194,6 @@ class SnapshotStreamSender:
         Send the snapshot's next chunk, or its end, because the transport has written
         the previous chunk.
         """
-        self._progress_at = self._owner.now()
         try:
             chunk = next(self._chunks, b"")
             if len(chunk) > MAX_CHUNK_BYTES:
@@ -228,22 +236,15 @@ class SnapshotStreamSender:
             self._settle(None)
 
     def tick(self, now: float) -> None:
-        """Abort the snapshot transfer if it has made no progress for too long."""
-        settings = self._owner.settings
-        bound = (
-            settings.snapshot_install_seconds
-            if self._all_sent
-            else settings.snapshot_progress_seconds
-        )
-        if now - self._progress_at >= bound:
-            self.abort(f"no progress for {bound:g} s")
+        """Do nothing, because the connection detects a receiver that is gone."""
 
     def closed(self, reason: str, ours: bool) -> None:
         """
         Fail the snapshot transfer because its connection has closed, unless the result
         has already arrived.
         """
-        self._connection = None
+        connection, self._connection = self._connection, None
+        self.met_silence = connection is not None and connection.fell_silent
         self.abort(reason)
 
     def abort(self, reason: str) -> None:
@@ -300,6 +301,7 @@ class SnapshotStreamReceiver:
         self._begin = begin
         self._checksum = 0
         self._progress_at = self.started_at
+        self._progress = (0, 0)
         self._connection: PeerConnection | None = None
         self._sink: SnapshotSink | None = None
         self._installing = False
@@ -319,7 +321,6 @@ class SnapshotStreamReceiver:
 
         @raise ProtocolError: the frame is invalid or out of order.
         """
-        self._progress_at = self._owner.now()
         if kind is FrameType.SNAPSHOT_BEGIN and self._sink is None:
             self._receive_begin(body)
         elif self._sink is None or self._installing:
@@ -339,8 +340,10 @@ class SnapshotStreamReceiver:
         """
         bound = self._owner.settings.snapshot_progress_seconds
         assert self._connection is not None, "only an open connection ticks"
-        if self._installing or self._connection.held:
-            self._progress_at = now
+        # Part of a chunk counts, because a thin link may need minutes for a whole one.
+        progress = self.bytes_received, self._connection.parser.pending_bytes
+        if progress != self._progress or self._installing or self._connection.held:
+            self._progress, self._progress_at = progress, now
         elif now - self._progress_at >= bound:
             self._fail(ResultCode.FAILED, f"no progress for {bound:g} s")
 
@@ -369,6 +372,7 @@ class SnapshotStreamReceiver:
             self._sink = self._begin(message)
         except Exception:
             self._sink_failed(Failure())
+        self._progress_at = self._owner.now()  # a slow disk makes the sink start slowly
 
     def _receive_chunk(self, sink: SnapshotSink, body: bytes) -> None:
         self._checksum = extend(self._checksum, body)
@@ -456,6 +460,9 @@ class SnapshotTransfers:
         self._receiver: SnapshotStreamReceiver | None = None
         self._owner = owner
         self._dial = dial
+        self._silence_seconds: dict[
+            int, float
+        ] = {}  # by member, if it is not the usual
 
     @property
     def receiving(self) -> SnapshotStreamReceiver | None:
@@ -481,7 +488,9 @@ class SnapshotTransfers:
         dialled.  The Deferred fires once the member has installed the snapshot, or
         fails with `SnapshotFailed` or the error from reading `chunks`.
         """
-        sender = SnapshotStreamSender(self._owner, to, message, chunks)
+        sender = SnapshotStreamSender(
+            self._owner, to, message, chunks, self._silence_seconds.get(to)
+        )
         if to in self.sending or url is None:
             sender.abort(f"member {to} is unknown, or is already being sent a snapshot")
             return sender.done
@@ -505,6 +514,16 @@ class SnapshotTransfers:
     def _transfer_ended(
         self, result: object, to: int, connecting: Deferred[Any]
     ) -> Any:
-        del self.sending[to]
+        sender, settings = self.sending.pop(to), self._owner.settings
+        if sender.met_silence:
+            # The member may be alive: opening a store blocks it for about ten syncs,
+            # which would end every transfer to a slow disk in the same way.
+            self._silence_seconds[to] = (
+                settings.snapshot_install_seconds
+                if to in self._silence_seconds
+                else settings.snapshot_progress_seconds
+            )
+        elif not isinstance(result, Failure):
+            self._silence_seconds.pop(to, None)
         connecting.cancel()
         return result

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.peer.codec import encode_message
 from kvdb.peer.connection import PeerSettings
-from kvdb.peer.framing import FrameType, ProtocolError
+from kvdb.peer.framing import FrameType, ProtocolError, encode_frame
 from kvdb.peer.snapshots import (
     MAX_CHUNK_BYTES,
     MAX_RESULT_BYTES,
@@ -203,6 +203,45 @@ class BackPressure(Streaming):
         self.network.run()
         self.successResultOf(sent)
 
+    def test_the_sender_waits_for_a_receiver_that_is_alive(self) -> None:
+        taking: Deferred[None] = Deferred()
+        installing: Deferred[None] = Deferred()
+        self.sink.taking = lambda: None if taking.called else taking
+        self.sink.finishing = lambda: installing
+        sent = self.send()
+        for step in (taking, installing):
+            self.network.run(310.0, step=1.0)
+            self.assertNoResult(sent)
+            step.callback(None)
+        self.network.run()
+        self.successResultOf(sent)
+
+    def test_a_pause_in_reading_is_not_a_silence_of_the_sender(self) -> None:
+        taking: Deferred[None] = Deferred()
+        self.sink.taking = lambda: None if taking.called else taking
+        sent = self.send()
+        self.network.run(10.0)
+        connection = self.b.peers.transfers.receiving._connection
+        taking.callback(None)
+        connection.tick(self.network.now())  # before it has read again
+        self.network.run()
+        self.successResultOf(sent)
+
+    def test_a_receiver_that_fell_silent_gets_more_time(self) -> None:
+        for seconds in (4, 30, 300):
+            self.b.sink = Sink()
+            self.b.sink.taking = Deferred
+            sent = self.send()
+            self.network.run()
+            connection = self.b.peers.transfers.receiving._connection
+            connection.send_frame = lambda *frame: None
+            self.network.run(seconds + 2.0, step=1.0)
+            self.failed(sent, f"silent for {seconds} s")
+            connection.abort()
+            self.network.run()
+        self.idle()
+        self.assertEqual(self.a.peers.transfers._silence_seconds, {})
+
 
 class Refusal(Streaming):
     def test_one_snapshot_at_a_time(self) -> None:
@@ -382,24 +421,6 @@ class Failing(Streaming):
         self.assertIsNone(self.b.peers.transfers.receiving)
         self.failed(sent)
 
-    def test_a_stuck_sink_times_out(self) -> None:
-        self.sink.taking = Deferred
-        sent = self.send()
-        self.network.run(28.0)
-        self.assertNoResult(sent)
-        self.network.run(4.0)
-        self.failed(sent, "no progress for 30 s")
-        self.network.run(2.5)
-        self.assertTrue(self.sink.aborted)
-
-    def test_a_stuck_install_times_out(self) -> None:
-        self.sink.finishing = Deferred
-        sent = self.send()
-        self.network.run(290.0, step=0.5)
-        self.assertNoResult(sent)
-        self.network.run(15.0, step=0.5)
-        self.failed(sent, "no progress for 300 s")
-
     def test_stopping_the_sender_fails_the_snapshot(self) -> None:
         self.sink.taking = Deferred
         sent = self.send()
@@ -497,9 +518,16 @@ class BadFrames(Streaming):
         self.failed(self.sent, "checksum")
         self.assertFalse(self.sink.finished)
 
+    def test_part_of_a_chunk_is_progress(self) -> None:
+        connection = self.stuck()
+        connection.send_frame = lambda *frame: None  # a PING would wait behind it
+        for byte in encode_frame(FrameType.SNAPSHOT_CHUNK, bytes(30)):
+            connection.transport.write(bytes([byte]))
+            self.network.run(1.0, step=0.5)
+        self.assertEqual(self.sink.data, bytes(30))
+
     def test_a_silent_sender_times_out(self) -> None:
         self.stuck()
-        self.patch(self.a.peers.transfers.sending[2], "tick", lambda now: None)
         self.network.run(32.0)
         self.failed(self.sent, "no progress")
         self.assertTrue(self.sink.aborted)
