@@ -83,7 +83,7 @@ from kvdb.server.systemd import (
 from kvdb.store.engine.base import EngineError
 from kvdb.store.store import StoreFormatError
 from kvdb.tls.reload import InvalidFile
-from kvdb.wal.filesystem import DirectoryInUse, DiskFull, SyncFailed
+from kvdb.wal.filesystem import CannotRead, DirectoryInUse, DiskFull, SyncFailed
 from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WalFormatError
 from kvdb.wal.moves import FORMER_URLS, InvalidMoves, Move, MovesFile, moved_url
@@ -106,6 +106,7 @@ STOP_SECONDS: Final = 10.0
 """How long each of a member's services may take to stop before it is abandoned."""
 
 FATAL: Final = (
+    CannotRead,
     CorruptLog,
     DirectoryInUse,
     DiskFull,
