@@ -148,6 +148,56 @@ MUTANTS: Final = (
         "    if False:\n",
         tests="tests/raft",
     ),
+    # The store and its snapshots.
+    Mutant(
+        "a nested transaction overwrites whether its parent has changes",
+        "etcd/txn_plan.py",
+        "plan.has_changes |= nested.has_changes",
+        "plan.has_changes = nested.has_changes",
+        tests="tests/etcd/test_txn.py",
+    ),
+    Mutant(
+        "a snapshot leaves the old index open",
+        "store/store.py",
+        "        self._keys.index.close()\n",
+        "",
+        tests="tests/store/test_key_index.py",
+    ),
+    Mutant(
+        "the block cache does not count serialized records",
+        "store/block_cache.py",
+        "            added += sum(map(len, made))\n",
+        "",
+        tests="tests/store/test_key_index.py",
+    ),
+    Mutant(
+        "a failed read counts as damage",
+        "store/engine/rocks.py",
+        "    if not _may_pass(str(error)):\n",
+        "    if True:\n",
+        tests="tests/node/test_failed_reads.py",
+    ),
+    Mutant(
+        "a failed read of old history stops the member",
+        "node/compaction.py",
+        "suppress(EngineUnreadable):  # a later slice",
+        "suppress():  # a later slice",
+        tests="tests/node/test_failed_reads.py",
+    ),
+    Mutant(
+        "only whole chunks are progress of a snapshot",
+        "peer/snapshots.py",
+        "self.bytes_received, self._connection.parser.pending_bytes",
+        "self.bytes_received, 0",
+        tests="tests/peer/test_snapshots.py",
+    ),
+    Mutant(
+        "the remains of broken snapshots add up",
+        "node/snapshots.py",
+        "if self.store.engines.is_discarding:",
+        "if False:",
+        tests="tests/node/test_write_gate.py",
+    ),
     # Replication and commit.
     Mutant(
         "an entry is committed without a quorum",
