@@ -15,6 +15,9 @@ Rules:
   many names, to try any.  A secret that was accepted before is accepted nevertheless.
   A wrong secret counts as one failure when its check ends, even if the client no longer
   waits; repeating the same wrong secret does not count again.
+* Secrets are checked together only as far as the address could afford that all are
+  wrong, so guesses gain nothing by arriving together.  The others wait for their turn,
+  and the addresses take turns.
 * An unknown name costs as much as a wrong secret.
 * Secrets are neither stored nor logged.
 * A token is valid until the user's secret or the key changes.
@@ -27,13 +30,13 @@ import binascii
 import hashlib
 import hmac
 import ipaddress
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -62,15 +65,21 @@ remembers the same number of wrong secrets.
 
 MAX_CHECKS: Final = 64
 """
-The most secrets that may wait to be checked.  The same limit applies separately to new
-secrets that wait to be hashed.
+The most checks of secrets that may be in flight.  The same limit applies separately to
+new secrets that wait to be hashed.
 """
 
 ADDRESS_CHECKS: Final = MAX_CHECKS // 2
 """
-The most secrets from one client address that may wait to be checked, so that one
-address cannot fill the queue.
+The most checks in flight for one client address, so that one address cannot delay all
+others.
 """
+
+MAX_QUEUED: Final = 2048
+"""The most requests that may wait until the check of their secret can begin."""
+
+ADDRESS_QUEUED: Final = MAX_QUEUED // 2
+"""The most requests of one client address that may wait until their check can begin."""
 
 MAX_ADDRESSES: Final = 4096
 """
@@ -88,7 +97,7 @@ FAILURE_SECONDS: Final = 6.0
 """The seconds after which one failed login of a client address is forgotten."""
 
 _MAC_BYTES: Final = 32
-_BUSY_ADDRESS: Final = "too many secrets from this address wait to be checked"
+_RULES_CHANGED: Final = "users or roles have just changed"
 
 InThread = Callable[[Callable[[], Any]], Deferred[Any]]
 
@@ -139,6 +148,19 @@ class _Check:
     waiting: list[Deferred[Principal]] = field(factory=list)
 
 
+@frozen(slots=True, eq=False)
+class _Queued:
+    """
+    A request that waits until the check of its secret can begin.
+
+    @ivar shown: the name and the secret; None if they are malformed.
+    """
+
+    digest: bytes
+    shown: tuple[str, bytes] | None = field(repr=False)
+    done: Deferred[Principal] = field(factory=Deferred)
+
+
 @frozen(slots=True)
 class _Accepted:
     """A user whose secret was accepted, and the stored hash that the secret matched."""
@@ -159,20 +181,19 @@ class _Failures:
     burst: int
     until: OrderedDict[str | bytes, float] = field(factory=OrderedDict)
 
-    def check(self, source: str | bytes, now: float, checking: int) -> None:
+    def allows(self, source: str | bytes, now: float, checking: int) -> bool:
         """
-        Check that `source` may try another secret now.
+        Return whether `source` may try another secret now, even if its checks in flight
+        all fail.
 
         @param checking: how many secrets of this source are being checked.
         @raise TooManyFailures: the source has used up its burst of failures.
-        @raise TooBusy: the source would do so if its checks in flight all failed.
         """
         wait = max(0.0, self.until.get(source, 0.0) - now)
         over = wait - (self.burst - 1) * FAILURE_SECONDS
         if over > 0:
             raise TooManyFailures(int(over) + 1)
-        if over + checking * FAILURE_SECONDS > 0:  # if they are all wrong
-            raise TooBusy(_BUSY_ADDRESS)
+        return over + checking * FAILURE_SECONDS <= 0
 
     def count(self, source: str | bytes, now: float) -> None:
         """Count one failed login of `source` at the time `now`."""
@@ -227,6 +248,8 @@ class Guard:
     _right: OrderedDict[bytes, _Accepted] = field(factory=OrderedDict, repr=False)
     _wrong: OrderedDict[bytes, None] = field(factory=OrderedDict, repr=False)
     _checking: dict[tuple[int, bytes], _Check] = field(factory=dict, repr=False)
+    _queues: dict[str, deque[_Queued]] = field(factory=dict, init=False, repr=False)
+    _is_taking_turns: bool = field(default=False, init=False)
     _failures: _Failures = field(factory=lambda: _Failures(ADDRESS_FAILURES))
     _name_failures: _Failures = field(factory=lambda: _Failures(FAILURES))
 
@@ -350,6 +373,67 @@ class Guard:
     def _identify(
         self, digest: bytes, shown: tuple[str, bytes] | None, address: str
     ) -> Deferred[Principal]:
+        done = self._begin(digest, shown, address)
+        if done is not None:
+            return done
+        place = _source_of(address)
+        if len(self._queues.get(place, ())) >= ADDRESS_QUEUED:
+            raise TooBusy("too many secrets from this address wait to be checked")
+        if sum(map(len, self._queues.values())) >= MAX_QUEUED:
+            raise TooBusy("too many secrets wait to be checked")
+        queued = _Queued(digest, shown)
+        self._queues.setdefault(place, deque()).append(queued)
+        return queued.done
+
+    def _take_turns(self) -> None:
+        """Begin the checks of queued requests, one for each address in turn."""
+        if self._is_taking_turns:
+            return  # a check has ended at once, and the loop below goes on
+        self._is_taking_turns = True
+        places = deque(self._queues)
+        try:
+            while places and len(self._checking) < MAX_CHECKS:
+                place = places.popleft()
+                if self._begin_first(place) and place in self._queues:
+                    places.append(place)
+        finally:
+            self._is_taking_turns = False
+
+    def _begin_first(self, place: str) -> bool:
+        """
+        Begin the check of the first request in the queue of `place`.  Return False if
+        it must wait for a check in flight to end.
+        """
+        queue = self._queues[place]
+        first = queue[0]
+        result: Deferred[Principal] | None
+        try:
+            if first.done.called:
+                result = succeed(self.anonymous)  # it was cancelled, and ignores this
+            elif self.access is None:
+                result = fail(TooBusy(_RULES_CHANGED, limit=None))
+            else:
+                result = self._begin(first.digest, first.shown, place)
+        except AccessDenied:
+            result = fail()
+        if result is None:
+            return False
+        queue.popleft()
+        del self._queues[place]
+        if queue:
+            self._queues[place] = queue  # behind the other addresses
+        result.chainDeferred(first.done)
+        return True
+
+    def _begin(
+        self, digest: bytes, shown: tuple[str, bytes] | None, address: str
+    ) -> Deferred[Principal] | None:
+        """
+        Authenticate a request, or return None if it must wait for its turn.
+
+        @param address: the client's address, or its source (`_source_of`).
+        @raise AccessDenied: the secret is known to be wrong, or may not be tried.
+        """
         user = self._accepted(digest)
         if user is not None:
             self._right.move_to_end(digest)
@@ -365,7 +449,8 @@ class Guard:
             done: Deferred[Principal] = Deferred()
             checking.waiting.append(done)
             return done
-        self._check_failures(place, name)
+        if not self._may_check(place, name):
+            return None
         if shown is None:
             raise self._record_failure(digest, place, name)
         return self._check(digest, *shown, place)
@@ -373,8 +458,6 @@ class Guard:
     def _check(
         self, digest: bytes, name: str, secret: bytes, place: str
     ) -> Deferred[Principal]:
-        if len(self._checking) >= MAX_CHECKS:
-            raise TooBusy("too many secrets wait to be checked")
         user = self._users.get(name)
         hashed = None if user is None else user.hashed
         if hashed is None:
@@ -384,6 +467,7 @@ class Guard:
         self._checking[key] = _Check(name, user, place, [done])
         checking = self.in_thread(lambda: hashed.matches(secret))
         checking.addBoth(self._finish_check, key)
+        checking.addCallback(lambda _: self._take_turns())
         return done
 
     def _finish_check(self, matches: bool | Failure, key: tuple[int, bytes]) -> None:
@@ -393,7 +477,7 @@ class Guard:
         if isinstance(matches, Failure):
             error = matches
         elif generation != self._generation:
-            error = TooBusy("users or roles have just changed", limit=None)
+            error = TooBusy(_RULES_CHANGED, limit=None)
         elif check.user is None or not matches:
             error = self._record_failure(digest, check.place, check.name)
         else:
@@ -476,15 +560,20 @@ class Guard:
 
     # Failures.
 
-    def _check_failures(self, place: str, name: str | None) -> None:
+    def _may_check(self, place: str, name: str | None) -> bool:
+        """
+        Return whether a check of a secret for `name` from `place` may begin now.
+
+        @raise TooManyFailures: `place` has sent too many wrong secrets.
+        """
         now = self.clock.seconds()
         names = [one.name for one in self._checking.values() if one.place == place]
-        self._name_failures.check(
+        for_name = self._name_failures.allows(
             self._name_at(place, name), now, sum(one == name for one in names)
         )
-        self._failures.check(place, now, len(names))
-        if len(names) >= ADDRESS_CHECKS:
-            raise TooBusy(_BUSY_ADDRESS)
+        for_all = self._failures.allows(place, now, len(names))
+        has_room = len(names) < ADDRESS_CHECKS and len(self._checking) < MAX_CHECKS
+        return for_name and for_all and has_room
 
     def _name_at(self, place: str, name: str | None) -> bytes:
         return self._digest(f"{place} {name or ''}".encode())  # a name can be long

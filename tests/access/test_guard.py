@@ -14,6 +14,7 @@ from kvdb.access import secrets
 from kvdb.access.guard import (
     ADDRESS_CHECKS,
     ADDRESS_FAILURES,
+    ADDRESS_QUEUED,
     FAILURES,
     MAX_ADDRESSES,
     MAX_CHECKS,
@@ -132,10 +133,27 @@ class AuthenticationTests(SynchronousTestCase):
         self.beside.at_once = False
         for number in range(MAX_CHECKS):
             self.guard.identify(basic("reader", f"{number}"), f"192.0.2.{number}")
-        with self.assertRaises(TooBusy):
-            self.guard.identify(READER, HERE)
-        # Clients with cached credentials do not count.
+        for address in (HERE, "192.0.2.2"):
+            for _ in range(ADDRESS_QUEUED):
+                self.assertNoResult(self.guard.identify(READER, address))
+            self.assertIsInstance(self.identify(READER, address), TooBusy)
+        self.assertIsInstance(self.identify(READER, "192.0.2.3"), TooBusy)
         self.assertEqual(len(self.beside.waiting), MAX_CHECKS)
+
+    def test_right_secrets_from_one_address_wait_for_their_turn(self) -> None:
+        rules = access()
+        names = [f"user{number}" for number in range(3 * MAX_CHECKS)]
+        hashed = rules.users["reader"].hashed
+        users = {name: User(hashed, Principal(name)) for name in names}
+        self.guard.replace(Access(users, rules.anonymous))
+        self.beside.at_once = False
+        waiting = [self.guard.authenticate(name, "reader", HERE) for name in names]
+        waiting.pop().addErrback(lambda _: None).cancel()
+        while self.beside.waiting:
+            self.assertLessEqual(len(self.beside.waiting), ADDRESS_CHECKS)
+            self.beside.work()
+        self.assertEqual([self.successResultOf(d).name for d in waiting], names[:-1])
+        self.assertEqual(self.beside.done, len(waiting))
 
     def test_waiting_checks_are_bounded_per_address(self) -> None:
         """
@@ -149,10 +167,10 @@ class AuthenticationTests(SynchronousTestCase):
             header = basic("reader", f"{number}")
             waiting.append(self.guard.identify(header, "192.0.2.1"))
             waiting.append(self.guard.identify(header, "192.0.2.1"))  # no other address
-        with self.assertRaises(TooBusy):
-            self.guard.identify(READER, "192.0.2.1")
+        late = self.guard.identify(WRONG, "192.0.2.1")
         waiting.append(self.guard.identify(READER, "192.0.2.2"))
         self.beside.work()
+        self.failureResultOf(late, TooManyFailures)
         for done in waiting[:-1]:
             self.failureResultOf(done, AccessDenied)
         self.assertEqual(self.successResultOf(waiting[-1]).name, "reader")
@@ -340,14 +358,17 @@ class AuthenticationTests(SynchronousTestCase):
         self.beside.at_once = False
         for number in range(FAILURES):
             self.guard.identify(basic("reader", f"{number}"), HERE)
-        self.assertIsInstance(self.identify(READER), TooBusy)
+        self.assertNoResult(self.guard.identify(READER, HERE))
+        self.assertEqual(len(self.beside.waiting), FAILURES)
 
     def test_one_address_leaves_checks_for_others(self) -> None:
         self.beside.at_once = False
         for number in range(ADDRESS_CHECKS):
             self.guard.identify(basic(f"name {number}", "guess"), HERE)
-        self.assertIsInstance(self.identify(READER), TooBusy)
+        self.assertNoResult(self.guard.identify(READER, HERE))
+        self.assertEqual(len(self.beside.waiting), ADDRESS_CHECKS)
         self.assertNoResult(self.guard.identify(READER, "192.0.2.2"))
+        self.assertEqual(len(self.beside.waiting), ADDRESS_CHECKS + 1)
 
     def test_an_ipv6_network_counts_as_one_address(self) -> None:
         for number in range(FAILURES):
