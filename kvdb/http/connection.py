@@ -269,6 +269,7 @@ class HTTPConnection(http.HTTPChannel):
     _last_write_bytes = 0
     _plain_count = 0  # plain requests that got their response
     _plain_count_at_timeout = 0
+    abortTimeout = None  # the site limits the time for closing; Twisted's is shorter
     _delegated_count = 0  # complete requests that twisted.web got
     _activity: tuple[bool, bool, bool, int] = (False, False, False, 0)
     _activity_since = 0.0
@@ -776,6 +777,8 @@ class HTTPConnection(http.HTTPChannel):
         has served such a request since the timer last fired.
         """
         busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
+        # A client that has responses to read is not idle, and has its own time limit.
+        busy = busy or self.unread
         if busy or self._plain_count != self._plain_count_at_timeout:
             self._plain_count_at_timeout = self._plain_count
             self.setTimeout(self.timeOut)

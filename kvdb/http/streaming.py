@@ -20,9 +20,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer, IReactorTime
 from zope.interface import implementer
 
-STREAM_LINGER_SECONDS: Final = 15.0
+STREAM_LINGER_SECONDS: Final = 60.0
 """How long a client may take to read the rest of a streaming response that has
-ended."""
+ended.  It is the last response on its connection, and gets as long as any other."""
 
 
 class Source(Protocol):

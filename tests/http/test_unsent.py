@@ -252,6 +252,15 @@ def test_a_client_with_unread_responses_gets_no_408() -> None:
     assert site.unsent.held_bytes == 0 or channel in site.open
 
 
+def test_a_short_idle_timeout_does_not_cut_a_slow_reader() -> None:
+    server, site = prepare(True)
+    channel, transport = connect(site)
+    say(channel, transport, (b"GET /v?consistency=stale" + END) * 100)
+    channel.setTimeout(5)
+    server.clock.pump([1] * (int(HTTP_UNREAD_SECONDS) - 5))
+    assert not (transport.disconnecting or transport.disconnected)
+
+
 def test_input_during_a_full_stream_is_bounded() -> None:
     server, site = prepare(True)
     channel, transport = connect(site)
