@@ -16,6 +16,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from cryptography import x509
+from cryptography.x509.oid import NameOID
 from service_identity import CertificateError
 from service_identity.hazmat import DNS_ID, DNSPattern
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -28,6 +29,18 @@ MAX_SHOWN_BYTES: Final = 255
 The maximum length of a certificate's name in a message, which is the maximum length of
 a host name (RFC 1035, 2.3.4).
 """
+
+
+def common_name(certificate: x509.Certificate) -> str | None:
+    """
+    Return the common name of a certificate's subject; None if it has none.
+
+    Of several, this is the last one in the certificate, as in etcd (Go's `pkix.Name`).
+    That is the most specific one, and the first in the notation of RFC 4514: `alice` in
+    `CN=alice,CN=Users,DC=example`.
+    """
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else None
 
 
 def valid_for(certificate: x509.Certificate, host: str) -> bool:

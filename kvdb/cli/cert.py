@@ -11,8 +11,8 @@ from typing import Final
 
 import click
 from cryptography import x509
-from cryptography.x509.oid import NameOID
 
+from kvdb.certificates import common_name
 from kvdb.cli.console import DONE, FAILED, table
 from kvdb.cli.init import VALID_DAYS
 from kvdb.cli.next_steps import print_steps
@@ -160,8 +160,8 @@ def _certificate_rows(
         return read_certificates(path)[0] if path.exists() else None
 
     for authority in admin.trusted():
-        [name] = authority.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        yield "CA", str(name.value), _expiry(authority), ""
+        name = common_name(authority) or authority.subject.rfc4514_string()
+        yield "CA", name, _expiry(authority), ""
     probe = Probe(admin.trusted(), admin.now)
     for machine in admin.record.machines:
         newest = written(admin.machine_path(machine) / MEMBER_PAIR[0])

@@ -351,7 +351,7 @@ class Security(Service):
         """
         for port, tls in (("client", self.tls), ("peer", self.peer_tls)):
             if tls is not None:
-                yield port, tls.value.expires
+                yield port, tls.value.next_expiry(self._host.time_of_day())
 
     # Warnings.
 
@@ -389,10 +389,11 @@ class Security(Service):
                     " refuse the certificate on new connections: "
                     + "; ".join(objections)
                 )
-            if tls.value.expires < now + EXPIRY_SECONDS:
+            expiry = tls.value.next_expiry(now)
+            if expiry < now + EXPIRY_SECONDS:
                 yield (
                     f"a certificate in --{prefix}cert-file or"
-                    f" --{prefix}trusted-ca-file expires on {day(tls.value.expires)}"
+                    f" --{prefix}trusted-ca-file expires on {day(expiry)}"
                 )
         yield from self._certificate_name_warnings()
 

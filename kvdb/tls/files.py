@@ -14,7 +14,7 @@ from typing import Any
 
 from attrs import frozen
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from kvdb.saved_text import pem_hint, plain_pem
@@ -33,12 +33,13 @@ class Material:
 
     @ivar server: the context for accepted connections.
     @ivar client: the context for outgoing connections.
-    @ivar expires: when the first certificate expires, among those presented and those
-        trusted, in seconds since 1970.
+    @ivar expires: when the first certificate expires that the port is known to need, in
+        seconds since 1970: its own, a CA above that, or the last of the trusted CAs.
     @ivar certificate: the certificate that is presented to the other side.
     @ivar begins: when the last of the presented certificates becomes valid.
     @ivar objections: why the other side will refuse the certificate, apart from its
         names and dates.
+    @ivar all_expiries: when each of the presented and trusted certificates expires.
     """
 
     server: ssl.SSLContext
@@ -47,6 +48,15 @@ class Material:
     certificate: x509.Certificate
     begins: float
     objections: Sequence[str]
+    all_expiries: Sequence[float] = ()
+
+    def next_expiry(self, now: float) -> float:
+        """
+        Return the expiry that the operator must attend to at the time `now`.  Any CA
+        may have signed a certificate of the other side, so each counts until it has
+        expired.  After that it would only hide the next expiry, unless it is needed.
+        """
+        return min([self.expires, *(one for one in self.all_expiries if one > now)])
 
 
 def load(files: Files, named: TLSFiles) -> Material:
@@ -77,11 +87,47 @@ def load(files: Files, named: TLSFiles) -> Material:
     return Material(
         server,
         client,
-        min(one.not_valid_after_utc.timestamp() for one in (*chain, *trusted)),
+        _needed_until(chain, trusted),
         chain[0],
         max(one.not_valid_before_utc.timestamp() for one in chain),
         found,
+        [_expiry(one) for one in (*chain, *trusted)],
     )
+
+
+def _expiry(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_after_utc.timestamp()
+
+
+def _needed_until(
+    chain: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]
+) -> float:
+    """
+    Return the first expiry on the path from a port's certificate to its root CA, or the
+    time from which the port trusts no valid CA, if that is earlier.
+    """
+    path = [chain[0]]
+    while issuers := [one for one in (*chain, *trusted) if _signed(one, path[-1])]:
+        # A CA that was renewed with the same key may be there twice.
+        issuer = max(issuers, key=_expiry)
+        if issuer in path:
+            break
+        path.append(issuer)
+    if trusted:
+        path.append(max(trusted, key=_expiry))
+    return min(map(_expiry, path))
+
+
+def _signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    if certificate.issuer != issuer.subject:
+        return False
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (TypeError, ValueError, UnsupportedAlgorithm):
+        pass  # OpenSSL knows more algorithms, so the names must decide
+    return True
 
 
 def _refused(named: TLSFiles, why: str) -> InvalidFile:

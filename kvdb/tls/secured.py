@@ -12,8 +12,10 @@ Rules:
   handshake waits, until the other side is verified.
 * The complete records of one read are delivered in one call.  No decrypted data stays
   behind, so none is stranded while reading is paused.
-* The time for closing is bounded.  An aborted connection sends no `close_notify`, which
+* Closing discards no unsent data before the wrapped protocol's own time limits have
+  passed, but its time is bounded.  An aborted connection sends no `close_notify`, which
   would make a truncated response look whole.
+* OpenSSL's buffers never shrink, so they get one record at a time.
 """
 
 from __future__ import annotations
@@ -24,7 +26,6 @@ from functools import cached_property
 from typing import Any, Final, cast
 
 from cryptography import x509
-from cryptography.x509.oid import NameOID
 from twisted.internet.interfaces import (
     IConsumer,
     IDelayedCall,
@@ -39,20 +40,30 @@ from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
 from kvdb import immediate_write
+from kvdb.certificates import common_name
 from kvdb.tls import reasons
 from kvdb.tls.presented import Observed
 from kvdb.tls.refusals import of_refused
 
 TLS_CLOSE_SECONDS: Final = 15.0
-"""How long the other side may take to confirm the close of a TLS connection."""
+"""
+How long a closing TLS connection waits for the other side to confirm.  It then closes
+like a connection without TLS: as soon as the written data has been sent.
+"""
+
+TLS_ABORT_SECONDS: Final = 150.0
+"""
+How long after its close a TLS connection is aborted with data still unsent.  This is a
+last resort, and exceeds every limit that a protocol over TLS sets for slow readers.
+"""
 
 RECORD_BYTES: Final = 1 << 14
 """The most plain text in one TLS record (RFC 8446, 5.1)."""
 
 PIECE_BYTES: Final = 4 * RECORD_BYTES
 """
-The most plain text that is encrypted before it is sent.  This bounds OpenSSL's output
-buffer, which never shrinks, and lets the other side decrypt in parallel.
+The most plain text that is encrypted before it is sent, which lets the other side
+decrypt in parallel.
 """
 
 _BAD_CERTIFICATE_ALERT: Final = bytes.fromhex("15 0303 0002 02 2a")
@@ -118,10 +129,7 @@ class Secured(Protocol):
     def certificate_name(self) -> str | None:
         """The common name in the other side's certificate, if it sent one."""
         found = self.peer_certificate()
-        if found is None:
-            return None
-        names = found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        return str(names[0].value) if names else None
+        return None if found is None else common_name(found)
 
     def objection(self) -> str:
         """
@@ -144,12 +152,37 @@ class Secured(Protocol):
         """Continue the handshake with `data`, or decrypt and deliver it."""
         if not self._can_read:
             return
+        if not self.established:
+            self._incoming.write(data)
+            if not self._shake_hands():
+                return
+            data = b""
+        records: list[bytes] = []
+        ending = None
+        try:
+            if len(data) <= RECORD_BYTES:
+                self._decrypt(data, records)
+            else:
+                whole = memoryview(data)
+                for start in range(0, len(whole), RECORD_BYTES):
+                    self._decrypt(whole[start : start + RECORD_BYTES], records)
+        except ssl.SSLError as error:
+            ending = error.with_traceback(None)
+        if ending is None and (self._early_writes or self._outgoing.pending):
+            self._send_backlog()
+        if records:
+            self.wrappedProtocol.dataReceived(b"".join(records))
+        if ending is not None:
+            self._end(ending)
+
+    def _decrypt(self, data: bytes | memoryview, records: list[bytes]) -> None:
+        """
+        Append to `records` the plain text of the records that `data` completes.
+
+        @raise ssl.SSLError: the other side has closed TLS, or TLS has failed.
+        """
         incoming = self._incoming
         incoming.write(data)
-        if not (self.established or self._shake_hands()):
-            return
-        records = []
-        ending = None
         try:
             # OpenSSL takes one record at a time from the buffer.  Testing the buffer
             # saves the exception that a read without data would raise.
@@ -159,15 +192,7 @@ class Secured(Protocol):
                     raise ssl.SSLZeroReturnError
                 records.append(record)
         except ssl.SSLWantReadError:
-            pass  # the rest of a record is still in flight
-        except ssl.SSLError as error:
-            ending = error.with_traceback(None)
-        if ending is None and (self._early_writes or self._outgoing.pending):
-            self._send_backlog()
-        if records:
-            self.wrappedProtocol.dataReceived(b"".join(records))
-        if ending is not None:
-            self._end(ending)
+            pass  # the rest of a record is still to come
 
     def _shake_hands(self) -> bool:
         """Continue the handshake, and return whether it has succeeded."""
@@ -213,8 +238,12 @@ class Secured(Protocol):
                 return
             rest = memoryview(data)
             while rest:
-                rest = rest[self._tls.write(rest[:PIECE_BYTES]) :]
-                self._flush()
+                piece, rest = rest[:PIECE_BYTES], rest[PIECE_BYTES:]
+                records = []
+                while piece:
+                    piece = piece[self._tls.write(piece[:RECORD_BYTES]) :]
+                    records.append(self._outgoing.read())
+                immediate_write.write(self.transport, b"".join(records))
         except ssl.SSLError as error:
             self._end(error.with_traceback(None))
 
@@ -290,8 +319,16 @@ class Secured(Protocol):
     def _limit_closing(self) -> None:
         if self._close_timeout is None and self.connected:
             self._close_timeout = self._clock.callLater(
-                TLS_CLOSE_SECONDS, self.abortConnection
+                TLS_CLOSE_SECONDS, self._close_unconfirmed
             )
+
+    def _close_unconfirmed(self) -> None:
+        # The other side may still be reading, and an abort would discard what waits
+        # for it, also in the kernel's buffer.
+        self._close_timeout = self._clock.callLater(
+            TLS_ABORT_SECONDS - TLS_CLOSE_SECONDS, self.abortConnection
+        )
+        self.transport.loseConnection()
 
     def why_lost(self, reason: Failure) -> Failure:
         """

@@ -102,6 +102,7 @@ class Authority:
         begins: datetime.timedelta = -DAY,
         ends: datetime.timedelta = 50 * DAY,
         usages: tuple[x509.ObjectIdentifier, ...] = (SERVER, CLIENT),
+        subject: str = "CN=kvdb test",
     ) -> Pair:
         """Issue a certificate for `hosts`, names or addresses."""
         key = ec.generate_private_key(ec.SECP256R1())
@@ -116,7 +117,7 @@ class Authority:
                 names.append(x509.DNSName(host))
         builder = (
             x509.CertificateBuilder()
-            .subject_name(_name("kvdb test"))
+            .subject_name(x509.Name.from_rfc4514_string(subject))
             .issuer_name(self.certificate.subject)
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())

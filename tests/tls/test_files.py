@@ -50,6 +50,25 @@ def test_valid_files(authority: Authority) -> None:
     assert alone.expires > found.expires
 
 
+def test_an_expired_ca_counts_only_if_it_is_needed(tmp_path: Path) -> None:
+    old = Authority(tmp_path / "old", ends=-DAY)
+    new = Authority(tmp_path / "new")
+    renewed = Authority(tmp_path / "renewed", key=old.key)
+    soon = Authority(tmp_path / "soon", "clients", ends=5 * DAY)
+
+    def days(signer: Authority, *trusted: Authority, after: int = 0) -> int:
+        bundle = tmp_path / "bundle.pem"
+        bundle.write_text("".join(Path(one.path).read_text() for one in trusted))
+        found = load(RealFiles(), named(signer.issue("a"), str(bundle)))
+        expiry = found.next_expiry((NOW + after * DAY).timestamp())
+        return round((expiry - NOW.timestamp()) / 86400)
+
+    assert days(new, old, new) == days(old, old, renewed) == 50
+    assert days(old, old, new) == days(new, old) == -1
+    assert days(new, new, soon) == 5
+    assert days(new, new, soon, after=6) == 50
+
+
 def test_invalid_files(authority: Authority, tmp_path: Path) -> None:
     """The error is one line, with the option and the file."""
     good, other = authority.issue("a"), authority.issue("b")

@@ -14,12 +14,13 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.certificates import valid_for
+from kvdb.http.site import HTTP_UNREAD_SECONDS
 from kvdb.telemetry.limits import Limit
 from kvdb.tls import reasons
 from kvdb.tls.contexts import new_context
 from kvdb.tls.presented import observe
 from kvdb.tls.refusals import names_of
-from kvdb.tls.secured import TLS_CLOSE_SECONDS
+from kvdb.tls.secured import RECORD_BYTES, TLS_ABORT_SECONDS, TLS_CLOSE_SECONDS
 from kvdb.tls.transport import HANDSHAKE_SECONDS
 from tests.support.certificates import CLIENT, DAY, SERVER, Authority
 from tests.tls.memory import (
@@ -253,9 +254,63 @@ def test_a_missing_close_notify_times_out(authority: Authority) -> None:
     carry(client, server)
     server[0].loseConnection()
     listening.clock.advance(TLS_CLOSE_SECONDS - 1)
-    assert not server[1].aborted
+    assert not server[1].disconnecting
     listening.clock.advance(1)
+    assert server[1].disconnecting
+    # The client may still be reading, for as long as HTTP allows.
+    listening.clock.advance(HTTP_UNREAD_SECONDS)
+    assert not server[1].aborted
+    listening.clock.advance(TLS_ABORT_SECONDS - HTTP_UNREAD_SECONDS - TLS_CLOSE_SECONDS)
     assert server[1].aborted
+
+
+def logged_in(authority: Authority, subject: str = "CN=any") -> tuple[Any, Any]:
+    """The server's and the client's end, after the handshake."""
+    found = material(authority.issue(HOST, subject=subject), authority)
+    ends = Listening(found, auth=True).accept(), dialled(found, HOST, Clock())
+    carry(*ends)
+    return ends
+
+
+def test_pausing_stops_the_reading_of_the_socket(authority: Authority) -> None:
+    (secured, wire), _ = logged_in(authority)
+    secured.pauseProducing()
+    assert wire.producerState == "paused"
+    secured.resumeProducing()
+    assert wire.producerState == "producing"
+
+
+@pytest.mark.parametrize(
+    ("subject", "name"),
+    [("CN=alice,OU=staff,CN=root", "alice"), ("OU=staff", None)],
+)
+def test_the_most_specific_common_name_counts(
+    authority: Authority, subject: str, name: str | None
+) -> None:
+    (secured, _), _ = logged_in(authority, subject)
+    assert secured.certificate_name == name
+
+
+def test_openssl_buffers_one_record_at_a_time(authority: Authority) -> None:
+    """Its buffers keep their largest size for as long as the connection lasts."""
+    server, client = logged_in(authority)
+    sizes = []
+
+    class Measured:
+        def __init__(self, buffer: ssl.MemoryBIO) -> None:
+            self.buffer = buffer
+
+        def __getattr__(self, name: str) -> Any:
+            sizes.append(self.buffer.pending)
+            return getattr(self.buffer, name)
+
+    server[0]._outgoing = Measured(server[0]._outgoing)
+    client[0]._incoming = Measured(client[0]._incoming)
+    data = bytes(range(251)) * 4000
+    server[0].write(data)
+    carry(server, client)
+    assert within(client[0]).heard == data
+    assert max(sizes) < RECORD_BYTES + 256
 
 
 def test_too_many_connections_get_no_handshake(authority: Authority) -> None:
