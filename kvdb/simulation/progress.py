@@ -195,5 +195,8 @@ class Progress:
         for request in requests:
             if since <= request.invoked < until and request.node in self.serving:
                 if request.result in _FAILED:
-                    raise self._violation(f"a request failed: {str(request)[:200]}")
+                    raise self._violation(
+                        f"a request to member {request.node} failed"
+                        f" ({request.result.value}):\n  {str(request)[:200]}"
+                    )
                 cluster.counts["requests completed during a hardship"] += 1

@@ -65,8 +65,9 @@ def _require_progress(
     timeout = cluster.plan.node.election_timeout
     patience = ELECTION_TIMEOUTS * timeout + ELECTION_STEPS * step
 
-    def kill(leader: Machine) -> None:
+    def kill(earlier_leader: Machine) -> None:
         if not cluster.mended:
+            leader = cluster.leader() or earlier_leader
             cluster.trace(f"member {leader.node_id} is killed")
             leader.kill()
             rest = members - {leader.node_id}

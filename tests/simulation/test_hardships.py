@@ -66,7 +66,7 @@ def test_a_failed_request_is_a_violation():
     cluster, progress = checked_cluster(clients=1)
     progress.holders.clear()
     cluster.machines[1].reactor.pause()
-    with pytest.raises(Violation, match="a request failed"):
+    with pytest.raises(Violation, match="a request to member 1 failed"):
         cluster.run(9.0)
 
 
