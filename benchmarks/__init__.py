@@ -23,13 +23,16 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `availability`, `footprint`, `recovery`   the suites failover, memory and costs
 `watch`                the suite watch
 `scale`                the suite scale
+`slow`                 the suite slow
 `goals`                the goals, and whether a run meets them
 `report`, `plot`      tables, JSON, Markdown; curves
 ======================  =========================================================
 
 Rules:
 
-* The processes of only one system run at a time, and listen on 127.0.0.1 only.
-* A measurement with any error is invalid, and is reported as such.
+* All processes listen on 127.0.0.1 only.
+* The processes of only one system run at a time, and a measurement with any error is
+  invalid and reported as such.  The suite slow is the exception to both: its load is
+  light, and it counts the errors.
 * Every process started is ended by its id, whatever happens.
 """

@@ -37,6 +37,8 @@ from benchmarks.progress import Progress
 from benchmarks.run import Run
 from benchmarks.scale import scale
 from benchmarks.settings import SUITES, Settings
+from benchmarks.slow.cells import CELLS
+from benchmarks.slow.suite import slow
 from benchmarks.systems import SYSTEMS
 from benchmarks.throughput import mix, puts, reads
 from benchmarks.watch import watch
@@ -58,10 +60,11 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "watch": watch,
     "scale": scale,
     "long-ranges": long_ranges,
+    "slow": slow,
 }
 
 _GOALS: Final[dict[str, object]] = {
-    "suites": ("tls", "small-pages", "renewals", "counts", "memory"),
+    "suites": ("tls", "small-pages", "renewals", "counts", "memory", "slow"),
     "systems": ("kvdb-grpc", "etcd-grpc"),
     "rounds": 5,
     "seconds": 1,
@@ -75,7 +78,7 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
         **_GOALS,
         "suites": (
             *("tls", "small-pages", "leader", "renewals", "counts"),
-            *("failover", "memory"),
+            *("failover", "memory", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,
@@ -100,6 +103,8 @@ QUICK: Final[dict[str, object]] = {
     "sizes": (1, 3),
     "watchers": 100,
     "long_keys": 5000,
+    "cells": ("sync-0.1s", "link-100mbit"),
+    "slow_seconds": 1,
 }
 
 FILE_COLUMNS: Final = 160
@@ -197,6 +202,13 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--sizes", type=_numbers, help="of clusters, in the suite scale")
     add("--watchers", type=_number, help="in the suite watch")
     add("--long-keys", type=_number, help="in the suites long-ranges and counts")
+    add(
+        "--cells",
+        type=_names(tuple(CELLS)),
+        help=f"of the suite slow: any of {', '.join(CELLS)}",
+    )
+    add("--slow-seconds", type=_number, help="of the load in the suite slow")
+    add("--clusters-at-once", type=_number, help="in the suite slow")
     add("--seed", type=_whole)
     add(
         "--data-dir",
@@ -282,6 +294,7 @@ def main(arguments: list[str] | None = None) -> int:
         return 130
     valid = all(m.valid for m in run.results.measurements)
     valid &= all(cost.value is not None for cost in run.results.costs)
+    valid &= all(outcome.problem is None for outcome in run.results.outcomes)
     return 0 if valid else 1
 
 

@@ -1,8 +1,8 @@
 """
 kvdb's performance goals, and whether the results of a run meet them.
 
-Every goal is a ratio of two figures of the same run, so it does not depend on the speed
-of the machine.  A run has the goals of the suites that it included.
+Every goal compares two figures of the same run, so it does not depend on the speed of
+the machine.  A run has the goals of the suites that it included.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from benchmarks.rounds import (
     ratio,
 )
 from benchmarks.settings import Settings
+from benchmarks.slow import cells
 from benchmarks.systems.etcd import EtcdGrpc
 from benchmarks.systems.kvdb import BASELINES, KvdbGrpc
 
@@ -41,6 +42,9 @@ COUNT_GROWTH: Final = 2.0
 MEMORY: Final = 0.5
 """The most resident memory of a member, divided by that of a member of etcd."""
 
+EXTRA_FAILURES: Final = 0.0
+"""The most by which the percentage of failed requests in a slow cell exceeds etcd's."""
+
 BASELINE_RATE: Final = 1.0
 """The least rate of any load, divided by that of the installation in `--baseline`."""
 
@@ -48,10 +52,10 @@ BASELINE_RATE: Final = 1.0
 @frozen(slots=True)
 class Goal:
     """
-    A bound on a ratio, with the ratio that was measured.
+    A bound on a ratio or a difference, with the value that was measured.
 
     @ivar measured: None if one of the two figures is missing or invalid.
-    @ivar is_upper_bound: whether the ratio must be at most `bound`, not at least.
+    @ivar is_upper_bound: whether the value must be at most `bound`, not at least.
     """
 
     what: str
@@ -75,6 +79,7 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_rates(results),
         *_growth(results, settings),
         *_memory(results, settings),
+        *_failures(results, settings),
         *_against_baseline(results),
     ]
 
@@ -128,6 +133,18 @@ def _memory(results: Results, settings: Settings) -> Iterator[Goal]:
         median_cost(results.costs, EtcdGrpc.name, row),
     )
     yield Goal(f"memory: {row} / {EtcdGrpc.name}", share, MEMORY, is_upper_bound=True)
+
+
+def _failures(results: Results, settings: Settings) -> Iterator[Goal]:
+    if cells.SUITE not in settings.suites:
+        return
+    percent = {(one.cell, one.system): one.failed_percent for one in results.outcomes}
+    for cell in settings.cells:
+        ours = percent.get((cell, KvdbGrpc.name))
+        theirs = percent.get((cell, EtcdGrpc.name))
+        extra = None if ours is None or theirs is None else ours - theirs
+        what = f"{cells.SUITE}: {cell}: % of requests failed, minus {EtcdGrpc.name}"
+        yield Goal(what, extra, EXTRA_FAILURES, is_upper_bound=True)
 
 
 def _against_baseline(results: Results) -> Iterator[Goal]:

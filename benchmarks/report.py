@@ -28,6 +28,8 @@ from benchmarks.rounds import (
     ratio,
     ratios_by_round,
 )
+from benchmarks.slow.cells import Outcome
+from benchmarks.slow.client import Call
 
 OURS: Final = "kvdb"
 OURS_OVER_GRPC: Final = "kvdb-grpc"
@@ -84,6 +86,8 @@ def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
     for suite in dict.fromkeys(cost.suite for cost in results.costs):
         costs = [cost for cost in results.costs if cost.suite == suite]
         found.append(_costs(suite, costs))
+    if outcomes := [one for one in results.outcomes if one.problem is None]:
+        found.append(_outcomes(outcomes))
     problems = _problems(results)
     if problems.rows:
         found.append(problems)
@@ -94,7 +98,7 @@ def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
 
 def _goals(goals: Sequence[Goal]) -> Table:
     met = sum(goal.verdict == "met" for goal in goals)
-    columns = ["ratio", "measured", "goal", "verdict"]
+    columns = ["figure", "measured", "goal", "verdict"]
     table = Table(f"goals: {met} of {len(goals)} met", columns)
     for goal in goals:
         bound = f"{'at most' if goal.is_upper_bound else 'at least'} {goal.bound:.1f}"
@@ -259,6 +263,25 @@ def _cost(values: list[float], unit: str, *, failed: bool) -> str:
     return said + (", then failed" if failed else "")
 
 
+def _outcomes(outcomes: list[Outcome]) -> Table:
+    columns = ["cell", "system", "requests", "failed %", "elections"]
+    table = Table(
+        "slow: failures, and the median (maximum) latency of successful requests",
+        [*columns, *(f"{call.value} ms" for call in Call)],
+    )
+    for one in outcomes:
+        row = [one.cell, one.system, f"{one.requests:,}"]
+        row += [_number(one.failed_percent), str(one.elections)]
+        for call in Call:
+            if latency := one.latencies.get(call.value):
+                p50, longest = _number(latency.p50 / 1000), _number(latency.max / 1000)
+                row.append(f"{p50} ({longest})")
+            else:
+                row.append(NOTHING)
+        table.rows.append(row)
+    return table
+
+
 def _problems(results: Results) -> Table:
     table = Table("invalid measurements", ["what", "why"])
     for measured in results.measurements:
@@ -268,6 +291,9 @@ def _problems(results: Results) -> Table:
     for cost in results.costs:
         if cost.value is None:
             table.rows.append([f"{cost.what}: {cost.system}", str(cost.failure)])
+    for outcome in results.outcomes:
+        if outcome.problem is not None:
+            table.rows.append([f"{outcome.cell}: {outcome.system}", outcome.problem])
     return table
 
 

@@ -16,6 +16,7 @@ from attrs import asdict, define, field, frozen
 
 from benchmarks.load import Figures, Load
 from benchmarks.process import Failed, Usage
+from benchmarks.slow.cells import Outcome
 from benchmarks.systems.base import System
 
 
@@ -80,6 +81,7 @@ class Results:
     """
     All results.
 
+    @ivar outcomes: the results of the suite slow.
     @ivar skipped: suites and systems that were not measured, with the reason.
     @ivar notes: remarks needed to interpret the results.
     """
@@ -88,6 +90,7 @@ class Results:
     costs: list[Cost] = field(factory=list)
     skipped: dict[str, str] = field(factory=dict)
     notes: list[str] = field(factory=list)
+    outcomes: list[Outcome] = field(factory=list)
 
     def note(self, lines: Iterable[str]) -> None:
         """Add notes, without duplicates."""

@@ -15,6 +15,7 @@ from benchmarks.process import Failed
 from benchmarks.progress import Progress
 from benchmarks.rounds import Measurement, Point, Results, measure
 from benchmarks.settings import Settings
+from benchmarks.slow import cells
 from benchmarks.systems import SYSTEMS
 from benchmarks.systems.base import (
     GrpcCluster,
@@ -41,8 +42,12 @@ class Run:
     def look_around(self) -> None:
         """Find the systems that can be measured, and report why others cannot."""
         self.progress.say("looking for systems, and building clients")
+        # The suite slow has its own client, and needs neither wrk nor Go.
+        needs_clients = self.settings.suites != (cells.SUITE,)
         for name in self.settings.systems:
-            absence = SYSTEMS[name].absence(self.goload)
+            absence = SYSTEMS[name].server_absence()
+            if absence is None and needs_clients:
+                absence = SYSTEMS[name].absence(self.goload)
             if absence is None:
                 self._add(SYSTEMS[name])
             else:

@@ -10,11 +10,12 @@ from typing import Final
 from attrs import frozen
 
 from benchmarks.load import Skew
+from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
     *("puts", "reads", "mix", "open", "grpc"),
     *("tls", "small-pages", "leader", "renewals", "counts"),
-    *("failover", "memory", "costs", "watch", "scale", "long-ranges"),
+    *("failover", "memory", "costs", "watch", "scale", "long-ranges", "slow"),
 )
 """In the order in which they run."""
 
@@ -33,6 +34,9 @@ class Settings:
     @ivar sizes: numbers of members.
     @ivar watchers: number of watchers on one member.
     @ivar long_keys: number of keys in the suites long-ranges and counts.
+    @ivar cells: the names of the cells of the suite slow.
+    @ivar slow_seconds: the duration of the load in the suite slow.
+    @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
     @ivar baseline: the virtual environment of another installation of kvdb, which is
         measured in the same rounds; None for no such comparison.
     @ivar data_directory: a directory on the disk to measure.
@@ -57,6 +61,9 @@ class Settings:
     sizes: tuple[int, ...] = (1, 3, 5, 7)
     watchers: int = 5_000
     long_keys: int = 1_000_000
+    cells: tuple[str, ...] = tuple(CELLS)
+    slow_seconds: int = 60
+    clusters_at_once: int = 2 * len(CELLS)
     seed: int = 1
     baseline: Path | None = None
     data_directory: Path

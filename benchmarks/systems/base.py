@@ -22,6 +22,7 @@ from benchmarks.fill import fill
 from benchmarks.goload import Goload
 from benchmarks.load import Figures, Kind, Load
 from benchmarks.process import LOOPBACK, Failed, Process, Usage, kill_all, until
+from benchmarks.slow.links import Relay
 
 MEMBERS: Final = 3
 """Default number of members of a cluster."""
@@ -44,6 +45,11 @@ class System(ABC):
     goload: Goload
     size: int = MEMBERS
     certificates: Certificates | None = field(default=None, kw_only=True)
+
+    @classmethod
+    def server_absence(cls) -> str | None:
+        """Why its server cannot run on this machine, whatever the client; or None."""
+        return None
 
     @classmethod
     def absence(cls, goload: Goload) -> str | None:
@@ -145,10 +151,12 @@ class Member:
 class HttpCluster(System):
     """
     @ivar members: ordered by number.
+    @ivar relay: carries the traffic between members; None for direct connections.
     """
 
     dialect: ClassVar[Dialect]
     members: list[Member] = field(factory=list, init=False)
+    relay: Relay | None = field(default=None, kw_only=True)
 
     @classmethod
     def absence(cls, goload: Goload) -> str | None:
@@ -165,6 +173,16 @@ class HttpCluster(System):
     def url(self, port: int) -> str:
         """The URL of a port of a member."""
         return f"{'https' if self.certificates else 'http'}://{LOOPBACK}:{port}"
+
+    def peer_urls(self, ports: list[int]) -> list[str]:
+        """The URLs at which members reach each other, given where they listen."""
+        if self.relay is not None:
+            ports = [self.relay.forward(n, port) for n, port in enumerate(ports, 1)]
+        return [self.url(port) for port in ports]
+
+    def pids(self) -> dict[int, int]:
+        """The process ids of the members that have been started, by their numbers."""
+        return {m.number: m.process.popen.pid for m in self.members if m.process.popen}
 
     def tls_options(self) -> list[str]:
         """The options that turn on TLS in a member; none without certificates."""

@@ -56,10 +56,14 @@ class EtcdHttp(HttpCluster):
     dialect: ClassVar[Dialect] = dialect.EtcdGateway()
 
     @classmethod
-    def absence(cls, goload: Goload) -> str | None:
+    def server_absence(cls) -> str | None:
         if installed_etcd() is None:
             return "there is no working etcd on PATH: apt-get install etcd-server"
-        return super().absence(goload)
+        return None
+
+    @classmethod
+    def absence(cls, goload: Goload) -> str | None:
+        return cls.server_absence() or super().absence(goload)
 
     def notes(self) -> list[str]:
         found = installed_etcd()
@@ -69,14 +73,14 @@ class EtcdHttp(HttpCluster):
         found = installed_etcd()
         assert found is not None, "etcd is not installed"
         ports = free_ports(2 * self.size)
-        peers = [self.url(port) for port in ports[: self.size]]
+        peers = self.peer_urls(ports[: self.size])
         cluster = ",".join(f"m{n}={url}" for n, url in enumerate(peers, 1))
         for number, port in enumerate(ports[self.size :], 1):
             url, peer = self.url(port), peers[number - 1]
             command = [found[0], "--name", f"m{number}"]
             command += ["--data-dir", str(self.directory / f"m{number}")]
             command += ["--listen-client-urls", url, "--advertise-client-urls", url]
-            command += ["--listen-peer-urls", peer]
+            command += ["--listen-peer-urls", self.url(ports[number - 1])]
             command += ["--initial-advertise-peer-urls", peer]
             command += ["--initial-cluster", cluster]
             command += ["--initial-cluster-state", "new"]

@@ -32,10 +32,12 @@ class Kvdb(HttpCluster):
 
     def prepare(self) -> None:
         ports = free_ports(2 * self.size)
-        urls = [self.url(port) for port in ports[: self.size]]
+        urls = self.peer_urls(ports[: self.size])
         for number, port in enumerate(ports[self.size :], 1):
             command = [self.twistd, "-n", "--pidfile=", "kvdb", "--id", str(number)]
             command += ["--cluster", ",".join(urls), "--port", str(port)]
+            if self.relay is not None:
+                command += ["--listen-peer-port", str(ports[number - 1])]
             command += self.member_options(number)
             process = Process(
                 f"kvdb member {number}",

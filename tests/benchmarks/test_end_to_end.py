@@ -66,7 +66,7 @@ def test_every_load_with_a_goal_is_valid_on_kvdb(tmp_path: Path) -> None:
     assert status == 0  # any failed request or missing event makes it 1
     results = json.loads((tmp_path / "results.json").read_text())
     assert len({one["point"]["label"] for one in results["measurements"]}) == 17
-    assert len(results["goals"]) == 21
+    assert len(results["goals"]) == 23
     # Only the growth of the CPU time can be judged without etcd.
     judged = [goal["what"] for goal in results["goals"] if goal["measured"]]
     assert [what.partition(":")[0] for what in judged] == ["counts", "counts"]

@@ -1,0 +1,163 @@
+"""
+Runs the suite slow: one new cluster for each cell and system, under a light load.
+
+The load leaves the CPUs mostly idle, so a batch of clusters is measured at the same
+time.  Starting a cluster does keep the CPUs busy, so all clusters of a batch start
+before any of them is slowed down and measured.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+from attrs import define, field
+
+from benchmarks.process import Failed
+from benchmarks.run import Run
+from benchmarks.slow import syncs
+from benchmarks.slow.cells import CELLS, SUITE, Cell, Outcome
+from benchmarks.slow.client import STEPS_PER_SECOND, Client, calls_at
+from benchmarks.slow.links import Relay
+from benchmarks.systems.base import GrpcCluster, fresh_directory, running
+
+
+@define(slots=True, eq=False)
+class _Trial:
+    """
+    One system in one cell.
+
+    @ivar slowness: ends the slow syncs when it is closed.
+    @ivar first_term: the Raft term before the cluster was slowed down.
+    """
+
+    cell: Cell
+    cluster: GrpcCluster
+    client: Client
+    slowness: contextlib.ExitStack = field(factory=contextlib.ExitStack)
+    first_term: int = 0
+
+    def slow_down(self) -> None:
+        """Grant the leases, and make the cluster as slow as its cell says."""
+        self.client.grant_leases()
+        self.first_term = self.client.term()
+        if self.cluster.relay is not None:
+            cell = self.cell
+            self.cluster.relay.slow_down(cell.bits_per_second, cell.round_trip_seconds)
+        if seconds := self.cell.sync_seconds:
+            for member in self.cluster.members:
+                self.slowness.enter_context(syncs.slow_syncs(member.process, seconds))
+
+    def send(self, step: int) -> None:
+        """Start the requests of one step of the schedule."""
+        is_thin = self.cell.bits_per_second is not None
+        for call, index in calls_at(step, self.cluster.size, large_values=is_thin):
+            self.client.send(call, index)
+
+    def finish(self) -> Outcome:
+        """Wait for the requests in flight, and return the outcome."""
+        requests, errors, latencies = self.client.collect()
+        self.slowness.close()
+        if self.cluster.relay is not None:
+            self.cluster.relay.require_punctual()
+        elections = self.client.term() - self.first_term
+        name = self.cluster.name
+        return Outcome(self.cell.name, name, requests, errors, elections, latencies)
+
+
+def slow(run: Run) -> None:
+    """Run the suite."""
+    kinds = run.over_grpc().values()
+    if not kinds:
+        run.skip(SUITE, "neither kvdb-grpc nor etcd-grpc is measured")
+        return
+    pairs = []
+    for cell in (CELLS[name] for name in run.settings.cells):
+        if cell.sync_seconds and (absence := syncs.absence()):
+            run.skip(f"{SUITE}: {cell.name}", absence)
+        else:
+            pairs += [(cell, kind) for kind in kinds]
+    size = run.settings.clusters_at_once
+    for first in range(0, len(pairs), size):
+        _measure(run, pairs[first : first + size])
+
+
+def _measure(run: Run, pairs: Sequence[tuple[Cell, type[GrpcCluster]]]) -> None:
+    """Measure one batch of clusters at the same time."""
+    with contextlib.ExitStack() as stack:
+        started = []
+        for cell, kind in pairs:
+            run.progress.say(f"{SUITE}: {cell.name}: starting {kind.name}")
+            with _recording_failure(run, cell, kind.name):
+                started.append(stack.enter_context(_started(run, cell, kind)))
+        trials = []
+        for trial in started:
+            with _recording_failure(run, trial.cell, trial.cluster.name):
+                trial.slow_down()
+                trials.append(trial)
+        if not trials:
+            return
+        steps = run.settings.slow_seconds * STEPS_PER_SECOND
+        with run.progress.part(f"{SUITE}: requests", steps) as tell:
+            _send_on_schedule(trials, steps, tell)
+        for trial in trials:
+            with _recording_failure(run, trial.cell, trial.cluster.name):
+                _record(run, trial.finish())
+            for member in trial.cluster.members:
+                try:
+                    member.process.require_alive()
+                except Failed as error:
+                    # This is a result: the member's requests have counted as failed.
+                    run.results.note([f"{SUITE}: {trial.cell.name}: {error}"])
+
+
+@contextlib.contextmanager
+def _started(run: Run, cell: Cell, kind: type[GrpcCluster]) -> Iterator[_Trial]:
+    """Start a cluster that is not yet slow, and its client."""
+    cluster = kind(fresh_directory(run.settings.data_directory, kind.name), run.goload)
+    with contextlib.ExitStack() as stack:
+        if cell.has_slow_links:
+            cluster.relay = stack.enter_context(Relay(cluster.pids))
+        stack.enter_context(running(cluster))
+        run.results.note(cluster.notes())
+        # With the leader first, each request meets the same role in every cluster.
+        leader = cluster.leader()
+        members = sorted(cluster.members, key=lambda member: member is not leader)
+        client = Client([member.address for member in members], run.settings.seed)
+        trial = _Trial(cell, cluster, stack.enter_context(client))
+        with trial.slowness:
+            yield trial
+
+
+def _send_on_schedule(
+    trials: Sequence[_Trial], steps: int, tell: Callable[[int], None]
+) -> None:
+    began = time.monotonic()
+    for step in range(steps):
+        time.sleep(max(0.0, began + step / STEPS_PER_SECOND - time.monotonic()))
+        for trial in trials:
+            trial.send(step)
+        tell(1)
+
+
+@contextlib.contextmanager
+def _recording_failure(run: Run, cell: Cell, system: str) -> Iterator[None]:
+    """Record a `Failed` as an invalid outcome, so that the other clusters go on."""
+    try:
+        yield
+    except Failed as error:
+        _record(run, Outcome(cell.name, system, problem=str(error)))
+
+
+def _record(run: Run, outcome: Outcome) -> None:
+    run.results.outcomes.append(outcome)
+    if outcome.problem is not None:
+        summary = f"invalid: {outcome.problem}"
+    else:
+        summary = (
+            f"{outcome.failed} of {outcome.requests} requests failed,"
+            f" {outcome.elections} elections"
+        )
+        summary += "".join(f"; {n} x {text}" for text, n in outcome.errors.items())
+    run.progress.say(f"{SUITE}: {outcome.cell}: {outcome.system}: {summary}")
