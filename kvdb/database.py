@@ -371,6 +371,26 @@ class Watch(Protocol):
         """End the watch without notifying its listener."""
 
 
+class LeaderResponse(NamedTuple):
+    """
+    The leader's response to a follower's call.
+
+    @ivar body: empty if the leader has declined the call, and done nothing.
+    @ivar was_repeated: whether the call was sent before, so that it may have taken
+        effect whatever `body` says.
+    """
+
+    body: bytes
+    was_repeated: bool
+
+
+CallHandler = Callable[[bytes], Deferred[bytes]]
+"""
+A function that serves a follower's call on the leader: it turns the request into the
+response, which is empty to decline the call.  It may be called twice for one call.
+"""
+
+
 class Database(Protocol):
     """
     The interface through which the HTTP and etcd APIs use a member of the cluster.
@@ -434,6 +454,23 @@ class Database(Protocol):
 
         @raise Unavailable: no majority responded in time.
         """
+
+    def can_call_leader(self) -> bool:
+        """
+        Whether `call_leader` is of use now.  It is not on the leader itself, nor under
+        a leader of an earlier release.
+        """
+
+    def call_leader(self, request: bytes) -> Deferred[LeaderResponse]:
+        """
+        Have the leader's `CallHandler` serve a short `request`.  Neither the request
+        nor the response waits for log entries to reach this member.
+
+        @raise Unavailable, OutcomeUnknown: through the Deferred.
+        """
+
+    def serve_calls(self, handler: CallHandler) -> None:
+        """Serve the calls of other members with `handler` from now on."""
 
     def term(self) -> int:
         """The Raft term that this member is in."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from attrs import define, field
-from twisted.internet.defer import inlineCallbacks
+from twisted.internet.defer import inlineCallbacks, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import ANY_ROLE, reads
@@ -29,9 +29,17 @@ from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 )
+from kvdb.etcd.permissions import denial_for
 from kvdb.http.turns import Steps
 from kvdb.key_range import ALL_KEYS, one_key
 from kvdb.queries.deletion import end_lease
+from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.queries.renewal_codec import (
+    CredentialKind,
+    Credentials,
+    RenewalResult,
+    Verdict,
+)
 from kvdb.queries.renewals import Renewals
 from kvdb.store.commands import (
     GrantLease,
@@ -47,9 +55,14 @@ value, because a lease must survive the election of a leader.
 
 @define(slots=True, eq=False)
 class Leases:
-    """etcd's service `Lease`, which grants, renews, lists and revokes leases."""
+    """
+    etcd's service `Lease`, which grants, renews, lists and revokes leases.
+
+    @ivar forwarder: passes renewals to the leader; None to serve all of them here.
+    """
 
     backend: Backend
+    forwarder: RenewalForwarder | None = None
     _renewals: Renewals = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -103,7 +116,9 @@ class Leases:
 
     def keep_alive(self, responses: Responses, caller: Caller) -> KeepAlive:
         """Serve `LeaseKeepAlive`: start a stream on which the client renews leases."""
-        return KeepAlive(self.backend, self._renewals, responses, caller)
+        return KeepAlive(
+            self.backend, self._renewals, responses, caller, forwarder=self.forwarder
+        )
 
     @inlineCallbacks
     def time_to_live(
@@ -162,11 +177,25 @@ class Leases:
         return not keys or any(reads(one_key(key)).is_met_by(principal) for key in keys)
 
 
+def _credentials_of(caller: Caller, forwarder: RenewalForwarder) -> Credentials:
+    """The credentials of `caller`, as they are forwarded with its renewals."""
+    shown = caller.metadata.get("token") or caller.metadata.get("authorization")
+    # A space marks an HTTP scheme such as `Basic`.  etcd's clients send a bare token.
+    is_header = shown is not None and " " in shown.strip()
+    return forwarder.credentials(
+        token=None if is_header else shown,
+        header=shown.encode("latin-1") if shown and is_header else None,
+        certificate_name=caller.certificate_name,
+        address=caller.address,
+    )
+
+
 @define(slots=True, eq=False)
 class KeepAlive:
     """
     Serves one `LeaseKeepAlive` stream, on which a client renews leases.  Responses are
-    sent in the order in which the renewals complete.
+    sent in the order in which the renewals complete.  A follower forwards the renewals
+    to its leader, and serves only those itself that the leader declines.
     """
 
     _backend: Backend
@@ -175,6 +204,8 @@ class KeepAlive:
     _caller: Caller
     _renewals_in_flight: int = 0
     _is_half_closed: bool = False
+    _forwarder: RenewalForwarder | None = field(default=None, kw_only=True)
+    _credentials: Credentials = field(init=False, factory=Credentials)
 
     @property
     def has_writes_in_flight(self) -> bool:
@@ -183,7 +214,32 @@ class KeepAlive:
 
     def received(self, message: LeaseKeepAliveRequest) -> None:
         self._renewals_in_flight += 1
-        lease = unsigned(message.ID)
+        lease, forwarder = unsigned(message.ID), self._forwarder
+        if forwarder is not None and self._backend.database.can_call_leader():
+            # For each renewal, since the access file may change while the stream lasts.
+            self._credentials = _credentials_of(self._caller, forwarder)
+            if forwarder.accepts(self._credentials):
+                forwarder.renew(lease, self._credentials, self)
+                return
+        self._renew_here(lease)
+
+    def answered(self, lease_id: int, result: RenewalResult, user: str | None) -> None:
+        if user is not None and self._caller.action is not None:
+            self._caller.action.user = user
+        match result.verdict:
+            case Verdict.COMMITTED:
+                self.renewed(lease_id, result.ttl)
+            case Verdict.DECLINED:
+                maybeDeferred(self._renew_here, lease_id).addErrback(self.failed)
+            case Verdict.WRONG_CREDENTIALS:
+                if self._credentials.kind is CredentialKind.NAME:
+                    self._responses.fail(errors.permission_denied())
+                else:
+                    self._responses.fail(errors.invalid_auth_token())
+            case _:
+                self._responses.fail(denial_for(Principal(user)))
+
+    def _renew_here(self, lease: int) -> None:
         if self._backend.permissions.is_open:
             self._renewals.renew(lease, self)
         else:

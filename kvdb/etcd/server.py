@@ -23,6 +23,7 @@ from kvdb.etcd.txn import Txn
 from kvdb.etcd.version import VERSION
 from kvdb.etcd.watch import Watches
 from kvdb.http.turns import Turns
+from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.telemetry.limits import LimitHits
 
 
@@ -36,6 +37,7 @@ def make_services(
     max_request_bytes: int = MAX_REQUEST_BYTES,
     version: str = VERSION,
     limit_hits: LimitHits | None = None,
+    forwarder: RenewalForwarder | None = None,
 ) -> Services:
     """
     Create the handlers of all methods of etcd's API, for both gRPC and JSON.
@@ -46,6 +48,7 @@ def make_services(
     @param version: the release of etcd that the member reports to clients.
     @param limit_hits: counts the watches that a limit refuses; by default, a new
         counter.
+    @param forwarder: passes renewals of leases to the leader; None to serve them here.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(
@@ -62,7 +65,7 @@ def make_services(
         **RangeStream(keys).services(),
         **Txn(keys).services(),
         **Watches(backend, limit_hits or LimitHits(clock)).services(),
-        **Leases(backend).services(),
+        **Leases(backend, forwarder).services(),
         **Locks(backend).services(),
         **Elections(backend).services(),
         **Auth(backend).services(),

@@ -26,7 +26,12 @@ from kvdb.database import NotCapable, Unavailable
 from kvdb.node.explanations import NOT_ADDED, RETRY
 from kvdb.node.pump import PumpObserver
 from kvdb.store.commands import Command, Compact
-from kvdb.store.releases import FOUNDING_FORMAT, MAX_VERSION, STRICT_COMPACTION, since
+from kvdb.store.releases import (
+    FOUNDING_FORMAT,
+    NEWEST_STORED_VERSION,
+    STRICT_COMPACTION,
+    since,
+)
 from kvdb.store.store import Store
 from kvdb.store.store_state import STORE_FORMAT
 
@@ -63,10 +68,10 @@ class Capabilities(PumpObserver):
     def _version(self) -> int:
         """
         The peer protocol version that, according to the store, all members speak.
-        While this member has no data, it is the newest version that this release
-        speaks.
+        While this member has no data, it is the newest version that a store can
+        record.
         """
-        return self.store.known_version if self.store.members else MAX_VERSION
+        return self.store.known_version if self.store.members else NEWEST_STORED_VERSION
 
     def has(self, version: int) -> bool:
         """
@@ -122,21 +127,22 @@ class Capabilities(PumpObserver):
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning if features are off because some member is not upgraded."""
-        if self._is_new_cluster and not self.has_met_earlier_than(MAX_VERSION):
+        newest = NEWEST_STORED_VERSION
+        if self._is_new_cluster and not self.has_met_earlier_than(newest):
             return  # the others are yet to start
-        if self.store.members and not self.has(MAX_VERSION):
-            why = _explain(self._members_below(MAX_VERSION), MAX_VERSION)
+        if self.store.members and not self.has(newest):
+            why = _explain(self._members_below(newest), newest)
             yield f"what this release adds is {NOT_UPGRADED}: {why}"
 
     def applied(self, entries: int, commands: int) -> None:
         if (
-            self._recorded_version == MAX_VERSION
+            self._recorded_version == NEWEST_STORED_VERSION
             and self.store.format_version == STORE_FORMAT
         ):
             return
         recorded = self._version()
         if (
-            recorded == MAX_VERSION > self._recorded_version
+            recorded == NEWEST_STORED_VERSION > self._recorded_version
             and not self._is_new_cluster
         ):
             log.info(

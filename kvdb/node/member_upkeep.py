@@ -37,8 +37,8 @@ from kvdb.store.member_rules import CAUGHT_UP_ENTRIES, can_commit
 from kvdb.store.releases import (
     COMMAND_VERSIONS,
     FOUNDING_FORMAT,
-    MAX_VERSION,
     NEWEST,
+    NEWEST_STORED_VERSION,
     STORE_FORMATS,
 )
 from kvdb.wal.starts import NO_INSTANCE
@@ -144,11 +144,11 @@ class MemberUpkeep(PumpObserver):
 
     def _record_upgrade(self) -> None:
         membership = self.membership
-        is_recorded = membership.store.known_version >= MAX_VERSION
+        is_recorded = membership.store.known_version >= NEWEST_STORED_VERSION
         if self.pump.full or self.pump.gate.others_full:
             # An earlier release may need less space, so keep a downgrade possible.
             return
-        if not is_recorded and membership.capabilities.has(MAX_VERSION):
+        if not is_recorded and membership.capabilities.has(NEWEST_STORED_VERSION):
             if not membership.store.id_rotation:
                 # This precedes the new format, at which a founder that has only just
                 # started would propose to rotate the ids that clients already know.

@@ -24,7 +24,9 @@ from twisted.python.failure import Failure
 from kvdb.access.initial import InitialUser
 from kvdb.database import (
     BatchListener,
+    CallHandler,
     Completion,
+    LeaderResponse,
     NodeStatus,
     Position,
     Selection,
@@ -44,6 +46,7 @@ from kvdb.node.compaction import Compaction
 from kvdb.node.failover import Failover
 from kvdb.node.health_monitor import HealthMonitor
 from kvdb.node.initial_accounts import InitialAccounts
+from kvdb.node.leader_calls import CALL_TYPES, LeaderCalls
 from kvdb.node.leadership import Leadership
 from kvdb.node.lease_expiry import LeaseExpiry
 from kvdb.node.member_upkeep import MemberUpkeep
@@ -140,6 +143,7 @@ class Node(PumpObserver):
     watches: Watches = field(init=False)
     reports: Reports = field(init=False)
     leadership: Leadership = field(init=False)
+    leader_calls: LeaderCalls = field(init=False)
     upkeep: MemberUpkeep = field(init=False)
     backups: Backups = field(init=False)
     backup_progress: BackupProgress = field(init=False)
@@ -210,6 +214,7 @@ class Node(PumpObserver):
                 self.backup_progress,
             )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
+        self.leader_calls = LeaderCalls(self.pump, network)
         self.membership = Membership(
             self.identity,
             store,
@@ -255,6 +260,7 @@ class Node(PumpObserver):
             self.snapshots,
             self.failover,
             self.leadership,
+            self.leader_calls,
             NoLeaderLog(
                 self.pump,
                 self.membership.voters,
@@ -320,6 +326,7 @@ class Node(PumpObserver):
         if self._shipper is not None:
             self._shipper.stop()
         self.pump.halt("the node is stopping")
+        self.leader_calls.stop()
 
     def fail(self, failure: Failure) -> None:
         """Log a fatal error, and stop the node with exit status 1."""
@@ -391,6 +398,15 @@ class Node(PumpObserver):
         done: Deferred[None] = Deferred()
         self.read_for(done)
         return done
+
+    def can_call_leader(self) -> bool:
+        return self.leader_calls.is_available()
+
+    def call_leader(self, request: bytes) -> Deferred[LeaderResponse]:
+        return self.leader_calls.call(request)
+
+    def serve_calls(self, handler: CallHandler) -> None:
+        self.leader_calls.serve = handler
 
     def begin_stale_read(self) -> None:
         if self.health.ruled_out:
@@ -506,9 +522,16 @@ class Node(PumpObserver):
         return self.admission.known_instance(node_id)
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
-        """Process Raft messages from the member `sender`."""
-        if not self.admission.may_have_lost_data:
+        """Process Raft messages, calls and their responses from the member `sender`."""
+        if self.admission.may_have_lost_data:
+            return
+        calls = [message for message in messages if message.type in CALL_TYPES]
+        if calls:
+            messages = [one for one in messages if one.type not in CALL_TYPES]
+        if messages:
             self.pump.receive(messages)
+        for message in calls:
+            self.leader_calls.received(message)
 
     def report(self) -> MemberReport:
         """

@@ -8,11 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
+from twisted.internet.defer import Deferred, succeed
+
 from kvdb.database import (
     Backup,
     BatchListener,
+    CallHandler,
     Completion,
     Database,
+    LeaderResponse,
     Selection,
     SlowWatch,
     TooLong,
@@ -73,6 +77,15 @@ class Unreplicated(Database):
         self.read_barrier().addCallbacks(
             caller.callback, lambda f: caller.errback(f.value)
         )
+
+    def can_call_leader(self) -> bool:
+        return False
+
+    def call_leader(self, request: bytes) -> Deferred[LeaderResponse]:
+        return succeed(LeaderResponse(b"", was_repeated=False))
+
+    def serve_calls(self, handler: CallHandler) -> None:
+        """Ignore `handler`: without Raft there are no followers that could call."""
 
     def begin_stale_read(self) -> None:
         self.health.require(Ability.STALE_READ)

@@ -43,6 +43,8 @@ TRAVELLING: Final = {
         MessageType.READ_INDEX_RESP,
         MessageType.PRE_VOTE,
         MessageType.PRE_VOTE_RESP,
+        MessageType.CALL,
+        MessageType.CALL_RESP,
     )
 }
 """

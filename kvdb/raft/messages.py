@@ -59,7 +59,8 @@ class MessageType(enum.IntEnum):
     The types of Raft messages.  The values are the numbers sent on the wire.
 
     HUP, BEAT, CHECK_QUORUM, UNREACHABLE, SNAP_STATUS and the STORAGE ones never leave
-    the node.
+    the node.  CALL and CALL_RESP only share the transport with Raft's messages, and
+    never reach the core (`kvdb.node.leader_calls`).
     """
 
     HUP = 0
@@ -86,6 +87,8 @@ class MessageType(enum.IntEnum):
     STORAGE_APPLY = 21
     STORAGE_APPLY_RESP = 22
     FORGET_LEADER = 23
+    CALL = 64
+    CALL_RESP = 65
 
 
 @define(eq=True, slots=True)

@@ -21,6 +21,7 @@ from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Hosts, Origins
+from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.telemetry.limits import LimitHits
 
 Exposition = Callable[[str], tuple[bytes, str]]
@@ -75,6 +76,7 @@ class Context:
 
     @ivar exposition, rates: functions that return the member's Prometheus metrics, and
         its rates and latencies of the last hour; None if the member has no metrics.
+    @ivar forwarder: passes renewals of leases to the leader; None to serve them here.
     @ivar last_events: caches the changes that were last sent to a watch, with their
         encoding, so that other watches can reuse it.  There is one entry for each
         choice of values in events: none, the new one, or both old and new.
@@ -89,5 +91,6 @@ class Context:
     activity: Activity
     exposition: Exposition | None
     rates: Rates | None
+    forwarder: RenewalForwarder | None = None
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)

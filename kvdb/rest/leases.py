@@ -48,6 +48,8 @@ from kvdb.store.leases import Lease
 
 LEASES_PREFIX: Final = b"/_/leases/"
 
+LEASE_RIGHT: Final = '"write" on all keys of the lease'
+"""The permission that the use of a lease requires, as error messages name it."""
 
 MAX_ITEMS: Final = 1000
 """The most leases, or keys of one lease, that one page of a response lists."""
@@ -170,7 +172,18 @@ def renew(context: Context, request: ApiRequest) -> Steps[Response]:
     lease = context.database.store.leases.by_id.get(lease_id)
     if outcome.status is not OutcomeStatus.DONE or lease is None:
         raise _not_found()
-    return json_response(200, {"id": format_lease_id(lease_id), "ttl": lease.ttl})
+    return renewed(lease_id, lease.ttl)
+
+
+def renewed(lease_id: int, ttl: int) -> Response:
+    """
+    Return the response to a renewal after which the lease lasts `ttl` seconds.
+
+    @raise Problem: `ttl` is 0, which says that there is no such lease.
+    """
+    if not ttl:
+        raise _not_found()
+    return json_response(200, {"id": format_lease_id(lease_id), "ttl": ttl})
 
 
 @inlineCallbacks
@@ -197,7 +210,7 @@ def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[N
     if leases and not may_use_all(principal):
         yield context.database.read_barrier()
         if not (yield may_use(context.database, context.turns, principal, *leases)):
-            raise denied(principal, '"write" on all keys of the lease')
+            raise denied(principal, LEASE_RIGHT)
 
 
 def _id_in(request: ApiRequest) -> int:

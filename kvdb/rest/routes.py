@@ -3,6 +3,7 @@ Routing: dispatches requests to the handlers in the table of endpoints, with Kle
 
 Rules: every request passes the same checks in `API.respond` before its handler is
 called, even one that is not in the table, so that clients without access learn nothing.
+Only for the renewal of a lease may a follower leave the check of access to its leader.
 Every request is also reported there, to the audit log and `top` (`kvdb.activity`).
 `OPTIONS` requires no permission, as its response depends on the table alone.  A browser
 that gets no key at `/` is redirected to the dashboard; the fast path never serves `/`.
@@ -38,7 +39,7 @@ from kvdb.http.compression import Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.streaming import Sink, StreamingResponse
-from kvdb.rest import actions
+from kvdb.rest import actions, leases
 from kvdb.rest.authorization import (
     asks_for_stale_data,
     check_access,
@@ -55,6 +56,7 @@ from kvdb.rest.endpoints import (
     methods_of,
 )
 from kvdb.rest.fast_path import KEY_ROUTE
+from kvdb.rest.forwarded_renewal import renew_at_leader
 from kvdb.rest.over_http2 import StreamChannel
 from kvdb.rest.parsing import is_reserved, target_path
 from kvdb.rest.probes import is_etcd_probe
@@ -187,17 +189,27 @@ class API:
         self.origins.check(request)
         if request.method == b"OPTIONS":
             return self._options(request)
-        refuse = partial(_refuse, self.has_probes)
-        handle = refuse if endpoint is None else partial(self._call, endpoint)
-        guard = self.guard
-        if guard is None:
-            return handle(request)
-        if guard.certificates_are_optional:
+        if self.guard is not None and self.guard.certificates_are_optional:
             name = getattr(raw.transport, "certificate_name", None)
             if name is not None and self.origins.may_use_certificate(request):
                 request = evolve(request, certificate_name=name)
                 if request.action is not None:
                     request.action.certificate_name = name
+        if endpoint is not None and endpoint.handler is leases.renew:
+            # The leader checks access, since a check here would wait for this member's
+            # log.  Without its response, the request is served like any other.
+            return renew_at_leader(self.context, request, endpoint).addCallback(
+                lambda response: response or self._serve(request, endpoint)
+            )
+        return self._serve(request, endpoint)
+
+    def _serve(self, request: ApiRequest, endpoint: Endpoint | None) -> Any:
+        """Check the client's access, and call the handler of `endpoint`."""
+        refuse = partial(_refuse, self.has_probes)
+        handle = refuse if endpoint is None else partial(self._call, endpoint)
+        guard = self.guard
+        if guard is None:
+            return handle(request)
         is_read = request.method in (b"GET", b"HEAD")
         health = self.context.database.health
         generation = guard.generation

@@ -25,6 +25,8 @@ from kvdb.http.turns import Turns
 from kvdb.http2.connection import HTTP2Connection
 from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService
+from kvdb.queries.forwarded_renewals import RenewalForwarder, RenewalServer
+from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
@@ -60,6 +62,10 @@ def make_site(
     longest_key, longest_value = settings.max_key_bytes, settings.max_value_bytes
     turns = Turns(clock)
     limit_hits = LimitHits(clock)
+    forwarder = RenewalForwarder(database, clock, guard)
+    database.serve_calls(
+        RenewalServer(database, turns, guard, Renewals(database, clock)).serve
+    )
     services = make_services(
         database,
         clock,
@@ -69,6 +75,7 @@ def make_site(
         max_request_bytes=settings.max_request_bytes,
         version=settings.etcd_version,
         limit_hits=limit_hits,
+        forwarder=forwarder,
     )
     activity = Activity(database, clock, guard, audit)
     actions = CallActions(activity, database)
@@ -82,6 +89,7 @@ def make_site(
         activity=activity,
         exposition=exposition,
         rates=rates,
+        forwarder=forwarder,
     )
     fast_path = None
     if settings.has_fast_path:

@@ -10,6 +10,7 @@ The numbers below are those versions::
     4      transactions, leases, users, alarms, names of members
     5      release 0.2.0: revisions that are advanced
     6      many leases renewed together, longer compares
+    7      renewals that followers forward to the leader; no new command or format
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -62,8 +63,15 @@ from kvdb.store.transaction import (
 MIN_VERSION: Final = 1
 """The oldest version of the peer protocol that this release speaks."""
 
-MAX_VERSION: Final = 6
+MAX_VERSION: Final = 7
 """The newest version of the peer protocol that this release speaks."""
+
+NEWEST_STORED_VERSION: Final = 6
+"""
+The newest version of the peer protocol that adds a command or a format, and so the
+newest that a store records.  What later versions add concerns only the two members of
+a connection, and is used as soon as both speak that version.
+"""
 
 COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
     Put: 1,
@@ -85,9 +93,9 @@ COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
 
 NEWEST: Final = RenewLeases(())
 """
-A command that only the newest peer protocol version knows, and that changes no data: it
-renews no leases.  Applying it raises the store's format version, which records that all
-members support that protocol version.
+A command that needs the peer protocol version `NEWEST_STORED_VERSION`, and that changes
+no data: it renews no leases.  Applying it raises the store's format version, which
+records that all members support that protocol version.
 """
 
 OPERATIONS: Final[Mapping[type[Operation], int]] = {
@@ -165,6 +173,12 @@ The first protocol version in which a transaction's compares may read
 
 ALARM_STOPS_GRANTS: Final = 6
 """The first protocol version that refuses a `GrantLease` while an alarm is active."""
+
+LEADER_CALLS_VERSION: Final = 7
+"""
+The first protocol version with the messages CALL and CALL_RESP, by which a follower has
+its leader check and commit renewals of leases (`kvdb.node.leader_calls`).
+"""
 
 REPORT_VERSION: Final = 2
 """

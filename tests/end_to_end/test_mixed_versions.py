@@ -17,7 +17,7 @@ import pytest
 
 from kvdb.client import ClientError, txn
 from kvdb.client.sync import Client
-from kvdb.store.releases import MAX_VERSION
+from kvdb.store.releases import MAX_VERSION, NEWEST_STORED_VERSION
 from tests.support.processes import PATIENCE, LocalCluster, ask, until
 from tests.support.releases import RELEASES, code_of
 
@@ -147,7 +147,7 @@ def test_a_rolling_upgrade_and_the_way_back(commit, tmp_path, tmp_path_factory):
             check_features(last, MAX_VERSION)
             load.go_on(50)
         assert [node.status()["alarms"] for node in nodes] == [[]] * 3
-        if protocol < MAX_VERSION:
+        if protocol < NEWEST_STORED_VERSION:
             with pytest.raises(AssertionError, match="later release"):
                 restart(last, earlier)
             last.tree = None

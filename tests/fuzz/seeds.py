@@ -27,6 +27,7 @@ from kvdb.peer.handshake import (
     encode_refusal,
 )
 from kvdb.peer.snapshots import _END, ResultCode, encode_result
+from kvdb.queries import renewal_codec
 from kvdb.raft.confchange import encode_conf_change
 from kvdb.raft.messages import (
     ConfChangeSingle,
@@ -141,6 +142,16 @@ _URLS = [
 ]
 
 
+def _renewals() -> list[bytes]:
+    codec = renewal_codec
+    shown = codec.Credentials(codec.CredentialKind.HEADER, b"Bearer a.b", "::1")
+    results = [codec.RenewalResult(verdict, 10) for verdict in codec.Verdict]
+    return [
+        codec.encode_request(codec.RenewalRequest(7, shown, (1, 2))),
+        codec.encode_response("alice", results[:2]),
+    ]
+
+
 def _segments() -> list[bytes]:
     """A log in two segments."""
     clock = Clock()
@@ -253,6 +264,7 @@ def _seeds() -> dict[str, list[bytes]]:
         "hello": [_HELLO],
         "refusal": [refusal],
         "result": [encode_result(ResultCode.BUSY, "why")],
+        "renewals": _renewals(),
         "peer-url": _URLS,
         "connection": [
             *_choose([(0, 0), (1, 5)], [hello + frames[0], refuse, b"GET / HTTP"]),

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -57,6 +57,7 @@ from kvdb.peer.handshake import (
     encode_refusal,
 )
 from kvdb.peer.snapshots import decode_result, encode_result
+from kvdb.queries import renewal_codec
 from kvdb.raft.confchange import as_v2, decode_conf_change, encode_conf_change
 from kvdb.raft.messages import ConfState, Entry, EntryType, HardState
 from kvdb.rest.context import RestSettings
@@ -275,6 +276,16 @@ def refusal(data: bytes) -> None:
     again = decode_refusal(encode_refusal(found))
     assert again.code is found.code
     assert found.text.startswith(again.text.rstrip("\N{REPLACEMENT CHARACTER}"))
+
+
+def renewals(data: bytes) -> None:
+    """The request and the response of renewals that are forwarded to the leader."""
+    with suppress(ValueError):
+        request = renewal_codec.decode_request(data)
+        assert renewal_codec.encode_request(request) == data
+    with suppress(ValueError):
+        response = renewal_codec.decode_response(data, 2)
+        assert renewal_codec.encode_response(*response) == data
 
 
 def result(data: bytes) -> None:
@@ -770,6 +781,7 @@ TARGETS: Final[dict[str, Target]] = {
     "hello": hello,
     "refusal": refusal,
     "result": result,
+    "renewals": renewals,
     "peer-url": peer_url,
     "connection": connection,
     "records": records,

@@ -7,7 +7,7 @@ import pytest
 
 from kvdb.cli.commands import tree
 from kvdb.offline.directory import read_log, read_store
-from kvdb.store.releases import MAX_VERSION
+from kvdb.store.releases import NEWEST_STORED_VERSION
 from tests.releases.samples import LEARNER, SAMPLES, WITH_CONTINUOUS_BACKUP, read, send
 from tests.support.processes import LocalCluster, until
 from tests.support.releases import RELEASES
@@ -59,7 +59,7 @@ def test_the_directory(cluster, commit):
     check_reads(node, "data", "cluster")
     assert "all members are upgraded: what" not in node.log, "the learner is not"
     assert send(node.url, f"DELETE /{LEARNER}").status == 204
-    if RELEASES[commit] < MAX_VERSION:
+    if RELEASES[commit] < NEWEST_STORED_VERSION:
         until(lambda: "all members are upgraded: what" in node.log, "it is upgraded")
     node.kill()
     cluster.start()
@@ -67,7 +67,10 @@ def test_the_directory(cluster, commit):
     node.stop()
     kvdbctl("fsck data")
     with read_log("data") as log, read_store("data") as store:
-        assert (log.identity.is_format_1, store.known_version) == (False, MAX_VERSION)
+        assert (log.identity.is_format_1, store.known_version) == (
+            False,
+            NEWEST_STORED_VERSION,
+        )
 
 
 @pytest.mark.parametrize(

@@ -129,7 +129,7 @@ class Rows(SynchronousTestCase):
         self.assertEqual(
             STORE_FORMATS[store_state.STORE_FORMAT], max(COMMAND_VERSIONS.values())
         )
-        self.assertEqual(since(releases.NEWEST), MAX_VERSION)
+        self.assertEqual(since(releases.NEWEST), releases.NEWEST_STORED_VERSION)
         self.assertLessEqual(max(COMMAND_VERSIONS.values()), MAX_VERSION)
 
     def test_a_command_is_as_new_as_its_newest_part(self) -> None:

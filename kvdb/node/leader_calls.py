@@ -1,0 +1,262 @@
+"""
+Calls that a follower has its leader serve, so that they do not wait for the follower's
+own log.  This module carries them; `kvdb.queries.forwarded_renewals` gives them their
+meaning.
+
+::
+
+    follower: call --CALL--> leader: serve --CALL_RESP--> follower: the Deferred fires
+
+Rules:
+
+* A call has no entries, so it overtakes them on the connections in both directions.
+* A call is sent again to each new leader, and after half of its timeout without a
+  response, since messages may be lost.  So serving it twice must be harmless.  The
+  caller learns whether that may have happened.
+* The ids of calls begin at a random number, so that a response to an earlier run of
+  this process completes no call of this run.
+* Only a window of bytes is in flight, because calls share their queue with heartbeats.
+* A member that has just lost its leadership still serves a call, like any follower
+  that a client asks.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, Protocol
+
+from attrs import define, field
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.database import (
+    CallHandler,
+    DatabaseError,
+    LeaderResponse,
+    OutcomeUnknown,
+    Stopping,
+)
+from kvdb.health import Ability
+from kvdb.node.explanations import timeout_error
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.raft.messages import NO_NODE, Message, MessageType
+from kvdb.store.releases import LEADER_CALLS_VERSION
+
+log = Logger(namespace="kvdb.node")
+
+CALL_TYPES: Final = frozenset({MessageType.CALL, MessageType.CALL_RESP})
+"""The types of the messages that carry calls to the leader, and their responses."""
+
+MAX_CALL_BYTES: Final = 256 << 10
+"""The most bytes of calls that a follower has in flight to its leader.  Further calls
+wait on the follower."""
+
+CALL_OVERHEAD_BYTES: Final = 100
+"""The bytes that a call counts towards `MAX_CALL_BYTES` in addition to its request, for
+the message and the frame around it."""
+
+MAX_SERVED_CALLS: Final = 16_384
+"""The most calls of followers that a leader serves at a time.  It declines further
+ones."""
+
+
+class CallNetwork(Protocol):
+    """The connections to the other members, as calls to the leader use them."""
+
+    def send(self, to: int, messages: Sequence[Message]) -> None:
+        """Send messages to the member `to`, in order.  They may be lost."""
+
+    def connected(self) -> Collection[int]:
+        """The ids of the members that this one is connected to."""
+
+    def versions(self) -> Mapping[int, int]:
+        """The peer protocol version last negotiated with each member, by member id."""
+
+
+@define(slots=True, eq=False)
+class _Call:
+    """
+    A call whose caller waits for the leader's response.
+
+    @ivar attempts: how often the call was sent.
+    @ivar sent_to, sent_at: the receiver and the time of the last attempt.
+    """
+
+    request: bytes
+    deadline: float
+    done: Deferred[LeaderResponse]
+    attempts: int = 0
+    sent_to: int = NO_NODE
+    sent_at: float = 0.0
+
+    @property
+    def size(self) -> int:
+        """The bytes that the call counts towards `MAX_CALL_BYTES`."""
+        return len(self.request) + CALL_OVERHEAD_BYTES
+
+
+@define(slots=True, eq=False)
+class LeaderCalls(PumpObserver):
+    """
+    Sends this member's calls to its leader, and serves those of its followers.
+
+    @ivar serve: computes the response to a call.  Until the layers that serve clients
+        have set it, all calls are declined.
+    """
+
+    _pump: Pump
+    _network: CallNetwork
+    serve: CallHandler = lambda _: succeed(b"")
+    _last_id: int = field(init=False)
+    _unsent: OrderedDict[int, _Call] = field(factory=OrderedDict)
+    _sent: dict[int, _Call] = field(factory=dict)
+    _sent_bytes: int = 0
+    _serving: set[tuple[int, int]] = field(factory=set)  # senders and ids
+    _is_sending: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self._last_id = self._pump.session >> 1  # leaves room to count in 64 bits
+
+    def is_available(self) -> bool:
+        """
+        Whether this member accepts writes, and follows a leader that serves calls or
+        waits for the election of a leader.
+        """
+        pump = self._pump
+        if pump.leading or not (pump.running and pump.health.allows(Ability.WRITE)):
+            return False
+        return pump.leader == NO_NODE or self._serves_calls(pump.leader)
+
+    def _serves_calls(self, node: int) -> bool:
+        # An earlier release would close the connection at a message of unknown type.
+        return self._network.versions().get(node, 0) >= LEADER_CALLS_VERSION
+
+    def call(self, request: bytes) -> Deferred[LeaderResponse]:
+        """Have the leader serve `request`; see `Database.call_leader`."""
+        pump = self._pump
+        done: Deferred[LeaderResponse] = Deferred()
+        if not pump.running:
+            done.errback(Stopping())
+            return done
+        self._last_id += 1
+        deadline = pump.clock.seconds() + pump.proposals.timeout
+        self._unsent[self._last_id] = _Call(request, deadline, done)
+        self._send()
+        return done
+
+    def _send(self) -> None:
+        """Pass waiting calls to the leader, as far as the window allows."""
+        if self._is_sending:
+            return  # a caller that got its response in the loop below has called again
+        self._is_sending = True
+        try:
+            while self._unsent and self._send_next():
+                pass
+        finally:
+            self._is_sending = False
+
+    def _send_next(self) -> bool:
+        """Pass the first waiting call on; return False if it has to wait longer."""
+        pump, leader = self._pump, self._pump.leader
+        if leader == NO_NODE or self._sent_bytes >= MAX_CALL_BYTES:
+            return False
+        if not (pump.leading or self._serves_calls(leader)):
+            _, call = self._unsent.popitem(last=False)
+            call.done.callback(LeaderResponse(b"", was_repeated=call.attempts > 0))
+            return True
+        if not (pump.leading or leader in self._network.connected()):
+            return False
+        number, call = self._unsent.popitem(last=False)
+        call.attempts += 1
+        call.sent_to, call.sent_at = leader, pump.clock.seconds()
+        self._sent[number] = call
+        self._sent_bytes += call.size
+        self._deliver(MessageType.CALL, leader, number, call.request)
+        return True
+
+    def _deliver(self, kind: MessageType, to: int, number: int, body: bytes) -> None:
+        own_id = self._pump.node_id
+        message = Message(kind, to=to, from_=own_id, index=number, context=body)
+        if to == own_id:  # this member was elected while the call waited
+            self.received(message)
+        else:
+            self._network.send(to, [message])
+
+    def received(self, message: Message) -> None:
+        """Handle a message of one of the `CALL_TYPES`."""
+        if not self._pump.running:
+            return
+        sender, number = message.from_, message.index
+        if message.type is MessageType.CALL:
+            self._begin_serving(sender, number, message.context)
+        elif number in self._sent and self._sent[number].sent_to == sender:
+            call = self._take_sent(number)
+            call.done.callback(LeaderResponse(message.context, call.attempts > 1))
+            self._send()
+
+    def _take_sent(self, number: int) -> _Call:
+        call = self._sent.pop(number)
+        self._sent_bytes -= call.size
+        return call
+
+    def _begin_serving(self, sender: int, number: int, request: bytes) -> None:
+        if (sender, number) in self._serving:
+            return  # the follower has repeated a call that is only slow
+        if len(self._serving) >= MAX_SERVED_CALLS:
+            self._deliver(MessageType.CALL_RESP, sender, number, b"")
+            return
+        self._serving.add((sender, number))
+        maybeDeferred(self.serve, request).addBoth(self._respond, sender, number)
+
+    def _respond(self, response: bytes | Failure, sender: int, number: int) -> None:
+        self._serving.remove((sender, number))
+        if isinstance(response, Failure):
+            # An empty response would claim that nothing was done.
+            log.failure("a call of member {node} failed", response, node=sender)
+        elif self._pump.running:
+            self._deliver(MessageType.CALL_RESP, sender, number, response)
+
+    def ticked(self) -> None:
+        pump = self._pump
+        if not (self._sent or self._unsent):
+            return
+        now = pump.clock.seconds()
+        self._take_back(now - pump.proposals.timeout / 2)
+        self._fail(now, timeout_error(pump.leader, pump.store, pump.writer, pump.gate))
+        self._send()
+
+    def leader_changed(self) -> None:
+        # Not at once: this member may serve the calls itself, and the pump is in the
+        # middle of processing the core's output.
+        if self._sent or self._unsent:
+            self._pump.clock.callLater(0, self.ticked)
+
+    def _take_back(self, overdue: float) -> None:
+        """
+        Queue again the calls that were sent to a former leader, or that were sent
+        before the time `overdue` and may be lost.
+        """
+        leader = self._pump.leader
+        if leader == NO_NODE:
+            return  # the former leader may still respond
+        for number, call in reversed(list(self._sent.items())):
+            if call.sent_to != leader or call.sent_at <= overdue:
+                self._unsent[number] = self._take_sent(number)
+                self._unsent.move_to_end(number, last=False)
+
+    def _fail(self, now: float, why: DatabaseError) -> None:
+        """
+        Fail the calls whose deadline is not after `now`: with `why` if they were never
+        sent, and otherwise with `OutcomeUnknown`.
+        """
+        sent = [n for n, call in self._sent.items() if call.deadline <= now]
+        unsent = [n for n, call in self._unsent.items() if call.deadline <= now]
+        for call in [*map(self._take_sent, sent), *map(self._unsent.pop, unsent)]:
+            unknown = OutcomeUnknown("the leader has not responded in time", "Retry.")
+            call.done.errback(unknown if call.attempts else why.again())
+
+    def stop(self) -> None:
+        """Fail all waiting calls, because this member stops."""
+        self._fail(float("inf"), Stopping())
