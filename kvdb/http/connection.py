@@ -269,7 +269,8 @@ class HTTPConnection(http.HTTPChannel):
     _last_write_bytes = 0
     _plain_count = 0  # plain requests that got their response
     _plain_count_at_timeout = 0
-    abortTimeout = None  # the site limits the time for closing; Twisted's is shorter
+    # The site limits the time for closing, and Twisted's own limit is shorter.
+    abortTimeout = None  # type: ignore[assignment]
     _delegated_count = 0  # complete requests that twisted.web got
     _activity: tuple[bool, bool, bool, int] = (False, False, False, 0)
     _activity_since = 0.0
