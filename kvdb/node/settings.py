@@ -64,7 +64,7 @@ class NodeSettings:
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     sync_interval: float = 0.0
-    request_timeout: float = 5.0
+    request_timeout: float = 7.0
     progress_seconds: float = PROGRESS_SECONDS
     snapshot_count: int = 10_000
     snapshot_bytes: int = 48 << 20

@@ -224,7 +224,7 @@ class Options(usage.Options):
             amount_parser(0, MAX_SYNC_INTERVAL, "ms"),
         ),
         _option(
-            "request-timeout", "5", "Timeout of requests in seconds.", parse_seconds
+            "request-timeout", "7", "Timeout of requests in seconds.", parse_seconds
         ),
         _option(
             "watch-progress-interval",
