@@ -50,7 +50,7 @@ class Condition(enum.Enum):
     DISK_FULL = "disk-full"
     """The log cannot be appended to, for lack of disk space."""
     DISK_HUNG = "disk-hung"
-    """A sync of the log has not returned for an election timeout."""
+    """A sync of the log has not returned for several election timeouts."""
     ENGINE_STALLED = "engine-stalled"
     """The storage engine has accepted no writes for several election timeouts."""
     BEHIND = "behind"
@@ -59,6 +59,8 @@ class Condition(enum.Enum):
     """A read has found corrupt data in the store."""
     DATA_GONE = "data-gone"
     """Files of the log or the store were deleted or moved while the member ran."""
+    DISK_SLOW = "disk-slow"
+    """A sync of the log has recently taken longer than an election timeout."""
 
 
 class Ability(enum.Enum):
@@ -155,9 +157,29 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
         },
         is_alarm=True,
     ),
+    # It serves everything: the other members' disks may be just as slow.
+    Condition.DISK_SLOW: Effects({Ability.LEAD}),
 }
 """For each health condition, such as a full disk, what a member must not do while it
 holds, and whether an operator has to act."""
+
+
+class Fitness(enum.IntEnum):
+    """How good a leader a member would be.  A greater value is better."""
+
+    UNFIT = 0
+    """As the leader, the member would keep some requests from being served."""
+    SLOW = 1
+    """The member would serve everything, but slowly."""
+    FIT = 2
+
+
+def fitness_of(conditions: Iterable[Condition]) -> Fitness:
+    """How good a leader a member in these health conditions would be."""
+    against = {one for one in conditions if Ability.LEAD in EFFECTS[one].rules_out}
+    if not against:
+        return Fitness.FIT
+    return Fitness.SLOW if against == {Condition.DISK_SLOW} else Fitness.UNFIT
 
 
 class Unhealthy(Unavailable):

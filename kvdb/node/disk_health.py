@@ -52,12 +52,20 @@ filling up."""
 SPACE_POLL_SECONDS: Final = 10.0
 """Seconds between the checks that log a warning when free disk space is low."""
 
+HUNG_PATIENCE: Final = 5
+"""The number of election timeouts after which a sync that has not returned counts as
+hung instead of slow.  Requests time out at about that point."""
+
+SLOW_MEMORY: Final = 30
+"""For this many election timeouts after a slow sync, the disk still counts as slow.
+Otherwise leadership would move between members that are all slow from time to time."""
+
 
 @define(slots=True, eq=False)
 class DiskHealth:
     """
     Measures the free space on the disks of the Raft log and the store, and notices a
-    hung disk.
+    slow or hung disk.
 
     @ivar stalled_for: the seconds for which the disk has not responded, once that is
         longer than an election timeout; otherwise 0.
@@ -73,10 +81,21 @@ class DiskHealth:
     stalled_for: float = 0.0
     full: DiskFull | None = None
     usable_bytes: int | None = None
+    _slow_ticks_left: int = 0
     _next_low_space_check: float = 0.0
     _is_low: bool = False
     _free: int = sys.maxsize  # under the store
     _recent_free: deque[int] = field(factory=lambda: deque(maxlen=TREND_TICKS))
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether a sync has recently taken longer than an election timeout."""
+        return self._slow_ticks_left > 0
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether a sync has not returned for `HUNG_PATIENCE` election timeouts."""
+        return self.stalled_for >= HUNG_PATIENCE * self._settings.election_timeout
 
     def room(self) -> int:
         """
@@ -179,19 +198,21 @@ class DiskHealth:
             self.room()
         self._recent_free.append(self._free)
         waited = self._replica.log.pending_sync_seconds()
-        stalled = waited >= self._settings.election_timeout
-        has_begun = stalled and not self.stalled_for
-        directory = self._replica.log.directory
-        if has_begun:
+        was_hung, directory = self.is_hung, self._replica.log.directory
+        self.stalled_for = waited if waited >= self._settings.election_timeout else 0.0
+        if self.stalled_for:
+            self._slow_ticks_left = SLOW_MEMORY * self._settings.election_ticks
+        elif self._slow_ticks_left:
+            self._slow_ticks_left -= 1
+        if self.is_hung and not was_hung:
             log.error(
                 "the disk under {path} has not responded for {seconds:.1f} s: this"
-                " member stepped down and does not campaign until it does",
+                " member does not campaign until it does",
                 path=directory,
                 seconds=waited,
             )
-        elif self.stalled_for and not stalled:
+        elif was_hung and not self.is_hung:
             log.info("the disk under {path} responds again", path=directory)
-        self.stalled_for = waited if stalled else 0.0
 
     def low_space(self) -> str | None:
         """The text of an alarm if free space is below `--low-space`, otherwise None."""

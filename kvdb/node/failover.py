@@ -77,9 +77,9 @@ class Failover(PumpObserver):
         if not pump.running or pump.leader != NO_NODE or not pump.may_campaign:
             return
         term = pump.term
-        if term == self._term:
+        if term == self._term and not pump.election_timer.awaits_votes:
             pump.campaign()
-        # Otherwise another member's election is in flight: let it finish.
+        # Otherwise an election is in flight: let it finish.
         self._term = pump.term
         self._campaigns_left -= 1
         if self._campaigns_left:

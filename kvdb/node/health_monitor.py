@@ -12,7 +12,6 @@ Rules:
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -20,8 +19,8 @@ from attrs import define, field
 from twisted.logger import Logger, LogLevel
 
 from kvdb.health import Ability, Condition, Health
+from kvdb.node.lag import BEHIND_PATIENCE, Lag
 from kvdb.node.pump import Pump, PumpObserver
-from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE
 
 log = Logger(namespace="kvdb.node")
@@ -34,10 +33,6 @@ REPLAY_PATIENCE: Final = 3
 """The number of election timeouts for which a member that has just started waits to
 learn from a leader whether the last entries of its log are committed."""
 
-BEHIND_PATIENCE: Final = 5
-"""The number of election timeouts within which a member must apply a committed entry.
-A slower member reports itself as unhealthy, with the condition `BEHIND`."""
-
 CANNOT_APPLY: Final = frozenset(
     {Condition.DISK_FULL, Condition.DISK_HUNG, Condition.ENGINE_STALLED}
 )
@@ -46,6 +41,7 @@ CANNOT_APPLY: Final = frozenset(
 _LEVELS: Final = {
     Condition.ENGINE_STALLED: LogLevel.warn,
     Condition.BEHIND: LogLevel.warn,
+    Condition.DISK_SLOW: LogLevel.warn,
     Condition.STORE_DAMAGED: LogLevel.critical,
     Condition.DATA_GONE: LogLevel.critical,
 }
@@ -67,7 +63,6 @@ class HealthMonitor(PumpObserver):
 
     health: Health
     pump: Pump
-    reports: Reports
     is_leaving: Callable[[], bool]
     caught_up: Callable[[], None]
     has_caught_up: bool = field(default=False, init=False)
@@ -75,9 +70,7 @@ class HealthMonitor(PumpObserver):
     _replay_until: int = field(init=False)
     _blocked_seconds: float = 0.0  # since the start, without a way to commit
     _missing_file: str | None = None
-    # Commit indexes that were ahead of the store, each with the time of the tick that
-    # found it: at most one for each tick of `BEHIND_PATIENCE`, and one before those.
-    _unapplied_commits: deque[tuple[int, float]] = field(factory=deque)
+    _lag: Lag = field(init=False)
     _cannot_apply_since: float | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -86,10 +79,11 @@ class HealthMonitor(PumpObserver):
         # The commit index is not synced when it advances.  So after a power loss this
         # member may have applied, and shown to clients, any entry of its log.
         self._replay_until = core.last_index
+        self._lag = Lag(self.pump.read_barrier, self.pump.settings.election_ticks)
 
     def ticked(self) -> None:
         self._missing_file = self._missing_file or self.pump.replica.missing_file()
-        self._follow_commits()
+        self._measure_lag()
         if not self.has_caught_up:
             self._limit_replay()
             if self.pump.leader != NO_NODE:
@@ -126,42 +120,23 @@ class HealthMonitor(PumpObserver):
             # The only member that is left must still serve stale reads and backups.
             self._replay_until = self._committed_at_start
 
-    def _follow_commits(self) -> None:
-        """
-        Record how long committed entries have been waiting for this member to apply
-        them, in order to detect that it is falling behind.
-        """
-        pump, now = self.pump, self.pump.clock.seconds()
+    def _measure_lag(self) -> None:
+        """Find out, at each tick, whether this member keeps up with the cluster."""
+        pump = self.pump
+        if pump.leader != NO_NODE:
+            self._lag.ticked()
         follows = pump.leader != NO_NODE and not pump.leading
-        awaited = self._unapplied_commits
-        if pump.leader == NO_NODE:
-            awaited.clear()
-        # Heartbeats give a follower no commit index beyond its own log; reports do.
-        of_leader = self.reports.latest(pump.leader) if follows else None
-        reported = 0 if of_leader is None else of_leader[1].commit_index
-        newest = max(pump.commit_index, reported), now
-        if newest[0] > (awaited[-1][0] if awaited else pump.store.applied_index):
-            awaited.append(newest)
-        # Of those that are overdue, only the newest matters.
-        while len(awaited) > 1 and self._is_overdue(awaited[1][1]):
-            awaited.popleft()
         if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
             self._cannot_apply_since = None
         elif self._cannot_apply_since is None:
-            self._cannot_apply_since = now
+            self._cannot_apply_since = pump.clock.seconds()
 
     def _is_behind(self) -> bool:
-        if self._unapplied_commits:
-            index, since = self._unapplied_commits[0]
-            if self.pump.store.applied_index < index and self._is_overdue(since):
-                return True
-        return self._cannot_apply_since is not None and self._is_overdue(
-            self._cannot_apply_since
-        )
-
-    def _is_overdue(self, since: float) -> bool:
+        if self._lag.is_behind and self.pump.leader != NO_NODE:
+            return True
+        since = self._cannot_apply_since
         patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
-        return since <= self.pump.clock.seconds() - patience
+        return since is not None and since <= self.pump.clock.seconds() - patience
 
     def refresh(self) -> None:
         """
@@ -178,7 +153,7 @@ class HealthMonitor(PumpObserver):
             elif condition in before and condition not in found:
                 log.info("the condition {name} has ended", name=condition.value)
         begun = found.keys() - before.keys()
-        if begun & {Condition.DISK_HUNG, Condition.DATA_GONE}:
+        if Condition.DATA_GONE in begun:
             # Step down instead of transferring leadership: a transfer would need this
             # member's log.
             self.pump.step_down()
@@ -219,12 +194,17 @@ class HealthMonitor(PumpObserver):
                 Condition.NO_SPACE if pump.writer.full is None else Condition.DISK_FULL,
                 f"{pump.full}; writes are refused until there is space again",
             )
-        if pump.disk.stalled_for:
+        if pump.disk.is_slow:
+            yield (
+                Condition.DISK_SLOW,
+                f"the disk under {pump.log.directory} is slow: a sync has taken longer"
+                f" than the election timeout of {pump.settings.election_timeout:g} s",
+            )
+        if pump.disk.is_hung:
             yield (
                 Condition.DISK_HUNG,
                 f"the disk under {pump.log.directory} has not responded for"
-                f" {pump.disk.stalled_for:.1f} s; this member does not lead until it"
-                " does",
+                f" {pump.disk.stalled_for:.1f} s; check the disk",
             )
         if pump.gate.stalled_seconds > STALL_PATIENCE * pump.settings.election_timeout:
             yield (

@@ -4,10 +4,14 @@ speaks against leading (`kvdb.health`).  A leader with a full disk, for example,
 still send heartbeats, but accept no write, not even one forwarded by a member with
 space.
 
-Rules: an unhealthy leader transfers leadership only to a member that is fit to lead.
-It keeps leading, for the sake of reads, if no such member reaches a majority of members
-that could vote for it (with a full disk it cannot vote itself, since it could not write
-its vote).
+Rules:
+
+* an unhealthy leader transfers leadership only to a member that is fitter.  It keeps
+  leading, for the sake of reads, if no such member reaches a majority of members that
+  could vote for it (with a full disk it cannot vote itself, since it could not write
+  its vote);
+* a leader that is merely slow transfers leadership only while a sync is overdue, and
+  only on reports that are recent enough to show the same slowness in the others.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
-from kvdb.health import Ability
+from kvdb.health import Ability, Fitness, fitness_of
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE
@@ -33,6 +37,10 @@ log = Logger(namespace="kvdb.node")
 AGAIN_SECONDS: Final = 5.0
 """Seconds between the attempts of an unhealthy leader, such as one with a full disk, to
 transfer its leadership."""
+
+REPORT_DELAY: Final = 0.5
+"""The share of an election timeout that a slow leader allows for the other members to
+notice that they are slow too, and for their reports to arrive."""
 
 
 def _log_failed_transfer(failure: Failure) -> None:
@@ -54,6 +62,7 @@ class Leadership(PumpObserver):
     connected: Callable[[], Collection[int]]
     _transfers: list[tuple[float, int, Deferred[int]]] = field(factory=list)
     _retry_at: float = 0.0
+    _unfit_since: float | None = None
 
     def transfer(self, to: int | None) -> Deferred[int]:
         """
@@ -104,8 +113,9 @@ class Leadership(PumpObserver):
             raise Unavailable("there is no other voter to transfer leadership to")
         connected = self.connected()
         reached = {*connected, self.pump.node_id}
-        fit = [n for n in others if n in reached and self.reports.is_fit_to_lead(n)]
-        others = fit or others
+        fitness = {n: self.reports.fitness(n) for n in others if n in reached}
+        best = max(fitness.values(), default=None)
+        others = [n for n in fitness if fitness[n] is best] or others
         if not self.pump.leading:
             own = self.pump.node_id
             return max(others, key=lambda node: (node == own, node in connected, -node))
@@ -145,28 +155,43 @@ class Leadership(PumpObserver):
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
         if not self.pump.leading or self.pump.health.allows(Ability.LEAD):
-            self._retry_at = 0.0
-        elif now >= self._retry_at:
+            self._retry_at, self._unfit_since = 0.0, None
+            return
+        if self._unfit_since is None:
+            self._unfit_since = now
+        if now >= self._retry_at and (
+            fitter := self._fitter_members(now - self._unfit_since)
+        ):
             self._retry_at = now + AGAIN_SECONDS
-            self._transfer_to_healthy_member()
+            self._transfer_to(self.successor(fitter))
 
-    def _transfer_to_healthy_member(self) -> None:
+    def _fitter_members(self, unfit_seconds: float) -> set[int]:
         """
-        Transfer leadership from this unhealthy member to a healthy voter, if there is
-        one that reaches enough voters to win the election.
+        The voters that would lead better than this unhealthy leader, and that reach
+        enough voters to win the election.
+
+        @param unfit_seconds: how long this member has been unhealthy as the leader.
         """
+        pump, own = self.pump, fitness_of(self.pump.health.conditions)
+        if own is Fitness.SLOW and not pump.disk.stalled_for:
+            return set()  # the slowness may be over
         voters = self._voters()
-        reached = {self.pump.node_id, *self.reports.connected()}
+        reached = {pump.node_id, *self.reports.connected()}
         able = voters & {n for n in reached if self._could_vote(n)}
-        ready = {
+        fitter = {
             node
-            for node in able - {self.pump.node_id}
-            if self.reports.is_fit_to_lead(node)
+            for node in able - {pump.node_id}
+            if self.reports.fitness(node) > own
             and len(able & self._reached(node)) > len(voters) // 2
         }
-        if not ready:
-            return
-        to = self.successor(ready)
+        if own is not Fitness.SLOW:
+            return fitter
+        # Disks often become slow together, and an older report would not show that yet.
+        oldest = unfit_seconds - REPORT_DELAY * pump.settings.election_timeout
+        ages = {n: found[0] for n in fitter if (found := self.reports.latest(n))}
+        return {node for node, age in ages.items() if age <= oldest}
+
+    def _transfer_to(self, to: int) -> None:
         log.warn(
             "transferring leadership to member {to}, because this member is unfit to"
             " lead: {state}",

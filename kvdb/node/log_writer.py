@@ -239,6 +239,14 @@ class LogWriter:
         return sum(len(job.responses) for job in (*self._jobs, *self._syncing))
 
     @property
+    def is_voting(self) -> bool:
+        """
+        Whether a term or a vote is being synced, or something else that an election
+        has to wait for: a snapshot, or the commit of a membership change.
+        """
+        return any(job.is_urgent for job in self._syncing)
+
+    @property
     def idle(self) -> bool:
         """Whether every write submitted to the log writer is durable."""
         is_synced = self._unsynced_since is None and self._syncing_since is None
@@ -378,7 +386,7 @@ class LogWriter:
         self.durations.observe(seconds)
         if seconds >= self.slow_seconds:
             log.warn(
-                "a sync of the log took {ms:.0f} ms: the disk is slow, which can cause"
-                " elections",
+                "a sync of the log took {ms:.0f} ms: the disk is slow, and writes wait"
+                " for it",
                 ms=1000 * seconds,
             )

@@ -99,6 +99,12 @@ class NodeNetwork(Protocol):
     def connected(self) -> Collection[int]:
         """The ids of the members that this one is connected to."""
 
+    def receiving_from(self) -> Collection[int]:
+        """
+        The ids of the members from which long messages are on their way in, and have
+        made progress since the previous call.
+        """
+
     def versions(self) -> Mapping[int, int]:
         """The peer protocol version last negotiated with each member, by member id."""
 
@@ -235,7 +241,6 @@ class Node(PumpObserver):
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
-            self.reports,
             lambda: self.membership.is_leaving,
             self._start_working_time,
         )
@@ -611,6 +616,8 @@ class Node(PumpObserver):
         idle watches, expiring leases, and comparing this member's data hashes with
         those of the others.
         """
+        for node_id in self.network.receiving_from():
+            self.pump.report_heard(node_id)
         if refusal := self.health.refusal(Ability.WATCH):
             self.watches.end_all(refusal)
         patience = WATCH_PATIENCE * self.settings.election_timeout

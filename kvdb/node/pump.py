@@ -49,6 +49,7 @@ from kvdb.health import Ability, Health
 from kvdb.node.applier import Applier
 from kvdb.node.batching import Batching
 from kvdb.node.disk_health import DiskHealth
+from kvdb.node.election_timer import ElectionTimer
 from kvdb.node.explanations import NO_LEADER as NO_LEADER
 from kvdb.node.explanations import NOT_ADDED as NOT_ADDED
 from kvdb.node.explanations import REMEDIES as REMEDIES
@@ -94,6 +95,11 @@ from kvdb.wal.log import WriteAheadLog
 
 MAX_APPEND_BYTES: Final = 1 << 20
 """The most bytes of entries that the leader puts into one append message."""
+
+MAX_PROBE_BYTES: Final = 16 << 10
+"""The most bytes of entries in an append to a follower whose log the leader has yet to
+match.  Such a probe is repeated after every heartbeat until it is answered, which takes
+many heartbeats on a slow disk or link."""
 
 MAX_INFLIGHT_MESSAGES: Final = 256
 """The most append messages sent to one follower and not yet acknowledged."""
@@ -199,6 +205,7 @@ class Pump:
     log_bound: LogBound = field(init=False)
     gate: WriteGate = field(init=False)
     batching: Batching = field(init=False)
+    election_timer: ElectionTimer = field(init=False)
     running: bool = False
     leader_changes: int = 0
     _last_leader: int = NO_NODE
@@ -253,6 +260,7 @@ class Pump:
             check_capability=self.check,
         )
         self.raw_node = RawNode(self._config(), self.replica)
+        self.election_timer = ElectionTimer(self.settings.election_ticks, self.term)
         self._overdue_reads = OverdueReads(self.clock, self.raw_node, self.wake)
 
     def _config(self) -> Config:
@@ -264,6 +272,7 @@ class Pump:
             applied=self.store.applied_index,
             async_storage_writes=True,
             max_size_per_msg=MAX_APPEND_BYTES,
+            max_size_per_probe=MAX_PROBE_BYTES,
             max_committed_size_per_ready=MAX_APPLY_BYTES,
             max_uncommitted_entries_size=MAX_UNCOMMITTED_BYTES,
             max_inflight_msgs=MAX_INFLIGHT_MESSAGES,
@@ -375,7 +384,12 @@ class Pump:
         self.write_commit_index()
         self.disk.log_low_space(now)
         self.gate.ticked(self.settings.tick)
-        if self.may_campaign or self.leading:
+        counts = self.election_timer.counts_tick(
+            self.term,
+            has_leader=self.leader != NO_NODE,
+            is_voting=self.writer.is_voting,
+        )
+        if counts and (self.may_campaign or self.leading):
             # A member that could not write its vote must not campaign, so its election
             # timer does not advance.
             self.raw_node.tick()
@@ -635,6 +649,12 @@ class Pump:
         """
         if self.running:
             self.raw_node.report_unreachable(node)
+            self.wake()
+
+    def report_heard(self, node: int) -> None:
+        """Notify the Raft core that part of a long message from `node` has arrived."""
+        if self.running and self.health.allows(Ability.REPLICATE):
+            self.raw_node.report_heard(node)
             self.wake()
 
     def report_snapshot(self, node: int, ok: bool) -> None:

@@ -23,7 +23,7 @@ from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb import __version__
-from kvdb.health import EFFECTS, Ability, from_bits, to_bits
+from kvdb.health import Fitness, fitness_of, from_bits, to_bits
 from kvdb.node.pump import Pump
 from kvdb.peer.report import BackupReport, MemberReport
 from kvdb.raft.messages import Role
@@ -149,20 +149,23 @@ class Reports:
             return node not in self._latest or node not in self.connected()
         return found[1].takes_writes and not found[1].is_full
 
-    def is_fit_to_lead(self, node: int) -> bool:
+    def fitness(self, node: int) -> Fitness:
         """
-        Whether the member `node` is healthy enough to be the leader, judging by the
-        last status report that it sent.  True if there is no recent report.
+        How good a leader the member `node` would be, judging by the last status report
+        that it sent.  A member without a recent report counts as fit.
         """
         found = self.latest(node)
         if found is None:
-            return True
+            return Fitness.FIT
         report = found[1]
         # Earlier releases report only these two flags.
         if report.is_full or not report.takes_writes:
-            return False
-        effects = [EFFECTS[one] for one in from_bits(report.conditions)]
-        return not any(Ability.LEAD in one.rules_out for one in effects)
+            return Fitness.UNFIT
+        return fitness_of(from_bits(report.conditions))
+
+    def is_fit_to_lead(self, node: int) -> bool:
+        """Whether nothing is known that speaks against the member `node` as leader."""
+        return self.fitness(node) is Fitness.FIT
 
     def store_bytes(self, node: int) -> int:
         """

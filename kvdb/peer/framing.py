@@ -62,6 +62,8 @@ class FrameType(enum.IntEnum):
     SNAPSHOT_END = 7
     SNAPSHOT_RESULT = 8
     REPORT = 9
+    MESSAGES_PART = 10
+    MESSAGES_LAST_PART = 11
 
 
 class ProtocolError(Exception):
@@ -141,6 +143,16 @@ class FrameParser:
             self._buffer = bytearray(buffer[self._offset :])
             self._buffer += data
         self._offset = 0
+
+    def incomplete(self) -> tuple[int, int] | None:
+        """
+        The type number of the frame that is arriving, and how many of its bytes have
+        arrived; None between frames, and until the header is complete.
+        """
+        arrived = len(self._buffer) - self._offset
+        if arrived < HEADER.size:
+            return None
+        return HEADER.unpack_from(self._buffer, self._offset)[1], arrived
 
     def next(self) -> tuple[FrameType, bytes] | None:
         """

@@ -11,10 +11,10 @@ Rules:
   doubles from hundredths of a second to seconds, and half of it is random, so that
   members that lost each other together do not reconnect together.
 * What the transport has not accepted waits in one of two queues, each bounded in bytes:
-  one for `BULK`, in order, and one for everything else, which goes first.  So
-  heartbeats, votes, reads and their responses wait for at most one bulk frame that is
-  being written, and for the kernel's buffer, which is small (`kvdb.peer.sockets`); Raft
-  allows for messages that overtake others.
+  one for `BULK`, in order, and one for everything else, which goes first.  A long
+  frame is written in parts.  So heartbeats, votes, reads, their responses and reports
+  wait for at most one part, and for the kernel's buffer, which is small
+  (`kvdb.peer.sockets`); Raft allows for messages that overtake others.
 * Messages for which there is no space, or no connection, are dropped and reported: Raft
   sends them again once it has found out how much arrived.  Nothing is kept for a future
   connection, since it would be stale by then.
@@ -52,12 +52,12 @@ from kvdb.peer.connection import (
     QuietFactory,
 )
 from kvdb.peer.former_urls import FormerURLs
-from kvdb.peer.framing import FrameType, ProtocolError
+from kvdb.peer.framing import MAX_FRAME_BYTES, FrameType, ProtocolError
 from kvdb.peer.handshake import Purpose
 from kvdb.peer.report import MemberReport, decode_report, encode_report
 from kvdb.peer.round_trip import round_trip_seconds
 from kvdb.raft.messages import Message, MessageType
-from kvdb.store.releases import JUDGED_VERSION, REPORT_VERSION
+from kvdb.store.releases import JUDGED_VERSION, PARTS_VERSION, REPORT_VERSION
 from kvdb.telemetry.histogram import Histogram
 
 BULK: Final = frozenset({MessageType.APP, MessageType.PROP})
@@ -66,6 +66,14 @@ The Raft message types that carry log entries, and are queued behind all other m
 to a peer.  An append without entries is queued in the same way, so that appends stay in
 order.
 """
+
+FRAME_PART_BYTES: Final = 64 << 10
+"""
+The size of the parts in which a longer frame of messages is written, so that urgent
+messages need not wait for all of it.
+"""
+
+_PARTS: Final = frozenset({FrameType.MESSAGES_PART, FrameType.MESSAGES_LAST_PART})
 
 FORWARDED: Final = frozenset(
     {MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER}
@@ -203,6 +211,8 @@ class Link:
         self._owner = owner
         self._control = _Queue(owner.settings.max_control_bytes)
         self._bulk = _Queue(owner.settings.max_queue_bytes)
+        self._rest = memoryview(b"")  # of the frame that is being written in parts
+        self._is_report_due = False
         self._paused = False
         self._stopped = False
         self._attempts = 0
@@ -215,7 +225,7 @@ class Link:
     @property
     def queued_bytes(self) -> int:
         """The bytes of messages that wait in this link's queues to be written."""
-        return self._control.size_bytes + self._bulk.size_bytes
+        return self._control.size_bytes + self._bulk.size_bytes + len(self._rest)
 
     @property
     def is_open(self) -> bool:
@@ -309,6 +319,10 @@ class Link:
         while not self._paused:
             if self._control:
                 self._write(*self._control.get())
+            elif self._is_report_due:
+                self._send_report()
+            elif self._rest:
+                self._write_parts()
             elif self._bulk:
                 self._write(*self._bulk.get())
             else:
@@ -351,7 +365,8 @@ class Link:
         """
         was_open = self._open_connection is not None
         self._dialled = self._open_connection = None
-        self._paused = False
+        self._paused = self._is_report_due = False
+        self._rest = memoryview(b"")
         discarded = self._control.clear() + self._bulk.clear()
         open_seconds = self._owner.now() - self._opened_at
         was_stable = (
@@ -370,10 +385,32 @@ class Link:
         assert self._open_connection is not None, "frames are written while it is open"
         self.messages_sent += count
         self.bytes_sent += len(body)
-        self._open_connection.send_frame(FrameType.MESSAGES, body)
+        if (
+            len(body) <= FRAME_PART_BYTES
+            or self._rest  # urgent messages between the parts of another frame
+            or self._open_connection.version < PARTS_VERSION
+        ):
+            self._open_connection.send_frame(FrameType.MESSAGES, body)
+        else:
+            self._rest = memoryview(body)
+            self._write_parts()
+
+    def _write_parts(self) -> None:
+        """Write parts of a long frame until it ends or the transport is full."""
+        assert self._open_connection is not None, "frames are written while it is open"
+        while self._rest and not self._paused:
+            part = bytes(self._rest[:FRAME_PART_BYTES])
+            # An empty slice would keep the whole frame in memory.
+            self._rest = self._rest[FRAME_PART_BYTES:] or memoryview(b"")
+            self._open_connection.send_frame(
+                FrameType.MESSAGES_PART if self._rest else FrameType.MESSAGES_LAST_PART,
+                part,
+            )
 
     def _send_report(self) -> None:
-        # A peer that does not read has no use for the newest report.
+        # While the transport is full, only remember that one is due: it would be old
+        # by the time that it is sent, and reports must not pile up.
+        self._is_report_due = self._paused
         if self.is_open and not self._paused:
             assert self._open_connection is not None, (
                 "an open link without a connection"
@@ -463,6 +500,22 @@ class Inbox:
         self._receive = receive
         self._reported = reported
         self._lost = lost
+        self._parts = bytearray()
+        self._last_position = (0, 0, 0)
+
+    def is_receiving(self) -> bool:
+        """
+        Whether a frame of messages is on its way in, and more of it has arrived since
+        the previous call.  Other frames do not count, since a member also sends those
+        when it has nothing to say as a leader or a follower.
+        """
+        incomplete = self.connection and self.connection.parser.incomplete()
+        kind, arrived = incomplete or (0, 0)
+        if kind != FrameType.MESSAGES and kind not in _PARTS:
+            arrived = 0
+        before = self._last_position
+        self._last_position = self.bytes_received, len(self._parts), arrived
+        return bool(self._parts or arrived) and self._last_position != before
 
     def opened(self, connection: PeerConnection) -> None:
         """Remember the incoming connection, whose handshake has succeeded."""
@@ -481,12 +534,23 @@ class Inbox:
             self._reported(self.node_id, report)
             return
         if kind is not FrameType.MESSAGES:
-            raise ProtocolError(f"a {kind.name} frame among messages")
+            self._add_part(kind, body)
+            if kind is FrameType.MESSAGES_PART:
+                return
+            body, self._parts = bytes(self._parts), bytearray()
         self.bytes_received += len(body)
         messages = decode_messages(body)
         for message in messages:
             self._check(message)
         self._receive(self.node_id, messages)
+
+    def _add_part(self, kind: FrameType, body: bytes) -> None:
+        assert self.connection is not None, "a frame before the handshake"
+        if kind not in _PARTS or self.connection.version < PARTS_VERSION:
+            raise ProtocolError(f"a {kind.name} frame among messages")
+        if len(self._parts) + len(body) > MAX_FRAME_BYTES:
+            raise ProtocolError(f"a frame in parts of over {MAX_FRAME_BYTES} bytes")
+        self._parts += body
 
     def tick(self, now: float) -> None:
         """Do nothing: an inbox has no periodic work."""

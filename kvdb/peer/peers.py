@@ -361,6 +361,13 @@ class Peers(Service):
         """The sorted ids of the peers to which this member has an open link."""
         return [node for node in sorted(self._links) if self._links[node].is_open]
 
+    def receiving_from(self) -> list[int]:
+        """
+        The ids of the peers from which long messages are on their way in, and have made
+        progress since the previous call.
+        """
+        return [node for node, inbox in self._inboxes.items() if inbox.is_receiving()]
+
     def versions(self) -> dict[int, int]:
         """The protocol versions last negotiated with the peers, as far as known."""
         return {n: link.version for n, link in self._links.items() if link.version}

@@ -3,10 +3,9 @@ The report that a member sends to the others, about once a second, from protocol
 version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
-guide leadership transfers, and the refusal of writes for lack of space.  The leader's
-commit index shows a follower whether it keeps up.  The backup's index decides which
-entries stay in the log.  Everything else is only displayed.  A report may be a second
-old.
+guide leadership transfers, and the refusal of writes for lack of space.  The backup's
+index decides which entries stay in the log.  Everything else is only displayed.  A
+report may be a second old.
 """
 
 from __future__ import annotations

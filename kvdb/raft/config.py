@@ -53,6 +53,9 @@ class Config:
     @ivar async_storage_writes: request log writes and applies by messages to local
         threads, see `kvdb.raft.rawnode`.
     @ivar max_size_per_msg: limit on the entries in one append message, in bytes.
+    @ivar max_size_per_probe: limit on the entries in an append to a member that is
+        being probed, in bytes; 0 to use `max_size_per_msg`.  Unlike that limit, this
+        one also holds for a single entry.
     @ivar max_committed_size_per_ready: limit on the entries handed out to be applied
         and not yet applied, in bytes; 0 to use `max_size_per_msg`.
     @ivar max_uncommitted_entries_size: limit on the data that a leader has accepted and
@@ -78,6 +81,7 @@ class Config:
     applied: int = 0
     async_storage_writes: bool = False
     max_size_per_msg: int = NO_LIMIT
+    max_size_per_probe: int = 0
     max_committed_size_per_ready: int = 0
     max_uncommitted_entries_size: int = 0
     max_inflight_msgs: int = 256

@@ -212,6 +212,22 @@ class RawNode:
         """Report that messages recently sent to `node` may be lost."""
         step(self.raft, Message(MessageType.UNREACHABLE, from_=node))
 
+    def report_heard(self, node: int) -> None:
+        """
+        Report that part of a long message from `node` has arrived, behind which its
+        heartbeats, or its responses to them, may be waiting.  This postpones an
+        election or the leader's stepping down, and never confirms a read.
+        """
+        raft = self.raft
+        if raft.role is Role.LEADER:
+            if node in raft.tracker.progress:
+                raft.tracker.progress[node].recent_active = True
+        elif node == raft.leader:
+            raft.election_elapsed = 0
+            # The leader cannot see that its bytes arrive.  Without a context, this
+            # response only shows it that this member is active.
+            raft.send(Message(MessageType.HEARTBEAT_RESP, to=node))
+
     def report_snapshot(self, node: int, ok: bool) -> None:
         """Report whether the snapshot sent to `node` arrived."""
         message = Message(MessageType.SNAP_STATUS, from_=node, reject=not ok)

@@ -37,9 +37,13 @@ def send_append(raft: Raft, to: int, *, send_if_empty: bool = True) -> bool:
     entries: Sequence[Entry] = ()
     try:
         previous_term = raft.log.term(previous)
+        if progress.state is ProgressState.PROBE and raft.config.max_size_per_probe:
+            entries = _entries_of_probe(raft, progress)
         # With a full window, send only empty messages: their responses get a member
         # going again whose entries were lost.
-        if not (progress.state is ProgressState.REPLICATE and progress.inflights.full):
+        elif not (
+            progress.state is ProgressState.REPLICATE and progress.inflights.full
+        ):
             entries = raft.log.entries(progress.next, raft.config.max_size_per_msg)
     except (LogCompacted, LogUnavailable):
         return _send_snapshot(raft, to, progress)
@@ -57,8 +61,21 @@ def send_append(raft: Raft, to: int, *, send_if_empty: bool = True) -> bool:
     )
     size = payload_size(entries) if entries and raft.config.max_inflight_bytes else 0
     progress.sent_entries(len(entries), size)
+    if progress.state is ProgressState.PROBE and progress.next <= raft.log.last_index():
+        progress.append_paused = True  # also if the entries were too long for a probe
     progress.sent_commit = raft.log.committed
     return True
+
+
+def _entries_of_probe(raft: Raft, progress: Progress) -> Sequence[Entry]:
+    """
+    The entries for an append that probes a member's log: none if the first is too long.
+    The response to an empty probe shows just as well where the logs match.
+    """
+    limit = min(raft.config.max_size_per_probe, raft.config.max_size_per_msg)
+    entries = raft.log.entries(progress.next, limit)
+    is_too_long = entries and entries[0].size > raft.config.max_size_per_probe
+    return () if is_too_long else entries
 
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:

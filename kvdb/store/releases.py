@@ -10,7 +10,7 @@ The numbers below are those versions::
     4      transactions, leases, users, alarms, names of members
     5      release 0.2.0: revisions that are advanced
     6      many leases renewed together, longer compares
-    7      renewals that followers forward to the leader; no new command or format
+    7      renewals through the leader, long frames in parts; no new command or format
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -183,6 +183,12 @@ its leader check and commit renewals of leases (`kvdb.node.leader_calls`).
 REPORT_VERSION: Final = 2
 """
 The first protocol version in which members send each other reports of their state.
+"""
+
+PARTS_VERSION: Final = 7
+"""
+The first protocol version in which a long frame of messages is sent in parts, between
+which urgent messages can pass.
 """
 
 STARTS_VERSION: Final = 3

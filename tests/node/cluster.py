@@ -129,6 +129,10 @@ class Wire:
             and machine.node is not None
         ]
 
+    def receiving_from(self) -> Collection[int]:
+        """See there."""
+        return ()  # messages arrive whole
+
     def versions(self) -> dict[int, int]:
         """See there."""
         return {n: v for n, v in self.cluster.versions.items() if n != self.node_id}

@@ -64,6 +64,7 @@ from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from kvdb.wal.filesystem import DiskFull
 from kvdb.wal.records import MAX_ENTRY_BYTES
 from tests.node.cluster import Cluster, url
+from tests.node.served import run_with_reports
 
 
 class WritesAndReads(SynchronousTestCase):
@@ -949,13 +950,15 @@ class Faults(SynchronousTestCase):
 class Disks(SynchronousTestCase):
     """Hung, full and failing disks."""
 
-    def test_a_leader_with_a_hung_disk_steps_down(self) -> None:
+    def test_a_leader_with_a_hung_disk_hands_over(self) -> None:
         cluster = Cluster(3)
         old = cluster.leader()
         disk = cluster.machines[old.pump.node_id].disk
         disk.hung = True
         write = old.write(Put(b"k", b"v"))
-        cluster.until(lambda: not old.pump.leading, 10)
+        run_with_reports(cluster, 2.5)
+        self.assertFalse(old.pump.leading)
+        run_with_reports(cluster, 3)
         [alarm] = old.status().alarms
         self.assertIn("/data", alarm)
         new = cluster.leader()

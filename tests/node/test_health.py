@@ -11,6 +11,7 @@ from twisted.internet.defer import maybeDeferred
 from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
 from kvdb.health import EFFECTS, Condition, Unhealthy, from_bits, to_bits
+from kvdb.node.disk_health import DiskHealth
 from kvdb.node.health_monitor import HealthMonitor
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
@@ -77,10 +78,11 @@ def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
 
 
 def test_the_bits_of_conditions_never_change():
-    names = [one.value for one in from_bits(0b111_1111_1111)]
+    names = [one.value for one in from_bits(0b1111_1111_1111)]
     assert names == [
         *("replaying", "catching-up", "no-leader", "leaving", "no-space", "disk-full"),
         *("disk-hung", "engine-stalled", "behind", "store-damaged", "data-gone"),
+        "disk-slow",
     ]
     assert from_bits(to_bits([Condition.BEHIND]) | 1 << 31) == [Condition.BEHIND]
 
@@ -100,6 +102,9 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
         ),
     ]
     force(monkeypatch, node, condition)
+    if condition is Condition.DISK_SLOW:  # it hands over only while a sync is overdue
+        monkeypatch.setattr(DiskHealth, "check", lambda disk: None)
+        node.pump.disk.stalled_for = 1.0
     run_with_reports(cluster, 3.5)
 
     is_ready = row["ready"] == "yes"
@@ -233,6 +238,7 @@ CAUSES = {
     Condition.BEHIND: lose_its_responses,
     Condition.STORE_DAMAGED: corrupt_a_block,
     Condition.DATA_GONE: delete_the_log,
+    Condition.DISK_SLOW: hang_the_disk,
 }
 
 
@@ -263,7 +269,7 @@ def test_a_member_that_cannot_apply_falls_behind_and_recovers(cause):
     disk = machine_of(cluster, node).disk
     disk.space, disk.hung, node.store.engine.backlog = None, False, 0
     run_with_reports(cluster, 1)
-    assert not node.health.conditions
+    assert set(node.health.conditions) <= {Condition.DISK_SLOW}
     assert cluster.read(node, b"/k") == b"missed"
     watch.hang_up()
 

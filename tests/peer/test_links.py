@@ -234,7 +234,7 @@ class BackPressure(Pair):
         arrived = [m for _, m in self.b.received]
         self.assertEqual(
             arrived,
-            [bulk[0], heartbeat(1, 2, 1), answer, *bulk[1:], news, proposal],
+            [heartbeat(1, 2, 1), answer, *bulk, news, proposal],
         )
 
     def test_control_messages_of_a_turn_are_sent_first(self) -> None:
@@ -243,7 +243,7 @@ class BackPressure(Pair):
         self.a.say(2, *bulk[:2], heartbeat(1, 2, 1), bulk[2])
         self.network.run()
         arrived = [m for _, m in self.b.received]
-        self.assertEqual(arrived, [bulk[0], heartbeat(1, 2, 1), bulk[1]])
+        self.assertEqual(arrived, [heartbeat(1, 2, 1), *bulk[:2]])
 
     def test_the_queue_of_control_messages_is_bounded(self) -> None:
         self.start()
@@ -275,7 +275,7 @@ class BackPressure(Pair):
         first = Message(MessageType.PROP, 2, 1, 1, entries=[large])
         self.assertTrue(self.a.peers.send_now(first))
         self.assertFalse(self.a.peers.send_now(proposal), "it has enough")
-        self.assertEqual(self.a.peers.status()[2].queued_bytes, 0)
+        self.assertLess(self.a.peers.status()[2].queued_bytes, 40_000, "its last part")
         self.network.run()
         self.assertEqual((self.a.events, self.a.rooms), ([], []))
         for wire in ends:
