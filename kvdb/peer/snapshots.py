@@ -76,8 +76,8 @@ class SnapshotFailed(Exception):
 
 class SnapshotDeclined(SnapshotFailed):
     """
-    The receiver refused a snapshot or failed to install it, so an immediate retry would
-    probably fail too.
+    The receiver is busy with another snapshot, refused this one or failed to install
+    it, so an immediate retry would probably fail too.
     """
 
 
@@ -228,8 +228,7 @@ class SnapshotStreamSender:
         code, text = decode_result(body)
         if code is not ResultCode.INSTALLED:
             why = f"member {self.to} responded {code.name.lower()}: {text}"
-            error = SnapshotFailed if code is ResultCode.BUSY else SnapshotDeclined
-            self._settle(Failure(error(why)))
+            self._settle(Failure(SnapshotDeclined(why)))
         elif not self._all_sent:
             raise ProtocolError("a snapshot installed before it was sent")
         else:

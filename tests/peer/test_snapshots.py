@@ -19,6 +19,7 @@ from kvdb.peer.snapshots import (
     MAX_CHUNK_BYTES,
     MAX_RESULT_BYTES,
     ResultCode,
+    SnapshotDeclined,
     SnapshotFailed,
     decode_result,
     encode_result,
@@ -264,7 +265,8 @@ class Refusal(Streaming):
         self.network.run(1.0)
         second = self.send(sender=self.c)
         self.network.run()
-        self.failed(second, "busy")
+        failure = self.failureResultOf(second, SnapshotDeclined)
+        self.assertIn("busy", failure.getErrorMessage())
         installing.callback(None)
         self.idle()
 
