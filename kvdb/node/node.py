@@ -632,7 +632,12 @@ class Node(PumpObserver):
         # Nobody can renew a lease while the only member refuses all writes.
         is_serving = self.health.allows(Ability.WRITE) or len(self.store.members) > 1
         is_leading = pump.leading and is_serving
-        self.working_time.ticked(is_leading=is_leading, hears_leader=pump.hears_leader)
+        self.working_time.ticked(
+            is_leading=is_leading,
+            hears_leader=pump.hears_leader,
+            has_unapplied=pump.raw_node.raft.log.last_index()
+            > self.store.applied_index,
+        )
         self.lease_expiry.ticked(pump.term if is_leading else None)
 
     def _flush_accounts(self) -> None:

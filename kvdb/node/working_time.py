@@ -17,6 +17,8 @@ Rules:
 * Working time never advances faster than real time, so a lease never ends early.
 * Each proof advances it, so a lease ends however often the leader changes.
 * Time since the last proof is provisional: it is taken back if it was an outage.
+* Slow is not an outage.  One long wait for a commit cannot be told from a disk that
+  hangs, but if commits are slow again and again, equally long waits are counted.
 """
 
 from __future__ import annotations
@@ -50,6 +52,14 @@ how far leases are extended so that their clients can reconnect."""
 MAX_OUTAGES: Final = 16
 """The most periods of unavailability that a member remembers in order to extend leases
 while their clients reconnect."""
+
+RECENT_COMMITS: Final = 5
+"""How many recent waits for a commit a member remembers, to tell a cluster that is
+always slow from one that is unavailable."""
+
+MAX_SLOW_SECONDS: Final = 10.0
+"""The most seconds by which slow commits lengthen the gap between two applied entries
+that still counts towards the age of leases."""
 
 
 class Outage(NamedTuple):
@@ -131,6 +141,12 @@ class WorkingTime(RealTime):
     _heard_at: float = 0.0
     _is_interrupted: bool = False
     _outages: deque[Outage] = field(factory=lambda: deque(maxlen=MAX_OUTAGES))
+    _has_ticked: bool = False  # since the last proof
+    _unapplied_since: float | None = None  # in real time
+    _commit_waits: deque[float] = field(
+        factory=lambda: deque([0.0] * RECENT_COMMITS, maxlen=RECENT_COMMITS)
+    )
+    _slow_seconds: float = 0.0
 
     @property
     def _longest_wait(self) -> float:
@@ -139,7 +155,7 @@ class WorkingTime(RealTime):
         taken to have been unavailable, so that most of the gap does not count towards
         the age of leases.
         """
-        return CLOCK_SECONDS + self.election_timeout
+        return CLOCK_SECONDS + self.election_timeout + self._slow_seconds
 
     def start(self, *, after_outage: bool) -> None:
         """
@@ -167,13 +183,23 @@ class WorkingTime(RealTime):
         ends = (one.ended + min(longest, one.seconds) for one in self._outages)
         return max(ends, default=None)
 
-    def ticked(self, *, is_leading: bool, hears_leader: bool) -> None:
+    def ticked(
+        self, *, is_leading: bool, hears_leader: bool, has_unapplied: bool = False
+    ) -> None:
         """
         Record whether this member is the leader or has just heard from the leader.  If
         neither is true, the cluster may be unavailable, and this time will not count
         towards the age of leases.
+
+        @param has_unapplied: whether this member's log has entries that wait to be
+            committed or applied.
         """
         now = self.clock.seconds()
+        self._has_ticked = True
+        if not has_unapplied:
+            self._unapplied_since = None
+        elif self._unapplied_since is None:
+            self._unapplied_since = now
         if self._was_paused(now) or not (is_leading or hears_leader):
             self._is_interrupted = True
         elif not (is_leading or self._is_interrupted):
@@ -193,7 +219,8 @@ class WorkingTime(RealTime):
             return
         now = self.clock.seconds()
         waited = now - self._proved_at
-        if self._is_interrupted or waited > self._longest_wait or self._was_paused(now):
+        lost_contact = self._is_interrupted or self._was_paused(now)
+        if lost_contact or waited > self._longest_wait:
             worked = max(self._heard_at - self._proved_at, LEAST_STEP_SECONDS)
             worked = min(worked, waited, CLOCK_SECONDS)
             self._proven += worked
@@ -202,8 +229,21 @@ class WorkingTime(RealTime):
                 self._remember(Outage(self._proven, waited))
         else:
             self._proven += waited
+        # At most once in a tick: a slow commit is often applied in several quick parts.
+        if self._has_ticked and not lost_contact:
+            since = self._unapplied_since
+            self._note_commit_wait(0.0 if since is None else now - since)
         self._proved_at = self._ticked_at = now
-        self._is_interrupted = False
+        self._is_interrupted = self._has_ticked = False
+        self._unapplied_since = None
+
+    def _note_commit_wait(self, seconds: float) -> None:
+        """Adapt to a commit for which entries have waited `seconds` in the log."""
+        self._commit_waits.append(seconds)
+        # The longest wait may have been an outage, which must not excuse the next one.
+        usual = sorted(self._commit_waits)[-2]
+        # Twice that, since an entry may have to wait for an earlier entry's sync too.
+        self._slow_seconds = min(2 * usual, MAX_SLOW_SECONDS)
 
     def _remember(self, outage: Outage) -> None:
         # An earlier outage that was no longer gives no client more time than this one.
