@@ -225,6 +225,7 @@ class Backend:
         """
         keys: list[bytes] = []
         after = b""
+        yield self.turns.reads.turn()
         while True:
             found = self.database.store.keys_of_lease(lease, after, LEASE_SLICE)
             needs = [reads(one_key(key)) for key in found]

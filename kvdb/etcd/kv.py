@@ -217,12 +217,19 @@ class KV:
 
         return self.backend.read(caller, needs, read, request.serializable)
 
-    def _read(self, request: RangeRequest, _: object) -> Any:
+    def _read(self, request: RangeRequest, _: object, may_wait: bool = True) -> Any:
         if request.range_end:
             # One read barrier may release more range reads than fit into a turn, so
             # each waits for its share of the reactor's time.
             return self.backend.turns.turn().addCallback(self._read_range, request)
         store, key = self.backend.database.store, request.key
+        lane = self.backend.turns.reads
+        if (
+            may_wait
+            and lane.is_over()
+            and (request.revision > 0 or not store.is_quick_to_read(key))
+        ):
+            return lane.turn().addCallback(self._read_later, request)
         if request.revision > 0:
             past = store.get(key, self.check_revision(request.revision))
             record = None if past is None else encode_record(past)
@@ -240,6 +247,12 @@ class KV:
             # As in etcd, the count includes a key that the filters leave out.
             return header + _COUNT_OF_ONE
         return header + encode_kvs([(key, record)], request.keys_only) + _COUNT_OF_ONE
+
+    def _read_later(self, _: None, request: RangeRequest) -> Any:
+        if request.serializable:
+            # More entries may have been applied while the read waited.
+            self.backend.database.begin_stale_read()
+        return self._read(request, None, may_wait=False)
 
     def check_revision(self, revision: int) -> int | None:
         """

@@ -517,7 +517,8 @@ class UnaryCall(_Call):
             except Exception:
                 self.fail(error_of(Failure()))
                 return
-            if len(body) > WHOLE_BYTES:
+            size = len(body)
+            if size > WHOLE_BYTES:
                 long = self._grpc.hold(body)
                 if long is not None:
                     self._respond_long(long)
@@ -526,7 +527,7 @@ class UnaryCall(_Call):
                     self.fail(too_much_unsent())
                     return
             self._responded = True
-            self._grpc.sent_bytes += len(body)
+            self._grpc.sent_bytes += size
             stream.respond_whole(_HEADERS, frame(body), _OK_TRAILERS)
             self._end(Code.OK)
 

@@ -134,6 +134,21 @@ class Txn:
         return checked.addCallback(lambda _: self._write(plan).as_deferred())
 
     def _read(self, plan: Plan, _: object) -> bytes | Deferred[bytes]:
+        lane, store = self.kv.backend.turns.reads, self.kv.backend.database.store
+        if lane.is_over() and not all(
+            one.keys.is_one_key and store.is_quick_to_read(one.keys.low)
+            for one in plan.command.compares
+        ):
+            return lane.turn().addCallback(self._read_later, plan)
+        return self._read_now(plan)
+
+    def _read_later(self, _: None, plan: Plan) -> bytes | Deferred[bytes]:
+        if plan.is_serializable:
+            # More entries may have been applied while the transaction waited.
+            self.kv.backend.database.begin_stale_read()
+        return self._read_now(plan)
+
+    def _read_now(self, plan: Plan) -> bytes | Deferred[bytes]:
         backend = self.kv.backend
         return respond(backend, plan, backend.database.store.evaluate(plan.command))
 

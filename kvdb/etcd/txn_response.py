@@ -157,6 +157,14 @@ class _Responder:
         if request.range_end:
             self._begin_range(part, query, request.revision)
             return
+        backend = self.backend
+        if backend.turns.reads.is_over() and (
+            request.revision > 0
+            or not backend.database.store.is_quick_to_read(request.key)
+        ):
+            # The key may be on the disk, so it is read from a view in a later turn.
+            self.ranges.append(_RangeRead(part, query, reads.view(request.revision)))
+            return
         record = reads.get(request.key, request.revision)
         found = [] if record is None else [(request.key, encode_record(record))]
         self._fill(part, query, select(query, found, reads.revision))
@@ -175,7 +183,7 @@ class _Responder:
     def _read_short_range(self, keys: KeyRange, revision: int) -> list[Found] | None:
         # One batch of outcomes may have more reads than a turn has time for.
         turns = self.backend.turns
-        if turns.measured and turns.is_over():
+        if turns.reads.is_over() or (turns.measured and turns.is_over()):
             return None
         found = self.reads.short_range(keys, revision)
         self.work += 1 + len(found or ())

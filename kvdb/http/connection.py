@@ -29,7 +29,8 @@ Rules:
   `bufferSize`) and one response.
 * In one turn of the reactor a connection gets at most `TURN_BYTES` and one response, or
   `TURN_SECONDS` of twisted.web's time and one request.  Then it waits for its next turn
-  (`kvdb.http.turns`).  Reads also wait once a turn that sent a long value is over.
+  (`kvdb.http.turns`).
+* Input for twisted.web, and a read that may be slow, wait while their lane has no time.
 * A long body is read once it is admitted (`kvdb.http.body_quota`); the time until then
   does not count against the client's time limit.
 * A connection that begins with the preface of HTTP/2 is passed on (`Site.switch`).
@@ -55,6 +56,7 @@ from kvdb.http.body_quota import SHORT_BODY_BYTES, BodyQuota
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import TURN_SECONDS, Turns
 from kvdb.http.unsent import UnsentQuota
+from kvdb.lanes import Lane
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 
@@ -135,6 +137,9 @@ class FastPath(Protocol):
         set to the current time.
         """
 
+    def is_quick(self, request: PlainRequest) -> bool:
+        """Whether the requested key is in memory, and has a short value."""
+
     def read(self, request: PlainRequest, client: HTTPConnection) -> bytes:
         """Read the requested key from the local store; return the encoded response."""
 
@@ -189,6 +194,9 @@ class ConnectionSite(Protocol):
     limit_hits: LimitHits
     http2: HTTP2 | None
 
+    def full_lane(self, target: bytes) -> Lane | None:
+        """Return the lane in which a request for `target` must wait, if it must."""
+
     def speaks_tls(self, peer: Any) -> None:
         """Log that the client at `peer` began a TLS handshake on a plain HTTP port."""
 
@@ -228,6 +236,12 @@ CLOSING: Final = State.CLOSING
 _TAKES_MORE: Final = (READING, DELEGATED, HANDLING)
 
 
+def _target_of(data: bytes) -> bytes:
+    """The target in the request line that begins `data`; empty if there is none yet."""
+    words = data[:MAX_REQUEST_LINE_BYTES].split(b" ", 2)
+    return words[1] if len(words) > 2 else b""
+
+
 class HTTPConnection(http.HTTPChannel):
     """
     One client's HTTP/1.1 connection.  It serves one request at a time: simple GETs and
@@ -260,6 +274,7 @@ class HTTPConnection(http.HTTPChannel):
     _plain: PlainRequest = (False, b"", False, 0, 0, 0, None)  # the latest one
     _is_transport_full = False  # the transport holds more than its bound
     _waits_for_turn = False  # the next request waits for a later turn
+    _has_turn = False  # the next input has waited for its turn already
     _is_taking_held = False  # keeps `_take_held` from recursing
     _uses_body_quota = False  # a body is admitted to the quota, or waits for admission
     _discards_next_body = False  # the body of the next request is to be discarded
@@ -306,7 +321,9 @@ class HTTPConnection(http.HTTPChannel):
             return bool(self._held) and not (
                 self._is_transport_full or self._waits_for_turn
             )
-        return self.state is DELEGATED and not self._ignores_body
+        return self.state is DELEGATED and not (
+            self._ignores_body or self._waits_for_turn
+        )
 
     @property
     def unread(self) -> bool:
@@ -358,10 +375,14 @@ class HTTPConnection(http.HTTPChannel):
                 self._take_held()
                 self._pause_if_body_waits()
             else:
+                self._turn_bytes_used = 0.0  # a socket is read once in a turn
                 self._process(data)
         elif state is DELEGATED:
-            super().dataReceived(data)
-            self._pause_if_body_waits()
+            if self._waits_for_turn:
+                self._hold_pipelined(data)
+            elif not self._postpone(data, b""):
+                super().dataReceived(data)
+                self._pause_if_body_waits()
         elif state is not CLOSING:
             self._hold_pipelined(data)
 
@@ -415,7 +436,10 @@ class HTTPConnection(http.HTTPChannel):
         fast_path = self.fast_path
         plain = None if fast_path is None else fast_path.match(data, self.transport)
         if plain is None:
-            self._delegate(data)
+            # HTTP/2 has a lane of its own.
+            is_http2 = PREFACE.startswith(data[: len(PREFACE)])
+            if is_http2 or not self._postpone(data, _target_of(data)):
+                self._delegate(data)
             return
         assert fast_path is not None, "a plain request without a fast path"
         _is_write, _path, allows_stale, body_start, body_end, _rules_id, _user = plain
@@ -438,12 +462,28 @@ class HTTPConnection(http.HTTPChannel):
 
     # Turns.
 
+    def _postpone(self, data: bytes, target: bytes) -> bool:
+        """
+        Keep `data` from twisted.web until a later turn of the reactor, if the lane of a
+        request for `target` has no time left.  Return whether it was postponed.
+        """
+        if self._has_turn:
+            self._has_turn = False
+            return False
+        lane = self.site.full_lane(target)
+        if lane is None:
+            return False
+        self._waits_for_turn = True
+        lane.wait(self)
+        self._hold_pipelined(data)
+        return True
+
     def _wait_for_turn(self) -> None:
         """
-        Postpone this connection's next request to a later iteration of the reactor's
-        event loop, so that other connections are served first.
+        Postpone this connection's pipelined requests, if it has any, to a later turn of
+        the reactor, so that other connections are served first.
         """
-        if not self._waits_for_turn and self.state is not CLOSING:
+        if self._held and not self._waits_for_turn and self.state is not CLOSING:
             self._waits_for_turn = True
             self.site.turns.wait(self)
 
@@ -451,11 +491,24 @@ class HTTPConnection(http.HTTPChannel):
         self._waits_for_turn = False
         self._turn_bytes_used = 0.0
         if self.state is DUE:
-            self.state = ASKED
-            self._read()
+            assert self.fast_path is not None, "a response without a fast path"
+            self._respond(self.fast_path.read(self._plain, self))
             return
-        self._take_held()
-        self._regulate_reading()
+        self._has_turn = True
+        try:
+            if self.state is DELEGATED and self._held:
+                data = b"".join(self._held)
+                self._held.clear()
+                self.held_bytes = 0
+                self.dataReceived(data)
+            else:
+                self._take_held()
+            self._regulate_reading()
+        except Exception:
+            # As Twisted does if a protocol raises an exception.
+            log.failure("a connection failed unexpectedly")
+            self.transport.abortConnection()
+        self._has_turn = False
 
     # Admission of long bodies.
 
@@ -525,18 +578,16 @@ class HTTPConnection(http.HTTPChannel):
 
     def _read(self) -> None:
         """
-        Respond to the current simple GET of a key.  If this iteration of the reactor's
-        event loop has used up its time, respond in a later one.
+        Respond to the current simple GET of a key.  If reads have used up their time in
+        this turn of the reactor and this one may be slow, respond in a later turn.
         """
-        turns = self.site.turns
-        if turns.measured and turns.is_over():
-            # One read barrier can release many reads of long values.  Serving them all
-            # in one turn would delay every other client and Raft's messages.
+        lane, fast_path = self.site.turns.reads, self.fast_path
+        assert fast_path is not None, "a response without a fast path"
+        if lane.is_over() and not fast_path.is_quick(self._plain):
             self.state = DUE
-            turns.wait(self)
+            lane.wait(self)
         else:
-            assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.read(self._plain, self))
+            self._respond(fast_path.read(self._plain, self))
 
     def _respond(self, response: bytes) -> None:
         self.state = READING
@@ -558,7 +609,7 @@ class HTTPConnection(http.HTTPChannel):
             else:
                 fast_path.send(self.transport, response)
             if size > SHORT_BODY_BYTES:
-                self.site.turns.is_over()  # starts measuring this turn
+                self.site.turns.reads.shorten(TURN_SECONDS)  # long values are bulk work
             if self._turn_bytes_used > TURN_BYTES:
                 self._wait_for_turn()
             if self._held and not self._is_taking_held:

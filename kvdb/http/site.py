@@ -41,6 +41,7 @@ from kvdb.http.connection import (
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
+from kvdb.lanes import Lane
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
@@ -149,6 +150,8 @@ class Site(server.Site):
         durations are not measured.
     @param make_http2: is given this object, and returns the server for its HTTP/2
         connections.
+    @param is_for_probes: whether all of the server's requests are served in the lane of
+        health checks.
     """
 
     noisy = False
@@ -166,6 +169,7 @@ class Site(server.Site):
         is_urgent: Callable[[bytes], bool] = lambda _: False,
         calls: Calls | None = None,
         make_http2: Callable[[Site], HTTP2] | None = None,
+        is_for_probes: bool = False,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -179,6 +183,7 @@ class Site(server.Site):
         self.intake = BodyQuota()
         self.calls = calls
         self.turns = turns
+        self._lane = turns.probes if is_for_probes else turns.requests
         self.limit_hits = limit_hits
         self.unsent = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
         self.unsent_streams = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
@@ -197,6 +202,18 @@ class Site(server.Site):
         requests.
         """
         return not self.is_urgent(target)
+
+    def full_lane(self, target: bytes) -> Lane | None:
+        """
+        Return the lane in which a request for the URL `target` must wait for a later
+        turn of the reactor, or None if twisted.web may serve it now.
+        """
+        if not self._lane.is_over():
+            return None
+        if not self.is_urgent(target):
+            return self._lane
+        probes = self.turns.probes
+        return probes if probes.is_over() else None
 
     def _abort(self, channel: Any, limit: Limit) -> None:
         self.limit_hits.hit(limit)

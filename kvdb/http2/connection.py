@@ -11,8 +11,9 @@ Rules:
 
 * The output of all streams is written together: at the end of a read, of a batch of
   outcomes, or of the reactor's turn (`kvdb.http2.server`).
-* A read is processed in pieces of `INPUT_PIECE_BYTES`, the rest in later turns if this
-  one is over.  That also bounds the headers that exist at the same time, however well
+* Input waits while the lane of HTTP/2 has no time left (`kvdb.lanes`).  It is processed
+  in pieces of `INPUT_PIECE_BYTES`, the rest in later turns if this one has no time for
+  bulk work.  That also bounds the headers that exist at the same time, however well
   they were compressed.
 * A connection whose transport is full is neither read nor written.  It then holds what
   its streams send; `Stream.is_full` asks them to stop.
@@ -37,6 +38,7 @@ from itertools import islice
 from typing import Any, Final
 
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.http2.engine import CONNECTION_WINDOW, STREAM_WINDOW, Engine
@@ -53,6 +55,8 @@ from kvdb.http2.stream import (
     is_grpc,
 )
 from kvdb.telemetry.limits import Limit
+
+log = Logger(namespace="kvdb.http2")
 
 INPUT_PIECE_BYTES: Final = 8 << 10
 """Bytes of an HTTP/2 connection's input that are processed in one step.  Between steps,
@@ -514,7 +518,9 @@ class HTTP2Connection(Protocol):
             return
         self._has_received = True
         self._dirty = True
-        if self._unprocessed or len(data) > INPUT_PIECE_BYTES:
+        if self.server.turns.streams.is_over():
+            self._wait_for_turn()
+        if self._queued or self._unprocessed or len(data) > INPUT_PIECE_BYTES:
             self._unprocessed += data
             self._process_input()
         else:
@@ -532,10 +538,15 @@ class HTTP2Connection(Protocol):
             self.engine.receive(data[start : start + INPUT_PIECE_BYTES])
             start += INPUT_PIECE_BYTES
             if start < len(data) and self.server.turns.is_over():
-                self._queued = True
-                self.server.turns.wait(self)
+                self._wait_for_turn()
         self._unprocessed = data[start:]
         self._regulate()
+
+    def _wait_for_turn(self) -> None:
+        # Not in the queue of bulk work, which would hold up the short calls that share
+        # this connection.
+        self._queued = True
+        self.server.turns.streams.wait(self)
 
     def _regulate(self) -> None:
         """
@@ -558,8 +569,13 @@ class HTTP2Connection(Protocol):
         """
         self._queued = False
         self._dirty = True
-        self._process_input()
-        self._flush()
+        try:
+            self._process_input()
+            self._flush()
+        except Exception:
+            # As Twisted does if a protocol raises an exception.
+            log.failure("a connection failed unexpectedly")
+            self.transport.abortConnection()
 
     # Events of the engine.
 
@@ -758,9 +774,7 @@ class HTTP2Connection(Protocol):
                 del self.full_streams[stream]
                 stream.handler.writable()
                 if self.full_streams and self.server.turns.is_over():
-                    if not self._queued:
-                        self._queued = True
-                        self.server.turns.wait(self)
+                    self._wait_for_turn()
                     return
 
     # The transport.

@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from kvdb.http2.stream import StreamService
+from kvdb.lanes import Lane
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
@@ -63,7 +64,11 @@ class Turns(Protocol):
     """
     Shares the reactor's time between connections, by giving each iteration ("turn") of
     its event loop a time budget; `kvdb.http.turns` implements it.
+
+    @ivar streams: the lane in which HTTP/2 connections are served.
     """
+
+    streams: Lane
 
     def is_over(self) -> bool:
         """

@@ -8,8 +8,10 @@ The apply thread: applies committed entries to the store, in order, a slice per 
 
 Rules:
 
-* a turn applies `APPLY_SLICE_BYTES` or `APPLY_SLICE_CHANGES`, after network and disk
-  events: no response to an append, and no heartbeat, waits for a long apply;
+* a slice ends when its time is used up (`kvdb.lanes`), and at the latest after
+  `APPLY_SLICE_BYTES` or `APPLY_SLICE_CHANGES`: no response to an append, and no
+  heartbeat, waits for a long apply;
+* reads are released in a lane, since one entry can release any number of them;
 * a membership change is durable before the next entry is acted upon
   (`LogWriter.remember`);
 * clients get their responses once an entry is applied, those of a slice together.
@@ -19,12 +21,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.database import BatchListener
+from kvdb.lanes import Lane, time_limit
 from kvdb.node.proposals import Proposals
 from kvdb.node.reads import Reads
 from kvdb.raft.messages import Entry, EntryType, Message
@@ -71,6 +75,12 @@ class Applier:
     latency: Histogram = field(factory=Histogram)
     queue: deque[Message] = field(factory=deque)
     _term: int = 0
+    _releasing: Lane = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._releasing = Lane(self.clock)
+        # The store has no clock of its own.
+        self.store.time_limit = partial(time_limit, self.clock)
 
     def submit(self, message: Message) -> None:
         """Queue the committed entries in a message from the Raft core to be applied."""
@@ -101,9 +111,15 @@ class Applier:
         if self.reads.confirmed:
             for listener in self.listeners:
                 listener.begin_batch()
-            self.reads.applied_to(self.store.applied_index)
+            lane = self._releasing
+            if not self.reads.applied_to(self.store.applied_index, lane.is_over):
+                lane.wait(self)
             for listener in self.listeners:
                 listener.end_batch()
+
+    def next_turn(self) -> None:
+        """Complete more of the reads for which an earlier turn had no time."""
+        self.release_reads()
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         store = self.store

@@ -20,6 +20,9 @@ Rules:
   `GRACE_SECONDS`, two ticks and two commits late, or as much later as it takes to end
   `MAX_ENDED_PER_TICK` at a time.  Renewed leases do not count for that; followers look
   at them too, so that a new leader is not behind.
+* Clients' writes wait for the ends that precede them in the log.  So leases with many
+  keys end one after the other, `MAX_ENDING_KEYS` at a time, and may end later than
+  that.  Leases with few keys do not wait for them.
 * A member that restarts does not know when it applied a renewal before.  So the leader
   records at least every `CLOCK_SECONDS` how much working time has passed, if there are
   leases; by this clock of leases the member knows how old a renewal is at least.  A
@@ -37,6 +40,7 @@ Rules:
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
@@ -46,6 +50,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from kvdb.lanes import Lane
 from kvdb.node.working_time import CLOCK_SECONDS as CLOCK_SECONDS  # noqa: PLC0414
 from kvdb.node.working_time import RealTime
 from kvdb.store.commands import (
@@ -55,6 +60,7 @@ from kvdb.store.commands import (
     Outcome,
     OutcomeStatus,
 )
+from kvdb.store.engine.base import EngineError
 from kvdb.store.leases import Lease
 from kvdb.store.store import Store
 
@@ -66,6 +72,13 @@ client counts from the later moment when it gets the response."""
 MAX_ENDED_PER_TICK: Final = 100
 """The most expired leases that the leader proposes to revoke in one tick of its
 timer."""
+
+MAX_ENDING_KEYS: Final = 1000
+"""The leader proposes the end of another large lease only while those that it has in
+flight have fewer keys than this."""
+
+SMALL_LEASE_KEYS: Final = MAX_ENDING_KEYS // MAX_ENDED_PER_TICK
+"""The most keys of a lease that ends without waiting for the ends of large leases."""
 
 MAX_EXAMINED_PER_TICK: Final = 5000
 """The most leases that a member checks for expiry in one tick.  Most of those checked
@@ -144,6 +157,13 @@ class LeaseExpiry:
     _stepped_at: float = 0.0  # in real time
     _step_seconds: float = FIRST_STEP_SECONDS
     _is_recording: bool = False
+    _large: OrderedDict[int, None] = field(factory=OrderedDict, init=False)  # expired
+    _ending_keys: int = field(default=0, init=False)  # of large leases, in flight
+    _is_ending_large: bool = field(default=False, init=False)
+    _lane: Lane = field(init=False)  # for counting keys, which may be on the disk
+
+    def __attrs_post_init__(self) -> None:
+        self._lane = Lane(self.clock)
 
     def seconds_left(self, lease_id: int) -> float | None:
         """
@@ -168,6 +188,8 @@ class LeaseExpiry:
                 self._schedule_changed(leases.changed)
             if self._awaits_proof:
                 self._examine_due()
+            if self._large:
+                self._end_large()
 
     def _schedule_changed(self, changed: dict[int, None]) -> None:
         leases = self.store.leases.by_id
@@ -234,6 +256,7 @@ class LeaseExpiry:
             self._step_seconds = FIRST_STEP_SECONDS
             self._begin_step()
         self._examine_due()
+        self._end_large()
         if term is not None:
             self._record_time(term)
 
@@ -292,10 +315,48 @@ class LeaseExpiry:
             # Only an entry applied after the expiry shows that the client could have
             # renewed.  Without one, a leader that is cut off would end the lease early.
             if at <= proven:
-                self._propose(EndLease(lease.id, lease.renewed_index))
+                self._end(lease, at, now)
             else:
                 self._schedule_check(lease.id, at, now)
         self._awaits_proof = any(at > proven for _, at in over)
+
+    def _end(self, lease: Lease, at: float, now: float) -> None:
+        """Propose the end of a lease that expired at `at`, or queue a large one."""
+        if self._lane.is_over():
+            self._schedule_check(lease.id, at, now)
+        elif self._count_keys(lease, SMALL_LEASE_KEYS + 1) > SMALL_LEASE_KEYS:
+            self._large[lease.id] = None
+        else:
+            self._propose(EndLease(lease.id, lease.renewed_index))
+
+    def _end_large(self) -> None:
+        """Propose the ends of queued large leases, within `MAX_ENDING_KEYS`."""
+        if self._is_ending_large:
+            return  # a database without Raft applies a command while it is proposed
+        self._is_ending_large = True
+        try:
+            while self._large and self._ending_keys < MAX_ENDING_KEYS:
+                lease_id, _ = self._large.popitem(last=False)
+                # While it waited, it may have been renewed, or the leader has changed.
+                now = self.time.seconds()
+                if found := self._examine(lease_id, now):
+                    lease, at = found
+                    if at > self.time.proven():
+                        self._schedule_check(lease_id, at, now)
+                    else:
+                        keys = self._count_keys(lease, MAX_ENDING_KEYS)
+                        self._propose(EndLease(lease_id, lease.renewed_index), keys)
+                if self._lane.is_over():
+                    break
+        finally:
+            self._is_ending_large = False
+
+    def _count_keys(self, lease: Lease, most: int) -> int:
+        """The number of keys that are attached to `lease`, up to `most`."""
+        try:
+            return len(self.store.keys_of_lease(lease.id, b"", most))
+        except EngineError:
+            return most  # applying the end reads the same keys, and reports the error
 
     def _examine(self, lease_id: int, now: float) -> tuple[Lease, float] | None:
         """
@@ -315,12 +376,16 @@ class LeaseExpiry:
         self._schedule_check(lease_id, at if at > now else now + END_RETRY_SECONDS, now)
         return None
 
-    def _propose(self, command: EndLease) -> None:
+    def _propose(self, command: EndLease, keys: int = 0) -> None:
         self._ends_in_flight += 1
-        self.write(command).addBoth(self._end_completed, command)
+        self._ending_keys += keys
+        self.write(command).addBoth(self._end_completed, command, keys)
 
-    def _end_completed(self, result: Outcome | Failure, command: EndLease) -> None:
+    def _end_completed(
+        self, result: Outcome | Failure, command: EndLease, keys: int
+    ) -> None:
         self._ends_in_flight -= 1
+        self._ending_keys -= keys
         if isinstance(result, Failure) or result.status is OutcomeStatus.UNFINISHED:
             now = self.time.proven()
             self._schedule_check(command.lease_id, now, now)

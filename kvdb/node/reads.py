@@ -20,12 +20,14 @@ Rules:
 from __future__ import annotations
 
 import struct
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from attrs import define, field
 
 from kvdb.database import Completion, Unavailable
+from kvdb.lanes import never_over
 from kvdb.raft.messages import ReadState
 from kvdb.telemetry.limits import Limit
 
@@ -53,7 +55,7 @@ class _Round:
     Reads that share one request for the leader's commit index, with their deadlines.
     """
 
-    readers: list[tuple[float, Completion[None]]]
+    readers: deque[tuple[float, Completion[None]]]
     asked_at: float
     attempt: int = 0
 
@@ -73,7 +75,7 @@ class Reads:
 
     session: int
     timeout: float
-    _gathering: list[tuple[float, Completion[None]]] = field(factory=list)
+    _gathering: deque[tuple[float, Completion[None]]] = field(factory=deque)
     _asked: dict[bytes, _Round] = field(factory=dict)  # by the id of the round
     confirmed: list[tuple[int, _Round]] = field(factory=list)
     _lowest_awaited: int = 0  # no lower index is waited for
@@ -128,7 +130,7 @@ class Reads:
         self._number += 1
         round_id = _ROUND_ID.pack(self.session, self._number)
         self._asked[round_id] = _Round(self._gathering, now)
-        self._gathering = []
+        self._gathering = deque()
         read_index(round_id + _ATTEMPT.pack(0))
 
     def ask_again(
@@ -161,25 +163,37 @@ class Reads:
             )
             self.confirmed.append((state.index, round_))
 
-    def applied_to(self, index: int) -> None:
+    def applied_to(self, index: int, is_over: Callable[[], bool] = never_over) -> bool:
         """
-        Complete the reads that waited for the store to apply entries up to `index`.
+        Complete the reads that waited for the store to apply entries up to `index`, in
+        order, and return whether all of them were completed.
+
+        @param is_over: asked after each read whether the rest must wait for another
+            call.
         """
         if index < self._lowest_awaited:
-            return  # for speed: a stalled member calls this at every Raft event
-        later: list[tuple[int, _Round]] = []
-        ready: list[_Round] = []
-        for needed, round_ in self.confirmed:
+            return True  # for speed: a stalled member calls this at every Raft event
+        is_complete = True
+        for needed, round_ in self.confirmed.copy():
             if needed <= index:
-                ready.append(round_)
-            else:
-                later.append((needed, round_))
-        self.confirmed = later
-        self._lowest_awaited = min((needed for needed, _ in later), default=0)
-        for round_ in ready:
-            self._waiting -= len(round_.readers)
-            for _, caller in round_.readers:
-                caller.callback(None)
+                is_complete = self._release(round_, is_over)
+                if not is_complete:
+                    break
+        self.confirmed = [one for one in self.confirmed if one[1].readers]
+        self._lowest_awaited = min((needed for needed, _ in self.confirmed), default=0)
+        return is_complete
+
+    def _release(self, round_: _Round, is_over: Callable[[], bool]) -> bool:
+        """Complete a round's reads until `is_over`; return whether time is left."""
+        readers = round_.readers
+        # Each reader leaves the round first, because its callback may refuse all reads.
+        while readers:
+            _, caller = readers.popleft()
+            self._waiting -= 1
+            caller.callback(None)
+            if is_over():
+                return False
+        return True
 
     def expire(self, now: float, why: Unavailable) -> None:
         """Fail the reads whose time has run out."""
@@ -195,15 +209,13 @@ class Reads:
 
     @staticmethod
     def _remove_expired(
-        readers: list[tuple[float, Completion[None]]], now: float
+        readers: deque[tuple[float, Completion[None]]], now: float
     ) -> list[Completion[None]]:
         # All have the same timeout, so the oldest comes first.
-        late = 0
-        while late < len(readers) and readers[late][0] <= now:
-            late += 1
-        cut = [caller for _, caller in readers[:late]]
-        del readers[:late]
-        return cut
+        late = []
+        while readers and readers[0][0] <= now:
+            late.append(readers.popleft()[1])
+        return late
 
     def refuse_all(self, why: Unavailable) -> None:
         """Fail all waiting reads with the error `why`."""
@@ -211,7 +223,9 @@ class Reads:
         self._asked.clear()
         self.confirmed.clear()
         readers = [*self._gathering, *(r for round_ in rounds for r in round_.readers)]
-        self._gathering = []
+        self._gathering = deque()
+        for round_ in rounds:
+            round_.readers.clear()  # `applied_to` may be releasing them
         self._refuse([caller for _, caller in readers], why)
 
     def _refuse(self, readers: list[Completion[None]], why: Unavailable) -> None:

@@ -46,6 +46,7 @@ from kvdb.database import (
     WatchListener,
 )
 from kvdb.key_range import KeyRange, with_prefix
+from kvdb.lanes import Lane
 from kvdb.store.command_codec import CommandType
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.record_codec import Event
@@ -270,8 +271,10 @@ class Watches:
     _progress_due: dict[StoreWatch, float] = field(factory=dict)
     _ending_in_outage: dict[StoreWatch, None] = field(factory=dict)
     _leaderless_since: float | None = None
+    _lane: Lane = field(init=False)  # for reading history, which may be on the disk
 
     def __attrs_post_init__(self) -> None:
+        self._lane = Lane(self.clock)
         self._delivered_revision = self.store.revision
 
     def __len__(self) -> int:
@@ -581,6 +584,8 @@ class Watches:
         count = 0
         for revision, events in self.store.events(self._cursor):
             if count >= SLICE_EVENTS or not self._reading.watches:
+                return revision - 1
+            if count and self._lane.is_over():
                 return revision - 1
             count += len(events)
             if not self._deliver(self._reading, revision, events, turn):

@@ -440,6 +440,11 @@ class KeyFastPath:
         if revocations != self._revocations:
             raise Unavailable("users or roles have just changed", "Retry.")
 
+    def is_quick(self, request: PlainRequest) -> bool:
+        """Whether the requested key is in memory, and has a short value."""
+        _is_write, key, *_ = request
+        return self.database.store.is_quick_to_read(key)
+
     def read(self, request: PlainRequest, client: HTTPConnection) -> bytes:
         """Read the requested key from the local store; return the encoded response."""
         _is_write, key, allows_stale, _body_start, _body_end, rules_id, _user = request

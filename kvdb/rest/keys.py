@@ -10,10 +10,11 @@ from attrs import evolve
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.api_limits import MAX_TTL
+from kvdb.http.body_quota import SHORT_BODY_BYTES
 from kvdb.http.checks import IF_MATCH, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
-from kvdb.http.turns import Steps
+from kvdb.http.turns import TURN_SECONDS, Steps
 from kvdb.rest.context import Context
 from kvdb.rest.leases import check_leases, grant
 from kvdb.rest.parsing import (
@@ -110,10 +111,11 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     key = key_of(request.path, context.settings.max_key_bytes)
     if linearizable:
         yield context.database.read_barrier()
-    # A barrier may release many reads in one turn.
-    yield context.turns.turn()
+    store, lane = context.database.store, context.turns.reads
+    if revision is not None or not store.is_quick_to_read(key):
+        yield lane.turn()
     try:
-        record = context.database.store.get(key, revision)
+        record = store.get(key, revision)
     except ValueError as error:
         raise Problem(400, str(error)) from error
     if record is None:
@@ -122,6 +124,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         raise _changed(record.mod_revision)
     if not_modified(request.header("if-none-match"), record.mod_revision):
         return Response(304, headers={b"etag": etag(record.mod_revision)})
+    if len(record.value) > SHORT_BODY_BYTES:
+        lane.shorten(TURN_SECONDS)  # long values are bulk work
     return found(record)
 
 

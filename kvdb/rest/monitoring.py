@@ -108,5 +108,6 @@ def make_monitoring_site(monitoring: Monitoring) -> Site:
         parsePOSTFormSubmission=False,
         timeout=MONITORING_IDLE_SECONDS,
         reactor=monitoring.clock,
+        is_for_probes=True,
         is_urgent=lambda _: True,
     )

@@ -204,8 +204,8 @@ class StreamChannel:
         if self._request is not None:
             self._request.has_trailer = self._stream.has_trailers
             self._is_due = True
-            if self.site.turns.is_over():
-                self.site.turns.wait(self)
+            if (lane := self.site.full_lane(self._path)) is not None:
+                lane.wait(self)
             else:
                 self.next_turn()
 

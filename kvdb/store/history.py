@@ -20,11 +20,12 @@ without reading it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from attrs import define, field, frozen
 
+from kvdb.lanes import never_over
 from kvdb.store.command_codec import CommandType
 from kvdb.store.commands import Record
 from kvdb.store.engine.batch import WriteBatch
@@ -374,7 +375,11 @@ class History:
         return self.swept >= self.compacted - 1
 
     def sweep(
-        self, batch: WriteBatch, max_events: int, goal: int | None = None
+        self,
+        batch: WriteBatch,
+        max_events: int,
+        goal: int | None = None,
+        is_over: Callable[[], bool] = never_over,
     ) -> None:
         """
         Reclaim the space of compacted history: add to the write batch the deletion of
@@ -383,6 +388,7 @@ class History:
 
         @param goal: the last revision to remove; by default the one before the
             compacted revision.
+        @param is_over: asked after each entry whether to stop early.
         """
         # Read everything first, so that a failed read changes nothing.
         entries, count = [], 0
@@ -390,7 +396,7 @@ class History:
         for entry in self._entries(batch, self.swept, goal):
             entries.append(entry)
             count += sum(len(events) for _, events in entry)
-            if count >= max_events:
+            if count >= max_events or is_over():
                 goal = entry[-1][0]
                 break
         low, high = b"b" + _U64.pack(self.swept + 1), b"b" + _U64.pack(goal + 1)

@@ -11,7 +11,8 @@ Rules:
 * The figures of a block that is not a gap are exact.
 * After `rebalance`, such a block has at most twice `BLOCK_KEYS` keys, and at most twice
   `BLOCK_BYTES` unless it has a single key.
-* No call reads much more than `COUNT_SLICE_KEYS` keys or `COUNT_SLICE_BYTES`.
+* No call reads much more than `COUNT_SLICE_KEYS` keys or `COUNT_SLICE_BYTES`, and
+  counting also ends when its time is used up.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from typing import Final, TypeAlias
 from attrs import define, field
 
 from kvdb.key_range import KeyRange
+from kvdb.lanes import never_over
 from kvdb.store.engine.base import Pair
+from kvdb.store.range_part import TIMED_BYTES
 from kvdb.store.record_codec import RECORD
 
 BLOCK_KEYS: Final = 128
@@ -66,10 +69,13 @@ class _Slice:
 
     keys: int = 0
     size: int = 0
+    is_late: Callable[[], bool] = never_over
 
     @property
     def is_over(self) -> bool:
-        return self.keys >= COUNT_SLICE_KEYS or self.size >= COUNT_SLICE_BYTES
+        if self.keys >= COUNT_SLICE_KEYS or self.size >= COUNT_SLICE_BYTES:
+            return True
+        return bool(self.keys) and self.is_late()
 
 
 @define(slots=True, eq=False, repr=False)
@@ -225,14 +231,17 @@ class KeyBlocks:
                 continue
             del self._unbalanced[first]
 
-    def count_slice(self, keys: KeyRange, scan: Scanner) -> bool:
+    def count_slice(
+        self, keys: KeyRange, scan: Scanner, is_over: Callable[[], bool] = never_over
+    ) -> bool:
         """
         Count one slice of the gaps that overlap `keys`, and return whether none of them
         is left.
 
         @param scan: reads the state that the blocks describe.
+        @param is_over: whether the time for this slice is used up.
         """
-        read = _Slice()
+        read = _Slice(is_late=is_over)
         while (gap := self.first_gap(keys)) is not None:
             if read.is_over:
                 return False
@@ -259,14 +268,25 @@ class KeyBlocks:
         """
         is_gap = self.is_gap(block)
         count = size = 0
+        timed_at = TIMED_BYTES
         for key, record in scan(KeyRange(self.firsts[block], self.end(block))):
             length = len(key) + len(record) - RECORD.size
-            if count >= BLOCK_KEYS or (count and size + length > BLOCK_BYTES):
+            is_late = False
+            if size >= timed_at:
+                timed_at, is_late = size + TIMED_BYTES, read.is_late()
+                if is_late:  # the block ends early, and may be merged later
+                    self._unbalanced[self.firsts[block]] = None
+            if (
+                is_late
+                or count >= BLOCK_KEYS
+                or (count and size + length > BLOCK_BYTES)
+            ):
                 self._split(block, key, count, size)
                 block += 1
                 read.keys += count
                 read.size += size
                 count = size = 0
+                timed_at = TIMED_BYTES
                 if read.is_over or (high is not None and key >= high):
                     return block
                 if not is_gap and not self._is_too_large(block):

@@ -22,12 +22,14 @@ Rules:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from attrs import frozen
 
 from kvdb.key_range import KeyRange
+from kvdb.lanes import never_over
 from kvdb.store.block_cache import BlockCache, Records
 from kvdb.store.engine.base import EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
@@ -35,7 +37,7 @@ from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import History, history_key
 from kvdb.store.key_blocks import KeyBlocks
 from kvdb.store.past_blocks import PastBlocks, PastRevisions
-from kvdb.store.range_part import RangePart, parts_of
+from kvdb.store.range_part import TIMED_BYTES, RangePart, parts_of
 from kvdb.store.record_codec import RECORD, Event
 
 RECENT_CHANGES: Final = 2048
@@ -70,9 +72,17 @@ class KeyIndex:
 
     @ivar is_wanted: whether a count has been asked for.  From then on, the store counts
         the remaining gaps in the background.
+    @ivar time_limit: see `kvdb.store.store.Store`.
     """
 
-    def __init__(self, batch: WriteBatch, history: History, revision: int) -> None:
+    def __init__(
+        self,
+        batch: WriteBatch,
+        history: History,
+        revision: int,
+        time_limit: Callable[[], Callable[[], bool]] = lambda: never_over,
+    ) -> None:
+        self.time_limit = time_limit
         self.cache = BlockCache()
         self.blocks = KeyBlocks(self.cache.drop)
         self.is_wanted = False
@@ -149,7 +159,7 @@ class KeyIndex:
         Read the first records of a range, now or at a revision that the index
         `reaches`.
         """
-        part = RangePart(most, max_bytes)
+        part = RangePart(most, max_bytes, is_over=self.time_limit())
         self._seeks = 0
         low = keys.low
         # The changes come newest first, so each key keeps what preceded its oldest one.
@@ -172,7 +182,10 @@ class KeyIndex:
         return part
 
     def _must_pause(self, part: RangePart) -> bool:
-        return part.is_full or self._seeks >= MAX_SEEKS
+        if part.is_full or self._seeks >= MAX_SEEKS:
+            return True
+        # An empty part goes on, so that every part makes progress.
+        return bool(part.count) and part.is_over()
 
     def _read_current(
         self, part: RangePart, low: bytes, high: bytes | None
@@ -189,7 +202,7 @@ class KeyIndex:
             end = blocks.end(block)
             if high is not None and (end is None or high < end):
                 end = high
-            if (cached := self._cached(block)) is not None:
+            if (cached := self._cached(block, part.is_over)) is not None:
                 stopped_at = part.add_cached(cached, low, end)
             else:
                 before = part.count
@@ -201,8 +214,11 @@ class KeyIndex:
             low, block = end, block + 1
         return None
 
-    def _cached(self, block: int) -> Records | None:
-        """The records of a block, if it is cached or has now become worth caching."""
+    def _cached(self, block: int, is_over: Callable[[], bool]) -> Records | None:
+        """
+        The records of a block, if it is cached, or has now become worth caching and can
+        be read before `is_over`.
+        """
         blocks, cache = self.blocks, self.cache
         first = blocks.firsts[block]
         cached = cache.get(first)
@@ -211,7 +227,13 @@ class KeyIndex:
             and cache.is_worth_loading(first, blocks.counts[block])
             and not blocks.is_gap(block)
         ):
-            found = list(self._scan(KeyRange(first, blocks.end(block))))
+            scan = self._scan(KeyRange(first, blocks.end(block)))
+            step = 1 + TIMED_BYTES * blocks.counts[block] // (1 + blocks.sizes[block])
+            found: list[Pair] = []
+            while more := list(islice(scan, step)):
+                found += more
+                if is_over():
+                    return None  # the next attempt finds these in the engine's cache
             cached = cache.load(first, found)
         return cached
 
@@ -244,7 +266,7 @@ class KeyIndex:
         and return whether `count` and `usage` can now answer for the range.
         """
         self.is_wanted = True
-        return self.blocks.count_slice(keys, self._scan)
+        return self.blocks.count_slice(keys, self._scan, self.time_limit())
 
     def count(self, keys: KeyRange, revision: int | None = None) -> int:
         """

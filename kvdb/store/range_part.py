@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 from attrs import define, field
 
 from kvdb.key_range import KeyRange
+from kvdb.lanes import never_over
 from kvdb.store.block_cache import Encoder, Records
 from kvdb.store.engine.base import Pair
 
@@ -26,6 +27,10 @@ millisecond if they are not cached.
 
 PART_BYTES: Final = 1 << 20
 """The bytes of keys and records after which reading a range pauses."""
+
+TIMED_BYTES: Final = 4 << 10
+"""The bytes of records between two checks of a scan's time limit.  The engine reads
+blocks of this size, each of which may have to come from the disk."""
 
 
 @define(slots=True, eq=False, repr=False)
@@ -39,6 +44,7 @@ class RangePart:
     @ivar count: the number of its records.
     @ivar size: the bytes of its keys and encoded records.
     @ivar rest: the end of the range, which has not been read; None if all has been.
+    @ivar is_over: whether the time for reading the part is used up.
     """
 
     most: int
@@ -47,13 +53,19 @@ class RangePart:
     size: int = 0
     rest: KeyRange | None = None
     _runs: list[tuple[Records, int, int]] = field(factory=list)
+    is_over: Callable[[], bool] = field(default=never_over, kw_only=True)
 
     @classmethod
     def of(
-        cls, scan: Iterable[Pair], keys: KeyRange, most: int, max_bytes: int
+        cls,
+        scan: Iterable[Pair],
+        keys: KeyRange,
+        most: int,
+        max_bytes: int,
+        is_over: Callable[[], bool] = never_over,
     ) -> RangePart:
         """Read a part from `scan`, which yields the records of the range `keys`."""
-        part = cls(most, max_bytes)
+        part = cls(most, max_bytes, is_over=is_over)
         if (low := part.add_scanned(scan)) is not None:
             part.rest = KeyRange(low, keys.high)
         return part
@@ -80,11 +92,11 @@ class RangePart:
     def add_scanned(self, scan: Iterable[Pair]) -> bytes | None:
         """
         Add records from `scan` to a part that is not full.  Return the key at which to
-        continue if the part became full, or else None.
+        continue if the part became full or its time is used up, or else None.
         """
         keys, records = [], []
         room, size, max_bytes = self.most - self.count, self.size, self.max_bytes
-        low = None
+        low, timed_at = None, size + TIMED_BYTES
         for key, record in scan:
             keys.append(key)
             records.append(record)
@@ -93,6 +105,11 @@ class RangePart:
             if not room or size >= max_bytes:
                 low = key + b"\0"
                 break
+            if size >= timed_at:
+                timed_at = size + TIMED_BYTES
+                if self.is_over():
+                    low = key + b"\0"
+                    break
         if keys:
             self._runs.append((Records(keys, records), 0, len(keys)))
             self.count += len(keys)

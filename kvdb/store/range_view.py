@@ -73,9 +73,11 @@ class RangeView:
         if index.reaches(self.revision):
             return index.read(keys, most, max_bytes, self.revision)
         end = index.blocks.end(index.blocks.find(keys.low) + SCANNED_BLOCKS - 1)
+        is_over = index.time_limit()
         if end is None or end not in keys:
-            return RangePart.of(self.scan(keys), keys, most, max_bytes)
-        part = RangePart.of(self.scan(KeyRange(keys.low, end)), keys, most, max_bytes)
+            return RangePart.of(self.scan(keys), keys, most, max_bytes, is_over)
+        scan = self.scan(KeyRange(keys.low, end))
+        part = RangePart.of(scan, keys, most, max_bytes, is_over)
         part.rest = part.rest or KeyRange(end, keys.high)
         return part
 
@@ -89,7 +91,7 @@ class RangeView:
         past = index.past(keys, self.revision)
         while not past.undo_slice(index.events):
             yield
-        while not past.blocks.count_slice(keys, self.scan):
+        while not past.blocks.count_slice(keys, self.scan, index.time_limit()):
             yield
         whole, edges = past.blocks.divide(keys)
         count = past.blocks.count(whole)

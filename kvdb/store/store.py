@@ -42,6 +42,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
+from kvdb.lanes import never_over
 from kvdb.raft.confchange import Change, as_v2
 from kvdb.raft.messages import NO_NODE, ConfChangeV2, ConfState, Entry
 from kvdb.store.account_change import ChangeAccounts
@@ -167,6 +168,9 @@ class Store(StoreReads):
     @ivar rolling_hash: the hashes of applied results, which members compare to detect
         divergence.
     @ivar flushing: whether a flush that `begin_flush` started is in flight.
+    @ivar time_limit: called when a slice of applying, reading, counting or sweeping
+        begins, and returns a function that tells whether the slice must end.  It has no
+        effect on any result.
     """
 
     engines: Engines
@@ -178,6 +182,9 @@ class Store(StoreReads):
     _flush_index: int = 0
     _outcomes: IdempotencyTable = field(factory=IdempotencyTable)
     rolling_hash: RollingHash = field(factory=RollingHash)
+    time_limit: Callable[[], Callable[[], bool]] = field(
+        default=lambda: never_over, init=False
+    )
 
     @classmethod
     def open(cls, engines: Engines) -> Store:
@@ -222,7 +229,7 @@ class Store(StoreReads):
         self.leases = LeaseTable.load(engine)
         self.alarms = AlarmTable.load(engine)
         self.accounts = AccountTable.load(engine)
-        keys = KeyIndex(self._batch, self._history, revision)
+        keys = KeyIndex(self._batch, self._history, revision, self._begin_slice)
         self._keys = Keyspace(
             self._batch, self._history, self.leases, self.rolling_hash, keys, revision
         )
@@ -342,8 +349,9 @@ class Store(StoreReads):
         Apply committed entries in order, and return the outcome of each command.
 
         The method returns early, at the end of an entry, once the commands and the
-        records that they changed or compared are more than `most_changes`.  The caller
-        reads `applied_index` to learn which entries remain.
+        records that they changed or compared are more than `most_changes`, or once
+        the `time_limit` is reached.  The caller reads `applied_index` to learn which
+        entries remain.
 
         @raise UnknownCommand: a later release wrote an entry.
         """
@@ -356,8 +364,11 @@ class Store(StoreReads):
         accounts = self.accounts.state
         alarms = self.alarms.active
         keys.compared = 0
+        is_over = self.time_limit()
         for entry in entries:
             if len(settled) + len(changes) + keys.compared > most_changes:
+                break
+            if settled and is_over():
                 break
             index += 1
             assert entry.index == index, f"entry {entry.index} applied as {index}"
@@ -408,6 +419,9 @@ class Store(StoreReads):
         if self.accounts.state is not accounts:
             self.accounts_changed()
         return settled
+
+    def _begin_slice(self) -> Callable[[], bool]:
+        return self.time_limit()
 
     def _write_batch(self, index: int, term: int) -> None:
         """
@@ -575,7 +589,7 @@ class Store(StoreReads):
         history = self._history
         if history.is_swept:
             return False
-        history.sweep(self._batch, max_events)
+        history.sweep(self._batch, max_events, is_over=self.time_limit())
         self._write_batch(self.applied_index, self.applied_term)
         return not history.is_swept
 

@@ -42,6 +42,9 @@ point-in-time views of the storage engine (`kvdb.store.shared_views`), so each n
 little memory.
 """
 
+QUICK_RECORD_BYTES: Final = 16 << 10
+"""The longest cached record whose read never waits behind reads from the disk."""
+
 SHORT_RANGE_KEYS: Final = PART_KEYS
 """The most keys of a range that is read without a view, at once."""
 
@@ -132,6 +135,11 @@ class StoreReads:
         the key does not exist.
         """
         return self._keys.current(b"k" + key)
+
+    def is_quick_to_read(self, key: bytes) -> bool:
+        """Whether a key's current record is in memory, and is short."""
+        record = self._keys.recent.get(b"k" + key)
+        return record is not None and len(record) <= QUICK_RECORD_BYTES
 
     def written(self, key: bytes, revision: int) -> Record | None:
         """

@@ -6,7 +6,8 @@ that are valid when a connection is made.  Their connections are `Secured` ones.
 
 Rules:
 
-* The time for a handshake is bounded.
+* The time for a handshake is bounded.  The handshakes of one port share a lane
+  (`kvdb.lanes`), and the time that one waits there does not count.
 * A client that sends plain text to a TLS port gets a response in plain text, and is
   disconnected.
 * A requested certificate must be signed by the trusted CA; that of a server must also
@@ -28,11 +29,13 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import connectionDone
+from twisted.logger import Logger
 from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvdb.certificates import server_name, valid_for
+from kvdb.lanes import Lane
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls import reasons
@@ -42,6 +45,8 @@ from kvdb.tls.presented import observe
 from kvdb.tls.refusals import names_of
 from kvdb.tls.reload import Reloadable
 from kvdb.tls.secured import Secured
+
+log = Logger(namespace="kvdb.tls")
 
 HANDSHAKE_SECONDS: Final = 10.0
 """How long a client may take to complete the TLS handshake."""
@@ -153,6 +158,8 @@ class AcceptedTLS(Secured):
         self._handshake: IDelayedCall | None = None
         self._has_received_data = False
         self._is_plain = False
+        self._postponed: list[bytes] = []
+        self._seconds_left = HANDSHAKE_SECONDS
         if not server.certificate_is_login:
             self.certificate_name = None
 
@@ -173,14 +180,44 @@ class AcceptedTLS(Secured):
             if not data.startswith(_TLS_RECORD):
                 self._is_plain = True
                 self._refuse_plain_text(data)
-        if not self._is_plain:
+        if self._is_plain:
+            return
+        if self.established or not data:
             super().dataReceived(data)
+        elif self._postponed or self._server.handshakes.is_over():
+            self._postpone(data)
+        else:
+            super().dataReceived(data)
+
+    def _postpone(self, data: bytes) -> None:
+        """Keep a message of the handshake for a later turn, and stop its time limit."""
+        self._postponed.append(data)
+        self.transport.pauseProducing()
+        self._server.handshakes.wait(self)
+        if self._handshake is not None and self._handshake.active():
+            self._seconds_left = self._handshake.getTime() - self._clock.seconds()
+            self._handshake.cancel()
+
+    def next_turn(self) -> None:
+        """Continue the handshake with the data that had to wait for a turn."""
+        data, self._postponed = b"".join(self._postponed), []
+        self._handshake = self._clock.callLater(
+            max(0.0, self._seconds_left), self._handshake_timed_out
+        )
+        try:
+            self.transport.resumeProducing()
+            super().dataReceived(data)
+        except Exception:
+            # As Twisted does if a protocol raises an exception.
+            log.failure("a connection failed unexpectedly")
+            self.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Clean up after the connection, and log the reason if its handshake failed."""
         if self._handshake is not None and self._handshake.active():
             self._handshake.cancel()
         self._handshake = None
+        self._server.handshakes.forget(self)
         if self._has_received_data and not self.established:
             why = self.fault or reasons.of_failure(self.why_lost(reason))
             kind = "plain text" if self._is_plain else "handshake"
@@ -210,6 +247,7 @@ class Server(WrappingFactory[Any]):
     """
     Accepts TLS connections for another factory.
 
+    @ivar handshakes: the lane in which the port's handshakes are computed.
     @ivar what: the name of the listening port, for the log.
     @ivar plain_response: makes the response to a client that begins with these bytes,
         which are not TLS.
@@ -240,6 +278,7 @@ class Server(WrappingFactory[Any]):
     ) -> None:
         super().__init__(wrapped)
         self.clock = clock
+        self.handshakes = Lane(clock)
         self.what = what
         self.limit_hits = limit_hits
         self.plain_response = plain_response

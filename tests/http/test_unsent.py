@@ -484,9 +484,10 @@ class TurnsTests(SynchronousTestCase):
             for channel, _ in connections:
                 channel.dataReceived(line + END)
             connections[-1][0].connectionLost(Failure(ConnectionDone()))
+            rounds = self.rounds(connections, clock)
             for held in database.held:
                 held.callback(None)
-            rounds = self.rounds(connections, clock)
+            rounds += self.rounds(connections, clock)
             self.assertEqual(sum(rounds), 19, line)
             self.assertLessEqual(max(rounds), 3, line)
 

@@ -1515,6 +1515,63 @@ MUTANTS: Final = (
         "        return 0\n",
         tests="tests/node/test_lease_expiry.py::test_a_restart_of_all_members_delays_a_lease_little",
     ),
+    # Sharing the reactor.
+    Mutant(
+        "a lane serves its whole queue in one turn",
+        "lanes.py",
+        "            if not waiting or self.is_over():\n",
+        "            if not waiting:\n",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "a probe waits behind other requests",
+        "http/site.py",
+        "        if not self.is_urgent(target):\n            return self._lane\n",
+        "        if self._lane:\n            return self._lane\n",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "a cached key waits behind reads from the disk",
+        "store/store_reads.py",
+        "record is not None and len(record) <= QUICK_RECORD_BYTES",
+        "record is not None and not record",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "reads that a turn has no time to release are forgotten",
+        "node/applier.py",
+        "                lane.wait(self)\n",
+        "                pass\n",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "applying does not end by time",
+        "store/store.py",
+        "            if settled and is_over():\n",
+        "            if settled and is_over() and not entries:\n",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "a scan does not end by time",
+        "store/range_part.py",
+        "                if self.is_over():\n",
+        "                if not self.most:\n",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "all large leases end at once",
+        "node/lease_expiry.py",
+        "while self._large and self._ending_keys < MAX_ENDING_KEYS:",
+        "while self._large:",
+        tests="tests/test_lanes.py",
+    ),
+    Mutant(
+        "a turn computes all handshakes",
+        "tls/transport.py",
+        "self._postponed or self._server.handshakes.is_over()",
+        "self._postponed",
+        tests="tests/tls/test_handshake_lane.py",
+    ),
     # Ranges and history.
     Mutant(
         "a range of the past has newer values",
