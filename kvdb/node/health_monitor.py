@@ -79,7 +79,9 @@ class HealthMonitor(PumpObserver):
         # The commit index is not synced when it advances.  So after a power loss this
         # member may have applied, and shown to clients, any entry of its log.
         self._replay_until = core.last_index
-        self._lag = Lag(self.pump.read_barrier, self.pump.settings.election_ticks)
+        settings = self.pump.settings
+        request_ticks = round(settings.request_timeout / settings.tick)
+        self._lag = Lag(self.pump.read_barrier, settings.election_ticks, request_ticks)
 
     def ticked(self) -> None:
         self._missing_file = self._missing_file or self.pump.replica.missing_file()

@@ -23,7 +23,9 @@ from twisted.internet.defer import Deferred
 
 BEHIND_PATIENCE: Final = 5
 """The number of election timeouts within which a member must apply a committed entry.
-A slower member reports itself as unhealthy, with the condition `BEHIND`."""
+A slower member reports itself as unhealthy, with the condition `BEHIND`.  If the
+request timeout is longer, a member that still applies entries gets that long, because
+it would otherwise refuse reads that it could complete in time."""
 
 
 @define(slots=True, eq=False)
@@ -34,11 +36,14 @@ class Lag:
 
     @ivar read_barrier: starts a linearizable read.
     @ivar election_ticks: the ticks of an election timeout.
-    @ivar is_behind: whether the lag has reached `BEHIND_PATIENCE`.
+    @ivar request_ticks: the ticks of the request timeout.
+    @ivar is_behind: whether the lag has reached both `BEHIND_PATIENCE` and the request
+        timeout.
     """
 
     read_barrier: Callable[[], Deferred[None]]
     election_ticks: int
+    request_ticks: int
     is_behind: bool = False
     _ticks: int = 0
     _next_read: int = 0
@@ -71,4 +76,5 @@ class Lag:
         self._is_reading = False
 
     def _is_overdue(self, since: int) -> bool:
-        return self._ticks - since >= BEHIND_PATIENCE * self.election_ticks
+        patience = max(BEHIND_PATIENCE * self.election_ticks, self.request_ticks)
+        return self._ticks - since >= patience

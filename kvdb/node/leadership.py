@@ -11,7 +11,7 @@ Rules:
   could vote for it (with a full disk it cannot vote itself, since it could not write
   its vote);
 * a leader that is merely slow transfers leadership only while a sync is overdue, and
-  only on reports that are recent enough to show the same slowness in the others.
+  only if recent reports show that a majority of the voters is not slow.
 """
 
 from __future__ import annotations
@@ -189,7 +189,10 @@ class Leadership(PumpObserver):
         # Disks often become slow together, and an older report would not show that yet.
         oldest = unfit_seconds - REPORT_DELAY * pump.settings.election_timeout
         ages = {n: found[0] for n in fitter if (found := self.reports.latest(n))}
-        return {node for node, age in ages.items() if age <= oldest}
+        fast = {node for node, age in ages.items() if age <= oldest}
+        # Without a majority of fast disks, commits are as slow under any leader, and
+        # the election would only add its own syncs to the requests in flight.
+        return fast if len(fast) > len(voters) // 2 else set()
 
     def _transfer_to(self, to: int) -> None:
         log.warn(

@@ -452,7 +452,7 @@ def test_a_member_alone_stops_waiting_for_entries_that_may_not_be_committed():
 
 
 def test_a_member_stays_behind_for_as_long_as_it_lags(monkeypatch):
-    """It keeps applying entries, but each of them 7 s after the leader has."""
+    """It keeps applying entries, but each of them 9 s after the leader has."""
     cluster, leader, node, _ = settled()
     receive, held = Node.messages_received, []
 
@@ -461,7 +461,7 @@ def test_a_member_stays_behind_for_as_long_as_it_lags(monkeypatch):
             receive(receiver, *arguments)
             return
         now = cluster.clock.seconds()
-        held.append((now + 7, arguments))
+        held.append((now + 9, arguments))
         while held[0][0] <= now:
             receive(node, *held.pop(0)[1])
 
@@ -473,7 +473,7 @@ def test_a_member_stays_behind_for_as_long_as_it_lags(monkeypatch):
         cluster.put(leader, b"/k", b"w")
         run_with_reports(cluster, 0.5)
         is_behind.append(Condition.BEHIND in node.health.conditions)
-    assert not any(is_behind[:9]) and all(is_behind[12:]), is_behind
+    assert not any(is_behind[:13]) and all(is_behind[16:]), is_behind
     monkeypatch.undo()
     cluster.until(lambda: not node.health.conditions, 8)
 

@@ -92,11 +92,31 @@ def test_a_fast_candidate_waits_for_slow_voters(seed):
 
 
 def test_a_slow_leader_hands_over_to_a_fast_member():
-    cluster, old, slow, fast = settled(3)
-    slow_down(cluster, 3.0, [old, slow])
-    old.write(Put(b"k", b"v"))
-    run(cluster, 20, lambda: fast.write(Put(b"k", b"v")).addErrback(lambda _: None))
-    assert leaders(cluster) == [fast]
+    cluster, old, fast, other = settled(3)
+    slow_down(cluster, 3.0, [old])
+    write_for(cluster, 8)
+    assert leaders(cluster) in ([fast], [other])
+
+
+def test_a_slow_leader_stays_if_every_majority_has_a_slow_disk():
+    cluster, leader, slow, _ = settled(3)
+    slow_down(cluster, 3.0, [leader, slow])
+    write_for(cluster, 8)
+    assert leaders(cluster) == [leader]
+
+
+def test_a_slow_follower_serves_reads_that_fit_into_the_request_timeout():
+    cluster, leader, slow, _ = settled(3)
+    slow_down(cluster, 3.2, [slow])
+    reads = []
+
+    def write_and_read():
+        assert Condition.BEHIND not in slow.health.conditions
+        leader.write(Put(b"k", b"v"))
+        slow.pump.read_barrier().addBoth(reads.append)
+
+    run(cluster, 20, write_and_read)
+    assert len(reads) > 10 and set(reads) == {None}
 
 
 def test_one_slow_sync_that_is_over_does_not_move_the_leadership():

@@ -20,6 +20,8 @@ pytestmark = pytest.mark.logs_errors
     ("seed", "kind", "event"),
     [
         (13, "slow syncs", "leaders elected during a hardship"),
+        (923, "slow syncs", "leaders elected during a hardship"),  # a minority
+        (1413, "slow syncs", "requests completed during a hardship"),  # all but one
         (23, "thin line", "senders paused by a line"),
         (33, "lagging member", "renewals confirmed by a lagging member"),
         (43, "distant members", "requests completed during a hardship"),
