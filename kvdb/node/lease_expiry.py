@@ -34,8 +34,9 @@ Rules:
 * No time is recorded twice: a step begins where the leader's last one ended, or when it
   has applied an entry of its term, and counts only in such an entry.
 * No time before a renewal was applied counts for it, except for one step.  So there is
-  one step at a time, and if it takes longer than `PROMPT_SECONDS` to be applied, the
-  next one begins only then.
+  one step at a time, and the wait for its commit counts in the next one only as far as
+  both together fit into `MAX_CLOCK_STEP_MS`.  Slow commits get shorter steps, so that
+  no time is left out unless a commit takes about half of that maximum or more.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ from kvdb.store.commands import (
     OutcomeStatus,
 )
 from kvdb.store.engine.base import EngineError
-from kvdb.store.leases import Lease
+from kvdb.store.leases import MAX_CLOCK_STEP_MS, Lease
 from kvdb.store.store import Store
 
 GRACE_SECONDS: Final = 0.5
@@ -108,9 +109,9 @@ the scheduled check of a lease that no longer exists stays in memory."""
 
 PROMPT_SECONDS: Final = 0.1
 """The seconds within which an `AdvanceLeaseClock` command, which records in the log how
-much time has passed for leases, is normally applied.  If one takes longer, that wait is
-not added to the age of leases.  Must be less than `GRACE_SECONDS`, the margin added to
-every TTL."""
+much time has passed for leases, is normally applied.  So much of that wait is added to
+the age of leases even after the longest step.  Must be less than `GRACE_SECONDS`, the
+margin added to every TTL."""
 
 
 @frozen(slots=True)
@@ -286,13 +287,21 @@ class LeaseExpiry:
         self._begin_step()
         self._step_seconds = min(2 * self._step_seconds, CLOCK_SECONDS)
         self._is_recording = True
-        self.write(AdvanceLeaseClock(term, passed)).addBoth(self._time_recorded)
+        self.write(AdvanceLeaseClock(term, passed)).addBoth(self._time_recorded, passed)
 
-    def _time_recorded(self, _: Outcome | Failure) -> None:
+    def _time_recorded(self, result: Outcome | Failure, passed_ms: int) -> None:
         # Whatever became of the command, its time is not recorded again.
         self._is_recording = False
-        if self.clock.seconds() - self._stepped_at > PROMPT_SECONDS:
+        if isinstance(result, Failure):
             self._begin_step()
+            return
+        # A renewal that was applied together with this step is charged for the step and
+        # for the wait since, but readers of the clock subtract only the longest step.
+        spare = PROMPT_SECONDS + max(0, MAX_CLOCK_STEP_MS - passed_ms) / 1000
+        self._step_began = max(self._step_began, self.time.seconds() - spare)
+        waited = self.clock.seconds() - self._stepped_at
+        fitting = MAX_CLOCK_STEP_MS / 1000 - PROMPT_SECONDS - waited
+        self._step_seconds = min(self._step_seconds, max(fitting, FIRST_STEP_SECONDS))
 
     def _examine_due(self) -> None:
         """

@@ -1902,6 +1902,20 @@ MUTANTS: Final = (
         "if False:",
         tests="tests/queries/test_forwarded_renewals.py",
     ),
+    Mutant(
+        "recorded time: slow commits are left out",
+        "node/lease_expiry.py",
+        "max(self._step_began, self.time.seconds() - spare)",
+        "self.time.seconds()",
+        tests="tests/node/test_working_time.py",
+    ),
+    Mutant(
+        "recorded time: a long wait is charged to a renewal",
+        "node/lease_expiry.py",
+        "max(self._step_began, self.time.seconds() - spare)",
+        "self._step_began",
+        tests="tests/node/test_working_time.py",
+    ),
     # Conditions of a member, and outages.
     Mutant(
         "an outage is charged to leases",

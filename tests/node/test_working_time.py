@@ -94,7 +94,18 @@ def test_a_pause_is_not_counted_although_no_tick_has_noticed_it():
     assert time.proven() == LEAST_STEP_SECONDS
 
 
-@pytest.mark.parametrize("commits", [(0.3,), (2.0,), (0.01, 0.01, 0.9), (3.0, 1.0)])
+@pytest.mark.parametrize("commit", [0.01, 0.3, 0.6, 1.2])
+def test_the_log_records_the_time_that_commits_take(commit):
+    """A member that restarts knows the age of a lease only from the log."""
+    leader = SlowLeader(commit)
+    leader.database.write(GrantLease(1, 600))
+    leader.run(100)
+    assert 100 - 3.5 <= leader.leases.clock_ms / 1000 <= 100
+
+
+@pytest.mark.parametrize(
+    "commits", [(0.3,), (2.0,), (0.01,) * 5 + (0.9,), (2.5,) * 4 + (0.01,) * 4]
+)
 def test_the_log_never_makes_a_renewal_older_than_it_is(commits):
     leader = SlowLeader(*commits)
     leader.database.write(GrantLease(1, 600))
