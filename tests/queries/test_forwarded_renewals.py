@@ -120,7 +120,7 @@ def test_a_lease_that_the_follower_does_not_know_is_renewed(lagging):
 
 def test_a_user_that_the_follower_does_not_know_renews_while_it_is_behind(lagging):
     lagging.enable_accounts()
-    for _ in range(14):
+    for _ in range(18):
         lagging.slow.report_received(
             lagging.leader.pump.node_id, lagging.leader.report()
         )
