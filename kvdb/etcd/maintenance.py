@@ -169,8 +169,12 @@ class Maintenance:
     def defragment(
         self, request: DefragmentRequest, caller: Caller
     ) -> Steps[DefragmentResponse]:
-        """Serve `Defragment` by doing nothing: the engine reclaims space by itself."""
+        """
+        Serve `Defragment`: have this member give the space of deleted data back.  The
+        response does not wait for that work, which runs in the background.
+        """
         yield self.backend.permissions.check_here(caller, [ADMIN])
+        self.backend.database.store.is_reclaim_requested = True
         return DefragmentResponse()
 
     # Checksums.

@@ -12,7 +12,8 @@ not stored yet, up to a bound, because it may have to ship them as the next lead
 
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions; the space is freed in slices.  Clients can propose it too; if
-`history_revisions` is 0, only they do.
+`history_revisions` is 0, only they do.  `kvdb.node.garbage` decides when the engine is
+asked to give that space back to the file system.
 
 On a full disk both give way to writes: the log keeps no tail, and the engine is asked
 for the space of what was removed.  The leader cuts all history once the disk has stayed
@@ -30,6 +31,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.node.disk_health import TREND_TICKS
+from kvdb.node.garbage import GARBAGE, Garbage
 from kvdb.node.history_age import revision_at
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
@@ -59,11 +61,6 @@ FULL_SECONDS: Final = 10.0
 """How long a disk must stay full before the leader discards all past revisions of keys
 to free space.  Until then space may come back, or another member may become the
 leader."""
-
-GARBAGE: Final = 4
-"""While free space is low, the storage engine is asked to compact its files once the
-data deleted since the last such request exceeds the fraction 1 / `GARBAGE` of the
-store's size."""
 
 LOW_SPACE_UNSHIPPED_BYTES: Final = 16 << 20
 """The most bytes of entries that stay in the log for continuous backup while free space
@@ -101,12 +98,14 @@ class Compaction(PumpObserver):
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
     _had_space_at: float = field(init=False)
+    _garbage: Garbage = field(init=False)
     _deleted_bytes: int = 0  # before the disk was full
     _reclaimed_bytes: int = 0
     _last_reclaim_state: tuple[bool, int] = (False, 0)
 
     def __attrs_post_init__(self) -> None:
         self._had_space_at = self.pump.clock.seconds()
+        self._garbage = Garbage(self.pump.store)
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries_since_flush += entries
@@ -169,6 +168,7 @@ class Compaction(PumpObserver):
     def _begin_flush(self) -> None:
         self._entries_since_flush = 0
         self._flushing = True
+        self._garbage.note_flush()
         self.pump.store.begin_flush()
 
     def _free_space(self) -> None:
@@ -230,6 +230,15 @@ class Compaction(PumpObserver):
             if self._reclaim_in is None:
                 self._reclaim_in = TREND_TICKS
 
+    def _collect_garbage(self) -> None:
+        """Flush the store, or schedule a reclaim, if its deleted data calls for it."""
+        garbage, disk = self._garbage, self.pump.disk
+        garbage.check(self.pump.clock.seconds())
+        if garbage.is_flush_due and not self._flushing and disk.is_safe_to_flush():
+            self._begin_flush()
+        if garbage.is_reclaim_due and self._reclaim_in is None:
+            self._reclaim_in = TREND_TICKS
+
     def _run_scheduled_reclaim(self) -> None:
         """
         Ask the storage engine to give the space of deleted data back to the file
@@ -241,6 +250,7 @@ class Compaction(PumpObserver):
         if self._reclaim_in:
             self._reclaim_in -= 1
         elif self._reclaim_in == 0 and self.pump.disk.is_safe_to_flush():
+            self._garbage.note_reclaim()
             self._reclaim_in = None
             self.pump.store.engine.reclaim()
 
@@ -257,6 +267,7 @@ class Compaction(PumpObserver):
         self.pump.store.continue_count()
         with suppress(EngineUnreadable):  # the next tick tries again
             self._schedule_reclaim()
+            self._collect_garbage()
             self._run_scheduled_reclaim()
             self._limit_history()
         self._log_read_failure()

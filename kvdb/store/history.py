@@ -133,6 +133,7 @@ class History:
     @ivar joined: the number of changes that shared a revision with an earlier change,
         as in a transaction, since `Store.take_joined` last reset the counter.
     @ivar deleted: bytes of the records that were deleted since the store was opened.
+    @ivar deleted_keys: the number of those records.
     """
 
     compacted: int = 0
@@ -140,6 +141,7 @@ class History:
     written: int = 0
     joined: int = 0
     deleted: int = 0
+    deleted_keys: int = field(default=0, kw_only=True)
     _events: list[bytes] = field(factory=list)
     _records_bytes: int = 0
 
@@ -193,6 +195,7 @@ class History:
         self._records_bytes += 2 * len(key) + len(old)
         self.joined += joins
         self.deleted += len(key) + len(old)
+        self.deleted_keys += 1
         event = Event(CommandType.DELETE, previous, time_ms, key, joins)
         self._events.append(encode_event(event))
 

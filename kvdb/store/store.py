@@ -613,6 +613,11 @@ class Store(StoreReads):
         """
         return self._history.deleted
 
+    @property
+    def deleted_keys(self) -> int:
+        """The number of keys that were deleted since the store was loaded."""
+        return self._history.deleted_keys
+
     def discarded_bytes(self) -> int:
         """Approximate size of all history that was ever compacted, in bytes."""
         return self._history.written - self.history_bytes()

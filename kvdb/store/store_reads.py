@@ -60,6 +60,8 @@ class StoreReads:
     @ivar accounts: users and roles.
     @ivar accounts_changed: called after each change of users or roles, once the change
         can be read.
+    @ivar is_reclaim_requested: set to True to have this member give the space of
+        deleted data back to the file system, once it has removed the compacted history.
     """
 
     format_version: int = 1
@@ -67,6 +69,7 @@ class StoreReads:
     alarms: AlarmTable = field(factory=AlarmTable)
     accounts: AccountTable = field(factory=AccountTable)
     accounts_changed: Callable[[], None] = lambda: None
+    is_reclaim_requested: bool = False
     _batch: WriteBatch = field(init=False)
     _keys: Keyspace = field(init=False)
     _history: History = field(factory=History)

@@ -151,8 +151,9 @@ def test_alarms_of_clients(api: Api, database: LocalDatabase) -> None:
     assert "header" in put()
 
 
-def test_defragment(api: Api) -> None:
+def test_defragment(api: Api, database: LocalDatabase) -> None:
     assert api.call("Maintenance/Defragment", DefragmentRequest()) == {}
+    assert database.store.is_reclaim_requested
 
 
 def test_checksums(api: Api, database: LocalDatabase) -> None:

@@ -96,3 +96,19 @@ def test_an_engine_counts_as_being_discarded_until_it_is_removed(tmp_path):
         assert engines.is_discarding
         waiting.pop()()
         assert not engines.is_discarding
+
+
+def test_a_reclaim_removes_the_tombstones_of_a_lone_file(engine):
+    engine.write({b"%05d" % number: None for number in range(5000)})
+    engine._compactions._compact_all()
+    assert size_of(engine) == 0
+
+
+def test_closing_ends_a_reclaim_and_loses_nothing(tmp_path):
+    engine = RocksEngine(f"{tmp_path}/engine")
+    write(engine, 100)
+    engine.reclaim()
+    until(lambda: not engine._compactions.is_requested, "it has begun")
+    engine.close()
+    with closing(RocksEngine(engine.path)) as again:
+        assert len(list(again.scan(b"", b"\xff"))) == 100

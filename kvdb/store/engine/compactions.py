@@ -24,7 +24,7 @@ from threading import Event, Thread
 from typing import Any, Final
 
 from attrs import define, field
-from rocksdict import CompactOptions, Rdict
+from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from kvdb.store.engine.base import MAX_RESERVE_BYTES
 
@@ -149,5 +149,11 @@ class Compactions:
 
     def _compact_all(self) -> None:
         options: Any = CompactOptions()
-        options.set_exclusive_manual_compaction(True)  # two might not fit
+        # Two compactions might not fit.  If they do, RocksDB's own must go on, because
+        # writes would soon wait for them.
+        is_short = shutil.disk_usage(self._path).free < MAX_RESERVE_BYTES
+        options.set_exclusive_manual_compaction(is_short)
+        # A file that overlaps no other is moved to the last level with its tombstones.
+        last_level = BottommostLevelCompaction.force_optimized()
+        options.set_bottommost_level_compaction(last_level)
         self._db.compact_range(None, None, options)
