@@ -54,7 +54,7 @@ SPACE_POLL_SECONDS: Final = 10.0
 
 HUNG_PATIENCE: Final = 5
 """The number of election timeouts after which a sync that has not returned counts as
-hung instead of slow.  Requests time out at about that point."""
+hung instead of slow."""
 
 SLOW_MEMORY: Final = 30
 """For this many election timeouts after a slow sync, the disk still counts as slow.

@@ -11,7 +11,9 @@ Rules:
   could vote for it (with a full disk it cannot vote itself, since it could not write
   its vote);
 * a leader that is merely slow transfers leadership only while a sync is overdue, and
-  only if recent reports show that a majority of the voters is not slow.
+  only if recent reports show that a majority of the voters is not slow;
+* a leader whose disk has hung for a request timeout steps down if a transfer has failed
+  and a majority of the voters is fitter.
 """
 
 from __future__ import annotations
@@ -43,6 +45,10 @@ REPORT_DELAY: Final = 0.5
 notice that they are slow too, and for their reports to arrive."""
 
 
+def _not_taken_over(_: object, seconds: float) -> Failure:
+    return Failure(Unavailable(f"no member took over within {seconds:g} s"))
+
+
 def _log_failed_transfer(failure: Failure) -> None:
     log.info(
         "leadership was not transferred: {reason}", reason=failure.getErrorMessage()
@@ -60,6 +66,7 @@ class Leadership(PumpObserver):
     pump: Pump
     reports: Reports
     connected: Callable[[], Collection[int]]
+    # Each with the time at which it began.
     _transfers: list[tuple[float, int, Deferred[int]]] = field(factory=list)
     _retry_at: float = 0.0
     _unfit_since: float | None = None
@@ -68,6 +75,8 @@ class Leadership(PumpObserver):
         """
         Transfer leadership to the member `to`, or to the best voter if `to` is None.
         The result fires with the new leader's id, or fails after an election timeout.
+        If the election is under way by then, or disks are slow, it fails only after the
+        request timeout.
         """
         try:
             to = self._target(to)
@@ -75,9 +84,8 @@ class Leadership(PumpObserver):
             return fail(error)
         if to == self.pump.leader:
             return succeed(to)
-        deadline = self.pump.clock.seconds() + self.pump.settings.election_timeout
         changed: Deferred[int] = Deferred()
-        self._transfers.append((deadline, to, changed))
+        self._transfers.append((self.pump.clock.seconds(), to, changed))
         self.pump.transfer_leadership(to)
         return changed
 
@@ -131,25 +139,44 @@ class Leadership(PumpObserver):
         """
         if not self.pump.leading or not self.pump.running:
             return succeed(None)
-        return self.transfer(None).addCallbacks(lambda _: None, _log_failed_transfer)
+        done = self.transfer(None).addTimeout(
+            self.pump.settings.election_timeout, self.pump.clock, _not_taken_over
+        )
+        return done.addCallbacks(lambda _: None, _log_failed_transfer)
 
     def leader_changed(self) -> None:
         leader = self.pump.leader
         if leader == NO_NODE:
             return
         awaited, self._transfers = self._transfers, []
-        for deadline, to, changed in awaited:
+        for began, to, changed in awaited:
+            if changed.called:
+                continue  # its caller has stopped waiting
             if leader == to:
                 changed.callback(leader)
             else:
-                self._transfers.append((deadline, to, changed))
+                self._transfers.append((began, to, changed))
+
+    def _patience(self, to: int) -> float:
+        """The seconds after which a transfer to the member `to` counts as failed."""
+        pump, settings = self.pump, self.pump.settings
+        # An election needs two syncs in a row.
+        if (
+            pump.leader == NO_NODE
+            or pump.disk.is_slow
+            or self.reports.fitness(to) is Fitness.SLOW
+        ):
+            return max(settings.election_timeout, settings.request_timeout)
+        return settings.election_timeout
 
     def ticked(self) -> None:
         now = self.pump.clock.seconds()
         awaited, self._transfers = self._transfers, []
-        for deadline, to, changed in awaited:
-            if deadline > now:
-                self._transfers.append((deadline, to, changed))
+        for began, to, changed in awaited:
+            if changed.called:
+                continue  # its caller has stopped waiting
+            if began + self._patience(to) > now:
+                self._transfers.append((began, to, changed))
             else:
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
@@ -162,8 +189,25 @@ class Leadership(PumpObserver):
         if now >= self._retry_at and (
             fitter := self._fitter_members(now - self._unfit_since)
         ):
-            self._retry_at = now + AGAIN_SECONDS
-            self._transfer_to(self.successor(fitter))
+            has_failed, self._retry_at = self._retry_at > 0, now + AGAIN_SECONDS
+            if has_failed and self._is_better_without_leader(fitter):
+                log.warn("stepping down, because the disk hangs and a transfer failed")
+                self.pump.step_down()
+            else:
+                self._transfer_to(self.successor(fitter))
+
+    def _is_better_without_leader(self, fitter: AbstractSet[int]) -> bool:
+        """
+        Whether this leader's disk hangs, and the members `fitter` can elect another
+        leader by themselves.  A transfer to a slow disk may never succeed under steady
+        writes, because the successor must have synced the whole log in time.
+        """
+        disk = self.pump.disk
+        return (
+            disk.is_hung
+            and disk.stalled_for >= self.pump.settings.request_timeout
+            and len(fitter) > len(self._voters()) // 2
+        )
 
     def _fitter_members(self, unfit_seconds: float) -> set[int]:
         """

@@ -154,3 +154,35 @@ def test_the_timer_is_held_for_a_bounded_time_and_never_with_a_leader():
     assert counted(timer, MAX_STRETCH * 3, 1000) == 3
     assert counted(timer, 10, 1000, is_voting=True, has_leader=True) == 10
     assert counted(timer, 10, 1002) == 10
+
+
+def test_syncs_that_fit_into_the_request_timeout_keep_the_leader():
+    cluster, leader, *_ = settled(3)
+    term, results = leader.pump.term, []
+    slow_down(cluster, 5.8)
+    for _ in range(2):
+        leader.write(Put(b"k", b"v")).addBoth(results.append)
+        run(cluster, 7)
+    assert (leaders(cluster), leader.pump.term) == ([leader], term)
+    assert [hasattr(one, "revision") for one in results] == [True, True]
+
+
+@pytest.mark.slow
+def test_a_hung_leader_gives_way_to_slow_members_that_never_have_its_whole_log():
+    cluster, old, other, _ = settled(3)
+    slow_down(cluster, 3.0)
+    write_for(cluster, 2)
+    cluster.machines[old.pump.node_id].disk.hung = True
+    run(cluster, 40, lambda: other.write(Put(b"k", b"v")).addErrback(lambda _: None))
+    assert leaders(cluster) not in ([], [old])
+
+
+@pytest.mark.parametrize("seconds", [0.7, 2.0])
+def test_a_transfer_waits_for_the_syncs_of_its_election(seconds):
+    cluster, old, new, _ = settled(3)
+    slow_down(cluster, seconds)
+    write_for(cluster, 1)
+    results = []
+    old.leadership.transfer(new.pump.node_id).addBoth(results.append)
+    run(cluster, 7)
+    assert (leaders(cluster), results) == ([new], [new.pump.node_id])
