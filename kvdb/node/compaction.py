@@ -233,6 +233,10 @@ class Compaction(PumpObserver):
     def _collect_garbage(self) -> None:
         """Flush the store, or schedule a reclaim, if its deleted data calls for it."""
         garbage, disk = self._garbage, self.pump.disk
+        if self.pump.store.engine.damage.reason:
+            # A compaction that meets the corrupt block would stop the engine, and so a
+            # member that can still vote.
+            return
         garbage.check(self.pump.clock.seconds())
         if garbage.is_flush_due and not self._flushing and disk.is_safe_to_flush():
             self._begin_flush()
@@ -265,7 +269,8 @@ class Compaction(PumpObserver):
         self._keep_log_bounded()
         self._sweep(SLICE_EVENTS)
         self.pump.store.continue_count()
-        with suppress(EngineUnreadable):  # the next tick tries again
+        # The engine has recorded such an error, and the next tick tries again.
+        with suppress(EngineUnreadable, EngineDamaged):
             self._schedule_reclaim()
             self._collect_garbage()
             self._run_scheduled_reclaim()

@@ -70,3 +70,24 @@ def test_many_tombstones_are_flushed(cluster, monkeypatch):
     assert store.durable_index < applied
     cluster.run(4)
     assert store.durable_index >= applied
+
+
+@pytest.mark.logs_errors
+def test_a_damaged_store_is_not_compacted(cluster, reclaims):
+    discard(cluster, 4, 1 << 20)
+    cluster.run(1)
+    cluster.leader().store.engine.damage.found("a corrupt block")
+    cluster.leader().store.is_reclaim_requested = True
+    cluster.run(15)
+    assert reclaims == []
+
+
+@pytest.mark.logs_errors
+def test_damage_that_the_check_finds_does_not_stop_the_member(cluster):
+    node = cluster.leader()
+    for _ in range(3):
+        cluster.put(node, b"k", bytes(1 << 20))
+    engine = node.store.engine
+    engine.corrupt_keys = frozenset(key for key, _ in engine.scan(b"b", b"c"))
+    cluster.run(10)
+    assert engine.damage.reason and node.pump.running
