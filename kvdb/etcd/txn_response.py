@@ -107,6 +107,8 @@ class _Responder:
     @ivar ranges: the range reads that are not yet in the response, in order.
     @ivar size: the bytes of records in the response so far.
     @ivar work: the number of short ranges that were read, plus that of their records.
+    @ivar postponed_keys: the number of reads of single keys that `replay` has put at
+        the start of `ranges`.
     """
 
     backend: Backend
@@ -116,6 +118,7 @@ class _Responder:
     ranges: deque[_RangeRead] = field(factory=deque)
     size: int = 0
     work: int = 0
+    postponed_keys: int = 0
 
     def replay(self, plan: Plan, response: TxnResponse) -> None:
         """Fill `response` for the branch taken; range reads are queued in `ranges`."""
@@ -158,12 +161,18 @@ class _Responder:
             self._begin_range(part, query, request.revision)
             return
         backend = self.backend
-        if backend.turns.reads.is_over() and (
-            request.revision > 0
-            or not backend.database.store.is_quick_to_read(request.key)
+        if self.postponed_keys or (
+            backend.turns.reads.is_over()
+            and (
+                request.revision > 0
+                or not backend.database.store.is_quick_to_read(request.key)
+            )
         ):
             # The key may be on the disk, so it is read from a view in a later turn.
-            self.ranges.append(_RangeRead(part, query, reads.view(request.revision)))
+            # Single keys still count towards the size in order, and before all ranges.
+            read = _RangeRead(part, query, reads.view(request.revision))
+            self.ranges.insert(self.postponed_keys, read)
+            self.postponed_keys += 1
             return
         record = reads.get(request.key, request.revision)
         found = [] if record is None else [(request.key, encode_record(record))]

@@ -22,6 +22,7 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.txn import Txn
 from kvdb.http.turns import TURN_SECONDS
 from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.lanes import Lane
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.simulation.grpc_calls import GrpcReply
 from kvdb.simulation.model import Read, Request, Step, agrees, carry_out
@@ -203,6 +204,18 @@ def test_all_reads_together_are_bounded(
     assert world.database.store.get(b"b") is None
     assert world.txn(put(b"b"), *[get(b"a", end, keys_only=True)] * 6)["succeeded"]
     assert not world.database.store.open_ranges
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_postponed_read_of_a_key_counts_like_any_other(
+    monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
+    monkeypatch.setattr(txn_response, "MAX_RESPONSE_BYTES", 5_000)
+    world = World()
+    world.txn(put(b"a", bytes(6_000)))
+    monkeypatch.setattr(Lane, "is_over", lambda _: is_late)
+    response = world.txn(put(b"b"), get(b"a", b"b"), get(b"missing"))
+    assert len(response["responses"]) == 3
 
 
 def test_the_keys_that_it_sets_count_towards_a_response(
