@@ -207,6 +207,20 @@ class Backend:
         return self.barrier().addCallback(allowed)
 
     @inlineCallbacks
+    def wait_to_read(
+        self, caller: Caller, needs: Sequence[Need], serializable: bool
+    ) -> Steps[None]:
+        """
+        Wait until the lane of reads has time for a read that `read` has allowed, and
+        repeat its checks, because more entries may have been applied meanwhile.
+        """
+        yield self.turns.reads.turn()
+        if serializable:
+            self.database.begin_stale_read()
+        if not self.permissions.is_open:
+            yield self.permissions.check_here(caller, needs)
+
+    @inlineCallbacks
     def _check_leases(self, caller: Caller, leases: Sequence[int]) -> Steps[None]:
         guard = self.permissions.guard
         if guard is None or guard.access is None:

@@ -210,14 +210,16 @@ class KV:
     def range(self, request: RangeRequest, caller: Caller) -> Any:
         """Serve `Range`: read one key or a range of keys, now or at a past revision."""
         check_range(request)
-        read = partial(self._read, request)
+        read = partial(self._read, request, caller)
 
         def needs() -> list[Need]:
             return [reads(range_of(request.key, request.range_end))]
 
         return self.backend.read(caller, needs, read, request.serializable)
 
-    def _read(self, request: RangeRequest, _: object, may_wait: bool = True) -> Any:
+    def _read(
+        self, request: RangeRequest, caller: Caller, _: object, may_wait: bool = True
+    ) -> Any:
         if request.range_end:
             # One read barrier may release more range reads than fit into a turn, so
             # each waits for its share of the reactor's time.
@@ -229,7 +231,9 @@ class KV:
             and lane.is_over()
             and (request.revision > 0 or not store.is_quick_to_read(key))
         ):
-            return lane.turn().addCallback(self._read_later, request)
+            needs = [reads(one_key(key))]
+            turn = self.backend.wait_to_read(caller, needs, request.serializable)
+            return turn.addCallback(partial(self._read, request, caller), False)
         if request.revision > 0:
             past = store.get(key, self.check_revision(request.revision))
             record = None if past is None else encode_record(past)
@@ -247,12 +251,6 @@ class KV:
             # As in etcd, the count includes a key that the filters leave out.
             return header + _COUNT_OF_ONE
         return header + encode_kvs([(key, record)], request.keys_only) + _COUNT_OF_ONE
-
-    def _read_later(self, _: None, request: RangeRequest) -> Any:
-        if request.serializable:
-            # More entries may have been applied while the read waited.
-            self.backend.database.begin_stale_read()
-        return self._read(request, None, may_wait=False)
 
     def check_revision(self, revision: int) -> int | None:
         """

@@ -117,7 +117,7 @@ class Txn:
             backend.database.store.admit_range()
         # A transaction that changes nothing is served like a read, without the log.
         if not plan.has_changes:
-            read = partial(self._read, plan)
+            read = partial(self._read, plan, caller)
             return backend.read(caller, plan.needs, read, plan.is_serializable)
         # A response that cannot exceed the limit needs no check of its size, which
         # would cost a read barrier.
@@ -133,19 +133,15 @@ class Txn:
             checked.addCallback(lambda _: check_response_size(backend, plan))
         return checked.addCallback(lambda _: self._write(plan).as_deferred())
 
-    def _read(self, plan: Plan, _: object) -> bytes | Deferred[bytes]:
+    def _read(self, plan: Plan, caller: Caller, _: object) -> bytes | Deferred[bytes]:
         lane, store = self.kv.backend.turns.reads, self.kv.backend.database.store
         if lane.is_over() and not all(
             one.keys.is_one_key and store.is_quick_to_read(one.keys.low)
             for one in plan.command.compares
         ):
-            return lane.turn().addCallback(self._read_later, plan)
-        return self._read_now(plan)
-
-    def _read_later(self, _: None, plan: Plan) -> bytes | Deferred[bytes]:
-        if plan.is_serializable:
-            # More entries may have been applied while the transaction waited.
-            self.kv.backend.database.begin_stale_read()
+            backend = self.kv.backend
+            turn = backend.wait_to_read(caller, plan.needs(), plan.is_serializable)
+            return turn.addCallback(lambda _: self._read_now(plan))
         return self._read_now(plan)
 
     def _read_now(self, plan: Plan) -> bytes | Deferred[bytes]:

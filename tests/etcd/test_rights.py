@@ -4,7 +4,7 @@ import json
 
 import pytest
 from google.protobuf.json_format import MessageToJson
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 
 from kvdb.access import secrets
 from kvdb.database import MembershipRefused
@@ -12,6 +12,7 @@ from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
 from kvdb.key_range import one_key, with_prefix
+from kvdb.lanes import Lane
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
@@ -130,6 +131,25 @@ def test_one_key_grants_no_other(member, key, end, is_granted):
         sent = over_http(member, "single", f"POST /v3/{path}", body).value()
         assert (b"permission denied" in sent) != is_granted, sent
         assert b"header" in sent or not is_granted
+
+
+@pytest.mark.parametrize(
+    ("name", "fields"),
+    [("Range", {"key": b"/x"}), ("Txn", {"compare": [{"key": b"/x"}]})],
+)
+def test_a_postponed_read_loses_a_revoked_right(member, monkeypatch, name, fields):
+    assert not is_denied(call(member, "reader", name, fields))
+    turn = Deferred()
+    with monkeypatch.context() as patch:
+        patch.setattr(Lane, "is_over", lambda _: True)
+        patch.setattr(Lane, "turn", lambda _: turn)
+        made = call(member, "reader", name, fields)
+    assert not made.sent and made.error is None
+    member.database.write(
+        ChangeAccounts(AccountChange.REVOKE_ROLE, b"reader", b"reader")
+    )
+    turn.callback(None)
+    assert is_denied(made)
 
 
 def over_http(member, user, line, body=""):
