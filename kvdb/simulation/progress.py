@@ -20,6 +20,7 @@ from typing import Final
 
 from attrs import define, field
 
+from kvdb.etcd.messages import LeaseRevokeRequest
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.history import Operation, Result
 from kvdb.simulation.lease_clients import KnownLease, LeaseClient
@@ -44,7 +45,7 @@ _FAILED: Final = (Result.PENDING, Result.UNKNOWN, Result.REFUSED)
 class SteadyHolder(LeaseClient):
     """
     A simulated client that obtains one lease, and renews it through one member for as
-    long as it runs.
+    long as it runs.  Then it revokes the lease, which spares the run the wait for it.
 
     @ivar member: the id of that member.
     @ivar ttl: the lease's time to live, in seconds.
@@ -68,6 +69,13 @@ class SteadyHolder(LeaseClient):
             self._grant([self.ttl])
         else:
             self._renew(self.held)
+
+    def _begin(self) -> None:
+        if self.running:
+            self.begin()
+        elif self.held is not None and not self.held.is_revoked:
+            self.held.is_revoked = True
+            self._ask("Revoke", LeaseRevokeRequest(ID=self.held.id), lambda reply: None)
 
     def rest(self) -> None:
         """Record whether the last request was confirmed, and pause before the next."""

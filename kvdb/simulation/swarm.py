@@ -35,6 +35,9 @@ HARDSHIP_DIGIT: Final = 3
 """The last digit of the seeds, from 10 on, whose runs have one of the `HARDSHIPS`.
 These seeds take the kinds in turn."""
 
+HARDSHIP_SHARE: Final = 2 / 3
+"""The duration of most runs with a hardship, as a share of that of other runs."""
+
 ONSET_SECONDS: Final = 4.0
 """When a hardship begins that is not there from the start; a leader is elected by then.
 """
@@ -205,7 +208,10 @@ def draw_hardship(seed: int, kind: str, seconds: float = SECONDS) -> Case:
     may_be_first = kind in ("slow syncs", "distant members", "slow CPUs")
     at = 0.0 if may_be_first and random.random() < 0.3 else ONSET_SECONDS
     fault = Fault(at, kind, random.getrandbits(32))
-    return Case(plan=plan, faults=[fault], seconds=seconds)
+    # A cluster that keeps serving costs more per second than one that is often down.
+    # Only elections with slow syncs need the whole time.
+    share = 1.0 if kind == "slow syncs" else HARDSHIP_SHARE
+    return Case(plan=plan, faults=[fault], seconds=share * seconds)
 
 
 def _degrade(plan: Plan, faults: list[Fault], last: float) -> tuple[Plan, list[Fault]]:

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.logs_errors
         (13, "slow syncs", "leaders elected during a hardship"),
         (923, "slow syncs", "leaders elected during a hardship"),  # a minority
         (1413, "slow syncs", "requests completed during a hardship"),  # all but one
-        (23, "thin line", "senders paused by a line"),
+        (163, "thin line", "senders paused by a line"),
         (33, "lagging member", "renewals confirmed by a lagging member"),
         (43, "distant members", "requests completed during a hardship"),
         (53, "slow CPUs", "requests completed during a hardship"),
