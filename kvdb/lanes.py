@@ -140,8 +140,3 @@ def time_limit(clock: IReactorTime) -> Callable[[], bool]:
     """
     deadline = clock.seconds() + LANE_SECONDS
     return lambda: clock.seconds() >= deadline
-
-
-def never_over() -> bool:
-    """The time limit of work that does not share a reactor."""
-    return False

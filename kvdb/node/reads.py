@@ -27,8 +27,8 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.database import Completion, Unavailable
-from kvdb.lanes import never_over
 from kvdb.raft.messages import ReadState
+from kvdb.store.engine.base import never_over
 from kvdb.telemetry.limits import Limit
 
 MAX_WAITING: Final = 65_536

@@ -25,9 +25,9 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.lanes import never_over
 from kvdb.store.command_codec import CommandType
 from kvdb.store.commands import Record
+from kvdb.store.engine.base import never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.record_codec import (

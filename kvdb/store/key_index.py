@@ -29,9 +29,8 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.key_range import KeyRange
-from kvdb.lanes import never_over
 from kvdb.store.block_cache import BlockCache, Records
-from kvdb.store.engine.base import EngineError, Pair
+from kvdb.store.engine.base import EngineError, Pair, never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import History, history_key

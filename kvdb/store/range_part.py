@@ -15,9 +15,8 @@ from typing import Final, TypeAlias
 from attrs import define, field
 
 from kvdb.key_range import KeyRange
-from kvdb.lanes import never_over
 from kvdb.store.block_cache import Encoder, Records
-from kvdb.store.engine.base import Pair
+from kvdb.store.engine.base import Pair, never_over
 
 PART_KEYS: Final = 512
 """

@@ -42,7 +42,6 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from kvdb.lanes import never_over
 from kvdb.raft.confchange import Change, as_v2
 from kvdb.raft.messages import NO_NODE, ConfChangeV2, ConfState, Entry
 from kvdb.store.account_change import ChangeAccounts
@@ -76,7 +75,7 @@ from kvdb.store.commands import (
     SetAlarm,
     SetMember,
 )
-from kvdb.store.engine.base import Engine, Engines
+from kvdb.store.engine.base import Engine, Engines, never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.etcd_snapshot import EtcdSnapshot
 from kvdb.store.founding import FIRST_REVISION, adopt_restored_data, record_founders

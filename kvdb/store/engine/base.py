@@ -219,3 +219,8 @@ class Engines(Protocol):
         Whether an engine is still being closed and removed.  It keeps its write buffers
         until the disk has taken them.
         """
+
+
+def never_over() -> bool:
+    """The time limit of a scan that does not share a reactor: it never ends."""
+    return False
