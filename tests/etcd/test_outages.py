@@ -107,7 +107,7 @@ def test_a_proposed_write_is_not_reported_as_refused(member):
     put = member.call("etcdserverpb.KV/Put", REQUIRED, key=b"/k")
     member.cluster.clock.advance(0)  # it is sent to the leader
     member.lose_the_majority(0)
-    member.run(6)
+    member.run(member.node.settings.request_timeout + 1)
     assert put.stream.text == b"etcdserver: request timed out"
 
 

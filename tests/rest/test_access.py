@@ -274,7 +274,7 @@ class Matrix(Rows):
         self.assertIn(int(reply.headers["retry-after"]), range(1, 8))
         self.assertEqual(self.server.ask("GET", "/_/live").status, 200)
 
-    def test_too_many_waiting_checks(self) -> None:
+    def test_guesses_that_arrive_together_gain_nothing(self) -> None:
         self.guarded.beside.at_once = False
         talks = []
         for number in range(FAILURES + 1):
@@ -283,12 +283,12 @@ class Matrix(Rows):
             head = f"GET /app/k HTTP/1.1\r\nHost: n\r\nAuthorization: {header}"
             talk.say(f"{head}\r\n\r\n".encode())
             talks.append(talk)
-        [reply] = talks[FAILURES].replies()
-        self.assertEqual((reply.status, reply.headers["retry-after"]), (503, "1"))
+        self.assertEqual(talks[FAILURES].replies(), [], "it waits for its turn")
         talks[0].hang_up()
         self.guarded.beside.work()
         self.assertEqual(talks[0].replies(), [])
         self.assertEqual([r.status for r in talks[1].replies()], [401])
+        self.assertEqual([r.status for r in talks[FAILURES].replies()], [429])
 
     def test_a_bad_target_is_a_bad_request(self) -> None:
         self.assertEqual(self.ask("GET", "/%zz", "reader").status, 400)
