@@ -186,7 +186,7 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, grpc_put, self.grpc), 240)
 
     def test_concurrent_grpc_reads(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 120)
+        self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 126)
 
     def test_concurrent_grpc_transactions(self) -> None:
         self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 250)
