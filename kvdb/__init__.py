@@ -2,7 +2,11 @@
 
 from typing import TYPE_CHECKING
 
+from kvdb.former_names import find_former_modules
+
 __version__ = "0.3.0"
+
+find_former_modules()
 
 if TYPE_CHECKING:
     from kvdb import embed as embed

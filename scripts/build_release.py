@@ -103,6 +103,10 @@ def build_client(target: Path) -> None:
             package / "client",
             ignore=shutil.ignore_patterns("__pycache__", *SERVER_MODULES),
         )
+        ignore = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(
+            ROOT / "kvdb/former_names", package / "former_names", ignore=ignore
+        )
         for name in ("__init__.py", "py.typed", *SHARED_MODULES):
             shutil.copy(ROOT / "kvdb" / name, package)
         shutil.copy(ROOT / "LICENSE", project)

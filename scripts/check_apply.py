@@ -21,7 +21,7 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 BEGIN: Final = (
-    "kvdb/store/*.py",
+    "kvdb/store/**/*.py",
     "kvdb/raft/confchange.py",
     "kvdb/raft/membership.py",
 )
@@ -29,7 +29,9 @@ BEGIN: Final = (
 
 NOT_CHECKED: Final = frozenset(
     {
+        "kvdb/store/engine/compactions.py",
         "kvdb/store/engine/rocks.py",
+        "kvdb/store/engine/writeback.py",
         "kvdb/store/etcd_accounts.py",
         "kvdb/store/etcd_snapshot.py",
         "kvdb/store/limits.py",

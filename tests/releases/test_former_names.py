@@ -5,11 +5,11 @@ import json
 import subprocess
 import sys
 
+import kvdb.interfaces
 import pytest
 from twisted.logger import Logger
 
 import kvdb.client
-import kvdb.interfaces
 from kvdb.access.rules import parse_access
 from kvdb.client import adapters, arguments, exchange, locks, model, tls, transport
 from kvdb.client.testing import FakeCluster

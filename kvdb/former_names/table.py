@@ -1,0 +1,29 @@
+"""
+Where the modules and names of earlier releases are now.
+
+Rule: a row is never removed, and its right side follows every later move.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+MODULES: Final = {
+    "kvdb.interfaces": "kvdb.database",
+    "kvdb.offline.__main__": "kvdb.cli.__main__",
+}
+"""The successor of each module that has moved, was merged, or has become a package."""
+
+NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.interfaces": {
+        "Audience": "kvdb.database:BatchListener",
+        "Caller": "kvdb.database:Completion",
+    },
+}
+"""
+By module, the place (`module:name`) of each name that has moved out of it or was
+renamed.  A name that a module's successor still has needs no row.
+"""
+
+VALUES: Final[dict[str, dict[str, object]]] = {}
+"""By module, the last value of each constant that kvdb no longer uses."""
