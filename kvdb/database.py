@@ -16,8 +16,8 @@ from typing import NamedTuple, Protocol, TypeVar
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
+from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.health import Health
-from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.store.commands import Command, Member, Outcome, Record
 from kvdb.store.errors import CompactedRevision as CompactedRevision
 from kvdb.store.errors import DatabaseError as DatabaseError

@@ -24,13 +24,7 @@ CLIENT_DEPENDENCIES = ("attrs", "treq", "Twisted")
 SERVER_MODULES = ("testing.py",)
 """Modules of the client that import the server."""
 
-SHARED_MODULES = (
-    "api_limits.py",
-    "certificates.py",
-    "host_endpoint.py",
-    "json_fields.py",
-    "saved_text.py",
-)
+SHARED_PACKAGES = ("common", "former_names")
 """What both the client and the server import."""
 
 CLIENT_PROJECT = """\
@@ -98,16 +92,10 @@ def build_client(target: Path) -> None:
     with TemporaryDirectory() as directory:
         project = Path(directory)
         package = project / "kvdb"
-        shutil.copytree(
-            ROOT / "kvdb/client",
-            package / "client",
-            ignore=shutil.ignore_patterns("__pycache__", *SERVER_MODULES),
-        )
-        ignore = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(
-            ROOT / "kvdb/former_names", package / "former_names", ignore=ignore
-        )
-        for name in ("__init__.py", "py.typed", *SHARED_MODULES):
+        ignore = shutil.ignore_patterns("__pycache__", *SERVER_MODULES)
+        for name in ("client", *SHARED_PACKAGES):
+            shutil.copytree(ROOT / "kvdb" / name, package / name, ignore=ignore)
+        for name in ("__init__.py", "py.typed"):
             shutil.copy(ROOT / "kvdb" / name, package)
         shutil.copy(ROOT / "LICENSE", project)
         shutil.copy(ROOT / "docs/using/python-client.md", project / "README.md")

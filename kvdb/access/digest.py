@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvdb.access.rules import Access, Principal
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 
 DIGEST_BYTES: Final = 8
 

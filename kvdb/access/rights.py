@@ -8,7 +8,7 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.access.rules import Principal
-from kvdb.key_range import ALL_KEYS, KeyRange, covers, with_prefix
+from kvdb.common.key_range import ALL_KEYS, KeyRange, covers, with_prefix
 
 
 class Right(enum.Enum):

@@ -33,9 +33,9 @@ from typing import Any, Final
 from attrs import evolve, field, frozen
 
 from kvdb.access.secrets import Hashed, parse_hashed
-from kvdb.json_fields import DuplicateName, parse_json
-from kvdb.key_range import KeyRange, merged, with_prefix
-from kvdb.saved_text import decode_text, syntax_hint
+from kvdb.common.json_fields import DuplicateName, parse_json
+from kvdb.common.key_range import KeyRange, merged, with_prefix
+from kvdb.common.saved_text import decode_text, syntax_hint
 
 MAX_USERS: Final = 10_000
 MAX_PREFIXES: Final = 256

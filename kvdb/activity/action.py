@@ -14,7 +14,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from kvdb.access.rules import Principal
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 
 Keys = Sequence[bytes | KeyRange]
 """The single keys and the ranges of keys that a request names."""

@@ -16,8 +16,8 @@ from json.encoder import encode_basestring_ascii as quote
 from typing import Final
 
 from kvdb.activity.action import Action, Keys
-from kvdb.key_range import KeyRange
-from kvdb.range_json import range_fields
+from kvdb.common.key_range import KeyRange
+from kvdb.common.range_json import range_fields
 
 MAX_AUDIT_KEY_BYTES: Final = 1024
 """The length at which a key is cut in the audit log."""

@@ -20,7 +20,7 @@ from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.action import Action, Kind, Result
-from kvdb.key_range import KeyRange, with_prefix
+from kvdb.common.key_range import KeyRange, with_prefix
 
 TOP_IDLE_SECONDS: Final = 60.0
 """How long a member counts requests after the last request for `/_/top`."""

@@ -26,7 +26,7 @@ from kvdb.client.errors import (
     UnexpectedResponse,
 )
 from kvdb.client.exchange import HTTPRequest, HTTPResponse
-from kvdb.json_fields import parse_json
+from kvdb.common.json_fields import parse_json
 
 ROOT_NAME: Final = "root"
 """The name of the role that has every permission, and of the user that must have it."""

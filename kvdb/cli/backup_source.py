@@ -9,8 +9,8 @@ from attrs import frozen
 
 from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
 from kvdb.client.errors import Refused
+from kvdb.common.key_range import with_prefix
 from kvdb.continuous.storage import StorageError
-from kvdb.key_range import with_prefix
 from kvdb.offline.backup_store import open_backup
 from kvdb.store.backup import BadBackup
 from kvdb.store.range_part import parts_of

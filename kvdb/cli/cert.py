@@ -12,12 +12,12 @@ from typing import Final
 import click
 from cryptography import x509
 
-from kvdb.certificates import common_name
 from kvdb.cli.console import DONE, FAILED, table
 from kvdb.cli.init import VALID_DAYS
 from kvdb.cli.next_steps import print_steps
 from kvdb.cli.offline_command import is_json, json_line, line, note, offline_command
 from kvdb.cli.options import Amount, Group, profile_path
+from kvdb.common.certificates import common_name
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import (
     Administrator,

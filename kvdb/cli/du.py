@@ -17,7 +17,7 @@ from kvdb.cli.options import Command, Count, key_argument
 from kvdb.cli.session import Session, short_job
 from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
-from kvdb.json_fields import text_field
+from kvdb.common.json_fields import text_field
 
 DEFAULT_CHILDREN: Final = 20
 """How many children of each prefix `kvdbctl du` shows without `--limit`."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvdb.access.bcrypt_hashes import MAX_BCRYPT_COST
-from kvdb.api_limits import MAX_VALUE_BYTES
+from kvdb.common.api_limits import MAX_VALUE_BYTES
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
 from kvdb.node.settings import NodeSettings
 from kvdb.offline.etcd_restore import CORRUPT, EtcdContents

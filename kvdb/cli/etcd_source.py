@@ -39,8 +39,8 @@ from kvdb.client.exchange import (
     TooLong,
 )
 from kvdb.client.transport import HTTPTransport
-from kvdb.json_fields import parse_json
-from kvdb.key_range import with_prefix
+from kvdb.common.json_fields import parse_json
+from kvdb.common.key_range import with_prefix
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The paths of etcd's JSON gateway: since 3.4, in 3.3, and in 3.2 and before."""

@@ -22,7 +22,6 @@ from typing import Any, BinaryIO
 import click
 from attrs import frozen
 
-from kvdb.api_limits import MAX_REVISION
 from kvdb.cli.console import escaped, json_escape, printable
 from kvdb.cli.formats.json_lines import END_FIELDS, header_fields, key_fields
 from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
@@ -33,6 +32,7 @@ from kvdb.cli.whole_file import whole_or_not_at_all
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Compacted
 from kvdb.client.model import Page
+from kvdb.common.api_limits import MAX_REVISION
 
 
 @frozen(slots=True)

@@ -26,7 +26,7 @@ from kvdb.cli.import_target import ImportTarget
 from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
 from kvdb.cli.session import Session
 from kvdb.cli.sorted_keys import SortedKeys
-from kvdb.json_fields import MAX_SHOWN_NAME
+from kvdb.common.json_fields import MAX_SHOWN_NAME
 
 KEYS_PER_TURN: Final = 1000
 """How many keys are read from a file before the reactor may handle a signal."""

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import click
 
-from kvdb.api_limits import MAX_REVISION
 from kvdb.cli.console import escaped
 from kvdb.cli.history_calls import changes_of
 from kvdb.cli.moments import exact_utc
@@ -16,7 +15,8 @@ from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.client.client import PAGE_KEYS
 from kvdb.client.errors import NotFound
 from kvdb.client.model import KeyChange
-from kvdb.json_fields import text_field
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
 
 MAX_SHOWN_VALUE_BYTES: Final = 200
 """The bytes of each value that `history` shows on a terminal."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 from kvdb.cli.console import escaped
 from kvdb.cli.key_differences import Difference
 from kvdb.cli.session import Session
-from kvdb.json_fields import text_field
+from kvdb.common.json_fields import text_field
 
 PREVIEW_BYTES: Final = 60
 """How many bytes of a value `import --dry-run` shows."""

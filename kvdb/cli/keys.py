@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from kvdb.api_limits import MAX_TTL, MAX_VALUE_BYTES
 from kvdb.cli.console import escaped
 from kvdb.cli.options import FILE_NAME, Command, Count, key_argument, lease_argument
 from kvdb.cli.session import Job, Readable, Session, ShortJob
 from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
 from kvdb.client.errors import KEY_NOT_FOUND, ClientError, Conflict, NotFound
-from kvdb.json_fields import text_field
+from kvdb.common.api_limits import MAX_TTL, MAX_VALUE_BYTES
+from kvdb.common.json_fields import text_field
 
 if TYPE_CHECKING:
     from kvdb.client.watch import Watch

@@ -9,11 +9,11 @@ import os
 import click
 from attrs import asdict
 
-from kvdb.api_limits import MAX_TTL
 from kvdb.cli.console import escaped
 from kvdb.cli.options import Count, Group, lease_argument
 from kvdb.cli.session import Session, reactor_job, short_job
-from kvdb.json_fields import text_field
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.json_fields import text_field
 
 _ID = click.argument("lease", metavar="ID", callback=lease_argument)
 

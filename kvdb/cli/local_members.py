@@ -22,7 +22,7 @@ from kvdb.client.profile import (
     read_toml,
     unreadable,
 )
-from kvdb.saved_text import meant_path, plain_pem
+from kvdb.common.saved_text import meant_path, plain_pem
 
 MAX_MEMBER_FILE_BYTES: Final = 1 << 20
 """The most bytes that are read of a member's configuration file or certificate."""

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kvdb.api_limits import MAX_TTL
 from kvdb.cli.console import FAILED
 from kvdb.cli.options import Command, Count, key_argument, profile_variables
 from kvdb.cli.session import Job, Session
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.client.errors import LeaseLost
+from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:
     from kvdb.cli.processes import Process

@@ -39,7 +39,7 @@ from kvdb.cli.options import Invocation, is_json, make_client, uses_tls
 from kvdb.cli.session import Job, NotWritten, Readable, Session, ShortJob
 from kvdb.cli.signals import handle_signals, status_of
 from kvdb.client import errors
-from kvdb.saved_text import lookalike_hint
+from kvdb.common.saved_text import lookalike_hint
 
 if TYPE_CHECKING:
     from kvdb.cli.processes import StartProcess

@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.cli.join_instructions import NewMember, port_of
 from kvdb.cli.session import Session
 from kvdb.client.errors import ClientError, Forbidden, NotFound, Refused
 from kvdb.client.model import Member
+from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.store.peer_urls import read_url
 
 MAX_ID_ATTEMPTS: Final = 1000

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from attrs import asdict
 
-from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.cli.console import DONE, FAILED
 from kvdb.cli.join_instructions import MAX_PORT, NewMember, print_instructions
 from kvdb.cli.member_changes import add_at, refuse_client_url, replace_member
@@ -17,6 +16,7 @@ from kvdb.cli.options import Amount, Count, Group, profile_path
 from kvdb.cli.session import Job, Session, ShortJob, reactor_job, short_job
 from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
+from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.store.peer_urls import url_problem
 
 if TYPE_CHECKING:

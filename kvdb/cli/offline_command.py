@@ -32,7 +32,6 @@ from rich.progress import (
     ProgressColumn,
 )
 
-from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.cli.console import (
     FAILED,
     NAME,
@@ -45,6 +44,7 @@ from kvdb.cli.console import (
     printable,
 )
 from kvdb.cli.progress import label_column
+from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.continuous.storage import StorageError
 from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory

@@ -25,7 +25,7 @@ from kvdb.client.profile import (
     choose_profile,
     system_directory,
 )
-from kvdb.saved_text import read_secret_file, typed_path
+from kvdb.common.saved_text import read_secret_file, typed_path
 
 if TYPE_CHECKING:
     from pathlib import Path

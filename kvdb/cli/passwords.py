@@ -17,7 +17,7 @@ from typing import Final
 import click
 
 from kvdb.access.secrets import MAX_SECRET_BYTES
-from kvdb.saved_text import decode_text
+from kvdb.common.saved_text import decode_text
 
 MAX_INPUT_BYTES: Final = 8 * MAX_SECRET_BYTES
 """

@@ -15,8 +15,8 @@ from kvdb.cli.console import escaped
 from kvdb.cli.options import Group, key_argument
 from kvdb.cli.session import Session, short_job
 from kvdb.client.errors import UnexpectedResponse
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 
 PERMISSIONS: Final = ("read", "write", "readwrite")
 

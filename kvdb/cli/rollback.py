@@ -17,7 +17,6 @@ import click
 from attrs import frozen
 from rich.progress import BarColumn, MofNCompleteColumn, Progress
 
-from kvdb.api_limits import MAX_REVISION
 from kvdb.cli.console import CONFLICT, DONE, FAILED, REFUSED, escaped
 from kvdb.cli.history_calls import revision_at
 from kvdb.cli.import_target import MAX_WRITE_KEYS
@@ -29,7 +28,8 @@ from kvdb.cli.rollback_writer import Writer
 from kvdb.cli.session import Job, Session
 from kvdb.cli.sorted_keys import sorted_keys
 from kvdb.client.errors import Compacted, OutcomeUnknown
-from kvdb.json_fields import text_field
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
 
 MAX_PREVIEW_KEYS: Final = 20
 """The number of keys of each kind that the preview lists without `--json`."""

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from kvdb.saved_text import lookalike_hint, marked_encoding
+from kvdb.common.saved_text import lookalike_hint, marked_encoding
 
 MAX_COMMAND_CHARACTERS: Final = 64 << 20
 """The maximum length of a command in `kvdbctl shell`, including its continued lines."""

@@ -12,14 +12,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 
-from kvdb.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.cli.cluster import member_endpoints
 from kvdb.cli.console import escaped, size_text
 from kvdb.cli.options import Amount, Command, Count
 from kvdb.cli.session import Session, reactor_job
 from kvdb.client.errors import ClientError, Unavailable
 from kvdb.client.model import SlowWatcher, Top, Traffic
-from kvdb.json_fields import text_field
+from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.json_fields import text_field
 
 DEFAULT_TOP_ROWS: Final = 10
 """How many rows each table of `kvdbctl top` has without `--limit`."""

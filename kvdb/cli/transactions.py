@@ -14,8 +14,8 @@ from kvdb.cli.keys import entry_json, entry_line, read_input
 from kvdb.cli.options import FILE_NAME, Command, Count
 from kvdb.cli.session import Session, short_job
 from kvdb.client.model import KeyValue, Omitted
-from kvdb.json_fields import DuplicateName, parse_json, text_field
-from kvdb.saved_text import syntax_hint
+from kvdb.common.json_fields import DuplicateName, parse_json, text_field
+from kvdb.common.saved_text import syntax_hint
 
 
 @click.command("txn", cls=Command)

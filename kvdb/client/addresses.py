@@ -15,7 +15,7 @@ from urllib.parse import quote_from_bytes, urlsplit
 
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes, key_of
-from kvdb.saved_text import unquoted
+from kvdb.common.saved_text import unquoted
 
 Key = Bytes | str
 """A key as callers pass it: bytes, or text that will be encoded as UTF-8."""

@@ -12,8 +12,8 @@ import re
 import sys
 from typing import Final
 
-from kvdb.api_limits import MAX_REVISION
-from kvdb.api_limits import MAX_TTL as MAX_TTL  # noqa: PLC0414
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.api_limits import MAX_TTL as MAX_TTL  # noqa: PLC0414
 
 MAX_NUMBER: Final = MAX_REVISION
 """The former name of `MAX_REVISION`, kept for compatibility."""

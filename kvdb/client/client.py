@@ -33,7 +33,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from weakref import WeakSet
 
 from kvdb import __version__
-from kvdb.api_limits import MAX_TTL
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
 from kvdb.client.addresses import (
@@ -54,6 +53,7 @@ from kvdb.client.errors import (
 )
 from kvdb.client.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.client.lease_calls import LeaseCalls
+from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:
     from twisted.web.iweb import IAgent

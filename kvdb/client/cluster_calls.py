@@ -8,13 +8,13 @@ import json
 from collections.abc import Callable, Sequence
 from typing import BinaryIO, Final
 
-from kvdb.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
 from kvdb.client.addresses import endpoint_url, query
 from kvdb.client.calls import Attempts, Calls
 from kvdb.client.errors import ClientError, NotFound, Unavailable, error_of_read
 from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse
+from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 
 STREAM_SECONDS: Final = 30.0
 """Seconds without data after which the stream of a snapshot counts as lost."""

@@ -2,7 +2,7 @@
 Connections to the members: names, addresses and TLS.
 
 Rule: everything here uses the reactor that it is given.  Twisted's `wrapClientTLS`
-imports the global one, and thereby installs it; see `kvdb.host_endpoint`.
+imports the global one, and thereby installs it; see `kvdb.common.host_endpoint`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvdb.client.exchange import CONNECT_SECONDS
-from kvdb.host_endpoint import HostEndpoint
+from kvdb.common.host_endpoint import HostEndpoint
 
 
 @implementer(IAgentEndpointFactory)

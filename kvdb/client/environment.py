@@ -18,7 +18,7 @@ from kvdb.client.addresses import endpoint_urls
 from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
 from kvdb.client.profile import Credentials, choose_profile
 from kvdb.client.tls import TLS
-from kvdb.saved_text import read_secret_file, typed_path
+from kvdb.common.saved_text import read_secret_file, typed_path
 
 _LOGINS: Final = {"KVDB_USER", "KVDB_TOKEN", "KVDB_TOKEN_FILE", "KVDB_CERT", "KVDB_KEY"}
 _PASSWORDS: Final = {"KVDB_PASSWORD", "KVDB_PASSWORD_FILE"}

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvdb.json_fields import parse_json
+from kvdb.common.json_fields import parse_json
 
 KEY_NOT_FOUND: Final = "key not found"
 """The detail with which a member reports a missing key."""

@@ -10,12 +10,12 @@ import json
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
-from kvdb.api_limits import MAX_TTL
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
 from kvdb.client.addresses import query
 from kvdb.client.calls import Calls
 from kvdb.client.exchange import HTTPRequest, HTTPResponse
+from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:
     from kvdb.client.leases import KeptLease

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from attrs import frozen
 
-from kvdb.api_limits import MAX_MEMBER_ID
 from kvdb.client.errors import UnexpectedResponse
-from kvdb.json_fields import parse_json
+from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.common.json_fields import parse_json
 
 MAX_ID = MAX_MEMBER_ID
 """The former name of `MAX_MEMBER_ID`, kept for compatibility."""

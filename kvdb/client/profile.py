@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvdb.client import arguments
 from kvdb.client.addresses import endpoint_urls
-from kvdb.saved_text import (
+from kvdb.common.saved_text import (
     decode_text,
     lookalike_hint,
     meant_path,

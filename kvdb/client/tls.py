@@ -32,11 +32,11 @@ from twisted.python.failure import Failure
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvdb.certificates import MAX_SHOWN_BYTES as MAX_SHOWN_BYTES  # noqa: PLC0414
-from kvdb.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC0414
-from kvdb.certificates import server_name, shown_names, valid_for
 from kvdb.client.logs import logger
-from kvdb.saved_text import pem_hint, plain_pem, typed_path
+from kvdb.common.certificates import MAX_SHOWN_BYTES as MAX_SHOWN_BYTES  # noqa: PLC0414
+from kvdb.common.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC0414
+from kvdb.common.certificates import server_name, shown_names, valid_for
+from kvdb.common.saved_text import pem_hint, plain_pem, typed_path
 
 MAX_PEM_BYTES: Final = 1 << 20
 """Maximum size of a file with certificates or a key.  A bundle of all public CAs has a

@@ -24,7 +24,7 @@ from attrs import field, frozen
 from kvdb.client import arguments
 from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
-from kvdb.json_fields import text_field
+from kvdb.common.json_fields import text_field
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 

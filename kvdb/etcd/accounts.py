@@ -32,8 +32,8 @@ from twisted.internet.task import deferLater
 from kvdb.access.guard import Guard
 from kvdb.access.rules import MAX_PREFIXES, Access, Principal, User
 from kvdb.access.secrets import parse_hashed
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Database, Unavailable
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.store.account_change import KeyGrant, KeyRight
 from kvdb.store.accounts import (
     MAX_ACCOUNTS,

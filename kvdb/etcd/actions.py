@@ -23,13 +23,13 @@ from kvdb.activity.action import (
     Result,
 )
 from kvdb.activity.activity import Activity
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Database
 from kvdb.etcd import errors
 from kvdb.etcd.backend import node_of, range_of, unsigned
 from kvdb.etcd.calls import LongResponse, UnaryResponse
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import METHODS, Method
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.telemetry.limits import Limit
 
 _READ, _PROBE = Kind.READ, Kind.PROBE

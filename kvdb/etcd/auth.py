@@ -23,6 +23,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import ADMIN
 from kvdb.access.secrets import MAX_SECRET_BYTES
+from kvdb.common.key_range import KeyRange
 from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.calls import Caller, Services
@@ -65,7 +66,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import check_all
 from kvdb.http.turns import Steps
-from kvdb.key_range import KeyRange
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.accounts import AccountTable
 from kvdb.store.commands import Reason

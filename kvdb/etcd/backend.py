@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.rights import Need, reads
+from kvdb.common.key_range import KeyRange, one_key
 from kvdb.database import Database
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, Pending
@@ -19,7 +20,6 @@ from kvdb.etcd.messages import ResponseHeader
 from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import KeyRange, one_key
 from kvdb.queries.lease_rights import may_use
 from kvdb.queries.range_query import SortMemory
 

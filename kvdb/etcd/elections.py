@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import Need, reads, writes
+from kvdb.common.key_range import one_key
 from kvdb.database import Change, DatabaseError, Watch
 from kvdb.etcd.backend import Backend, unsigned
 from kvdb.etcd.calls import Caller, Responses, Services
@@ -30,7 +31,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.queue import Queue, created_at
 from kvdb.http.turns import Steps
-from kvdb.key_range import one_key
 from kvdb.store.commands import Outcome
 from kvdb.store.transaction import PutKey, Transaction
 

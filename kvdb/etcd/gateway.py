@@ -24,6 +24,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.activity.action import Action
+from kvdb.common.json_fields import JSON_DECODER
 from kvdb.etcd.actions import CallActions, failed
 from kvdb.etcd.calls import (
     Caller,
@@ -41,7 +42,6 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
 from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps, Turns
-from kvdb.json_fields import JSON_DECODER
 from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.etcd")

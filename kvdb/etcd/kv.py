@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
 from kvdb.access.rights import ADMIN, Need, reads, writes
+from kvdb.common.key_range import one_key
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend, range_of, signed, unsigned
 from kvdb.etcd.calls import Caller, LongResponse, Pending, Services, UnaryResponse
@@ -29,7 +30,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.wire import encode_counts, encode_kvs, kv_encoder
 from kvdb.http.turns import Steps
-from kvdb.key_range import one_key
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (

@@ -10,7 +10,8 @@ from twisted.python.failure import Failure
 
 from kvdb.access.rights import ANY_ROLE, reads
 from kvdb.access.rules import UNRESTRICTED, Principal
-from kvdb.api_limits import MAX_TTL
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.key_range import ALL_KEYS, one_key
 from kvdb.etcd import errors
 from kvdb.etcd.backend import LEASE_SLICE, Backend, signed, unsigned
 from kvdb.etcd.calls import Caller, Responses, Services
@@ -31,7 +32,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import denial_for
 from kvdb.http.turns import Steps
-from kvdb.key_range import ALL_KEYS, one_key
 from kvdb.queries.deletion import end_lease
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.queries.renewal_codec import (

@@ -10,13 +10,13 @@ from attrs import define
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.rights import reads, writes
+from kvdb.common.key_range import one_key
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller, Services
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvdb.etcd.queue import Queue
 from kvdb.http.turns import Steps
-from kvdb.key_range import one_key
 from kvdb.store.transaction import DeleteKeys, Transaction
 
 

@@ -22,12 +22,12 @@ from twisted.python.failure import Failure
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.common.key_range import KeyRange
 from kvdb.database import Selection
 from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.accounts import require_accounts
 from kvdb.etcd.calls import Caller
 from kvdb.health import Ability, Health
-from kvdb.key_range import KeyRange
 from kvdb.queries.watch_rights import selection_for
 
 

@@ -23,6 +23,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.logger import Logger
 
 from kvdb.access.rights import writes
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -36,7 +37,6 @@ from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import check_outcome
 from kvdb.http.turns import Steps
-from kvdb.key_range import KeyRange, one_key, with_prefix
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.range_query import Found, RangeQuery, run_query
 from kvdb.store.commands import GrantLease, Outcome

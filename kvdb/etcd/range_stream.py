@@ -13,13 +13,13 @@ from typing import Any, Final
 from attrs import frozen
 
 from kvdb.access.rights import reads
+from kvdb.common.key_range import KeyRange
 from kvdb.etcd.calls import Caller, Responses, Services
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.kv import KV, check_range, query_of
 from kvdb.etcd.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from kvdb.etcd.paced import Messages, PacedCall
 from kvdb.etcd.wire import first_field, kv_encoder
-from kvdb.key_range import KeyRange
 from kvdb.store.errors import Unavailable
 from kvdb.store.range_view import RangeView
 

@@ -18,12 +18,12 @@ from typing import Any, Final, TypeAlias
 from attrs import define
 
 from kvdb.access.rights import Need, reads, writes
+from kvdb.common.key_range import KeyRange, one_key
 from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import range_of
 from kvdb.etcd.kv import check_put, check_range, put_key
 from kvdb.etcd.messages import Compare as CompareRequest
 from kvdb.etcd.messages import RangeRequest, TxnRequest
-from kvdb.key_range import KeyRange, one_key
 from kvdb.store.transaction import (
     MAX_DEPTH,
     Compare,

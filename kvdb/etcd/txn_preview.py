@@ -18,12 +18,12 @@ from typing import Final
 
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.common.key_range import KeyRange
 from kvdb.etcd import txn_response
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.messages import RangeRequest
 from kvdb.etcd.txn_plan import Plan, WithPrevious
 from kvdb.http.turns import Steps
-from kvdb.key_range import KeyRange
 from kvdb.queries import range_query
 from kvdb.store.commands import Outcome, OutcomeStatus
 from kvdb.store.record_codec import RECORD

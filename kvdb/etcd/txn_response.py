@@ -18,6 +18,7 @@ from typing import Any, Final
 from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 
+from kvdb.common.key_range import KeyRange
 from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.errors import EtcdError
@@ -26,7 +27,6 @@ from kvdb.etcd.messages import RangeRequest, ResponseOp, TxnResponse
 from kvdb.etcd.txn_plan import Plan, WithPrevious
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.http.turns import Steps
-from kvdb.key_range import KeyRange
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.changed_view import ChangedView
 from kvdb.queries.range_query import (

@@ -36,6 +36,7 @@ from twisted.python.failure import Failure
 
 from kvdb.access.rights import reads
 from kvdb.activity.action import Result
+from kvdb.common.key_range import KeyRange
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -60,7 +61,6 @@ from kvdb.etcd.messages import (
     WatchResponse,
 )
 from kvdb.health import Ability
-from kvdb.key_range import KeyRange
 from kvdb.telemetry.limits import Limit, LimitHits
 
 FRAGMENT_BYTES: Final = 3 << 19

@@ -9,8 +9,16 @@ from __future__ import annotations
 from typing import Final
 
 MODULES: Final = {
+    "kvdb.api_limits": "kvdb.common.api_limits",
+    "kvdb.certificates": "kvdb.common.certificates",
+    "kvdb.host_endpoint": "kvdb.common.host_endpoint",
+    "kvdb.immediate_write": "kvdb.common.immediate_write",
     "kvdb.interfaces": "kvdb.database",
+    "kvdb.json_fields": "kvdb.common.json_fields",
+    "kvdb.key_range": "kvdb.common.key_range",
     "kvdb.offline.__main__": "kvdb.cli.__main__",
+    "kvdb.range_json": "kvdb.common.range_json",
+    "kvdb.saved_text": "kvdb.common.saved_text",
 }
 """The successor of each module that has moved, was merged, or has become a package."""
 

@@ -52,11 +52,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import http
 
+from kvdb.common.lanes import Lane
 from kvdb.http.body_quota import SHORT_BODY_BYTES, BodyQuota
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import TURN_SECONDS, Turns
 from kvdb.http.unsent import UnsentQuota
-from kvdb.lanes import Lane
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 

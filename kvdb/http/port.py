@@ -1,6 +1,6 @@
 """
-A TCP port whose connections send immediately (`kvdb.immediate_write`), and end when
-the client's machine is gone.
+A TCP port whose connections send immediately (`kvdb.common.immediate_write`), and end
+when the client's machine is gone.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from twisted.internet import tcp
 
-from kvdb.immediate_write import send_now
+from kvdb.common.immediate_write import send_now
 
 BACKLOG: Final = 1024
 """The length of the queue of connections to accept, see listen(2)."""

@@ -30,6 +30,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.web import server
 
+from kvdb.common.lanes import Lane
 from kvdb.http.body_quota import BodyQuota
 from kvdb.http.connection import (
     HTTP2,
@@ -41,7 +42,6 @@ from kvdb.http.connection import (
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
-from kvdb.lanes import Lane
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog

@@ -1,5 +1,5 @@
 """
-The lanes (`kvdb.lanes`) in which a member serves its clients.
+The lanes (`kvdb.common.lanes`) in which a member serves its clients.
 
 Rules:
 
@@ -17,8 +17,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from attrs import define, field
 
-from kvdb.lanes import Lane
-from kvdb.lanes import Waiting as Waiting  # noqa: PLC0414
+from kvdb.common.lanes import Lane
+from kvdb.common.lanes import Waiting as Waiting  # noqa: PLC0414
 
 TURN_SECONDS: Final = 0.001
 """How long one iteration ("turn") of the reactor's event loop may spend on bulk work.

@@ -11,10 +11,10 @@ Rules:
 
 * The output of all streams is written together: at the end of a read, of a batch of
   outcomes, or of the reactor's turn (`kvdb.http2.server`).
-* Input waits while the lane of HTTP/2 has no time left (`kvdb.lanes`).  It is processed
-  in pieces of `INPUT_PIECE_BYTES`, the rest in later turns if this one has no time for
-  bulk work.  That also bounds the headers that exist at the same time, however well
-  they were compressed.
+* Input waits while the lane of HTTP/2 has no time left (`kvdb.common.lanes`).  It is
+  processed in pieces of `INPUT_PIECE_BYTES`, the rest in later turns if this one has no
+  time for bulk work.  That also bounds the headers that exist at the same time, however
+  well they were compressed.
 * A connection whose transport is full is neither read nor written.  It then holds what
   its streams send; `Stream.is_full` asks them to stop.
 * What clients make the server hold is counted, and bounded for all connections

@@ -20,8 +20,8 @@ from attrs import Factory, define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
+from kvdb.common.lanes import Lane
 from kvdb.http2.stream import StreamService
-from kvdb.lanes import Lane
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 

@@ -8,7 +8,7 @@ The apply thread: applies committed entries to the store, in order, a slice per 
 
 Rules:
 
-* a slice ends when its time is used up (`kvdb.lanes`), and at the latest after
+* a slice ends when its time is used up (`kvdb.common.lanes`), and at the latest after
   `APPLY_SLICE_BYTES` or `APPLY_SLICE_CHANGES`: no response to an append, and no
   heartbeat, waits for a long apply;
 * reads are released in a lane, since one entry can release any number of them;
@@ -27,8 +27,8 @@ from typing import Final
 from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb.common.lanes import Lane, time_limit
 from kvdb.database import BatchListener
-from kvdb.lanes import Lane, time_limit
 from kvdb.node.proposals import Proposals
 from kvdb.node.reads import Reads
 from kvdb.raft.messages import Entry, EntryType, Message

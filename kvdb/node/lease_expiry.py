@@ -51,7 +51,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvdb.lanes import Lane
+from kvdb.common.lanes import Lane
 from kvdb.node.working_time import CLOCK_SECONDS as CLOCK_SECONDS  # noqa: PLC0414
 from kvdb.node.working_time import RealTime
 from kvdb.store.commands import (

@@ -29,7 +29,7 @@ from attrs import define, field
 from twisted.internet.defer import Deferred, fail, inlineCallbacks
 from twisted.logger import Logger
 
-from kvdb.api_limits import MAX_MEMBER_ID
+from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.database import (
     MembershipRefused,
     OutcomeUnknown,

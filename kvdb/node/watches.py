@@ -35,6 +35,8 @@ from typing import Final, TypeVar
 from attrs import define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from kvdb.common.key_range import KeyRange, with_prefix
+from kvdb.common.lanes import Lane
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -45,8 +47,6 @@ from kvdb.database import (
     Unavailable,
     WatchListener,
 )
-from kvdb.key_range import KeyRange, with_prefix
-from kvdb.lanes import Lane
 from kvdb.store.command_codec import CommandType
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.record_codec import Event

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from attrs import asdict
 
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import KeyRange
 from kvdb.offline.archive import ContentDigest
 from kvdb.offline.committed import apply_until, committed_index
 from kvdb.offline.directory import locked, read_log, read_store

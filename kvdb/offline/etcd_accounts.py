@@ -21,8 +21,8 @@ from kvdb.bolt.records import (
     decode_etcd_role,
     decode_etcd_user,
 )
+from kvdb.common.key_range import KeyRange
 from kvdb.etcd.backend import range_of
-from kvdb.key_range import KeyRange
 from kvdb.store.account_change import KeyGrant, KeyRight
 from kvdb.store.accounts import (
     ROOT,

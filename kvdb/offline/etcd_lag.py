@@ -23,9 +23,9 @@ from attrs import define, field
 from google.protobuf.message import DecodeError
 
 from kvdb.bolt.records import Message
+from kvdb.common.key_range import KeyRange, covers, merged, one_key
 from kvdb.etcd.backend import range_of, signed, unsigned
 from kvdb.etcd.messages import Compare, DeleteRangeRequest, PutRequest, TxnRequest
-from kvdb.key_range import KeyRange, covers, merged, one_key
 from kvdb.store.account_change import KeyRight
 from kvdb.store.accounts import ROOT, AccountTable
 from kvdb.store.commands import Record

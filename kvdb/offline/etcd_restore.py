@@ -28,7 +28,6 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.api_limits import MAX_REVISION, MAX_TTL
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.bolt.records import (
     ALARMS_BUCKET,
@@ -42,6 +41,7 @@ from kvdb.bolt.records import (
     Message,
     decode_etcd_lease,
 )
+from kvdb.common.api_limits import MAX_REVISION, MAX_TTL
 from kvdb.offline.archive import ContentDigest, is_key
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
 from kvdb.offline.etcd_accounts import read_accounts

@@ -34,7 +34,7 @@ def verify_certificate(transport: Any, node_id: int, url: str) -> Refusal | None
     Refuse a dialling peer unless its TLS certificate is valid for the host in `url`,
     the URL of the member that it claims to be.
     """
-    from kvdb.certificates import valid_for
+    from kvdb.common.certificates import valid_for
     from kvdb.tls.refusals import names_of
 
     host = read_url(url)[1]

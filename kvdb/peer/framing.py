@@ -25,7 +25,7 @@ from google_crc32c import extend, value
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.protocol import Protocol
 
-from kvdb.immediate_write import write
+from kvdb.common.immediate_write import write
 
 HEADER: Final = struct.Struct(">IBI")
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from attrs import frozen
 
-from kvdb.key_range import KeyRange, merged, one_key
+from kvdb.common.key_range import KeyRange, merged, one_key
 from kvdb.store.range_part import RangePart
 from kvdb.store.range_view import Counting, RangeView
 

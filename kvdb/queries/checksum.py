@@ -10,8 +10,8 @@ from typing import Final
 from google_crc32c import extend as extend_crc32c
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import ALL_KEYS
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.store.range_view import RangeView
 

@@ -23,9 +23,9 @@ from attrs import frozen
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
+from kvdb.common.key_range import KeyRange
 from kvdb.database import Database, NoSpace
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import KeyRange
 from kvdb.queries.after_commit import after_commit
 from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason
 from kvdb.store.transaction import DeleteKeys, Transaction

@@ -17,8 +17,8 @@ from collections.abc import Iterator, Sequence
 from attrs import frozen
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.queries.range_query import count_keys
 from kvdb.store.range_view import RangeView
 

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.rules import Principal
+from kvdb.common.key_range import range_at
 from kvdb.database import Database
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import range_at
 from kvdb.store.transaction import PutKey, Transaction
 
 

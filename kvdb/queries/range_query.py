@@ -29,8 +29,8 @@ from typing import Any, Final
 from attrs import define, field, frozen
 from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
 
+from kvdb.common.key_range import KeyRange
 from kvdb.http.turns import Steps, Turns
-from kvdb.key_range import KeyRange
 from kvdb.queries.changed_view import ChangedView
 from kvdb.store import range_part
 from kvdb.store.block_cache import Encoder

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.queries.changed_view import ChangedView
 from kvdb.queries.range_query import Found
 from kvdb.store.commands import Outcome, Record

@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 from kvdb.access.rights import reads
 from kvdb.access.rules import Principal
+from kvdb.common.key_range import KeyRange
 from kvdb.database import DatabaseError, Revoked, Selection, UnknownCredentials
-from kvdb.key_range import KeyRange
 
 
 def selection_for(

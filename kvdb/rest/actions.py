@@ -21,12 +21,12 @@ from kvdb.activity.action import (
     Operation,
     Result,
 )
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.etcd.actions import operation_of as operation_of_method
 from kvdb.etcd.gateway import method_at
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.key_range import ALL_KEYS
 from kvdb.rest.endpoints import PROBES, Endpoint
 from kvdb.rest.parsing import format_lease_id, lease_id_of, member_id_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import inlineCallbacks
 
-from kvdb.api_limits import MAX_REVISION
+from kvdb.common.api_limits import MAX_REVISION
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response

@@ -21,6 +21,7 @@ from attrs import frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.access.rights import Right
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.etcd.gateway import ETCD_PREFIXES
 from kvdb.http.checks import (
     IDEMPOTENCY_KEY,
@@ -30,7 +31,6 @@ from kvdb.http.checks import (
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.rest import (
     backup,
     compaction,

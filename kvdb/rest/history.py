@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from twisted.internet.defer import inlineCallbacks
 
-from kvdb.api_limits import MAX_REVISION
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
 from kvdb.rest.context import Context
 from kvdb.rest.listing import DEFAULT_KEYS, MAX_KEYS, MAX_PAGE_BYTES
 from kvdb.rest.parsing import (

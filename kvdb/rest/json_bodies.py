@@ -1,7 +1,7 @@
 """
 JSON in the bodies of requests, and records in those of responses.
 
-Keys and values have the form of `kvdb.json_fields`.
+Keys and values have the form of `kvdb.common.json_fields`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any
 
+from kvdb.common.json_fields import DuplicateName, parse_json, text_field
 from kvdb.http.responses import Problem
-from kvdb.json_fields import DuplicateName, parse_json, text_field
 from kvdb.rest.parsing import format_lease_id
 from kvdb.store.commands import Record
 

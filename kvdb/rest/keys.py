@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from attrs import evolve
 from twisted.internet.defer import inlineCallbacks
 
-from kvdb.api_limits import MAX_TTL
+from kvdb.common.api_limits import MAX_TTL
 from kvdb.http.body_quota import SHORT_BODY_BYTES
 from kvdb.http.checks import IF_MATCH, check_query
 from kvdb.http.request import ApiRequest

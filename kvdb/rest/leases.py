@@ -18,13 +18,13 @@ from typing import Any, Final
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.rights import reads
-from kvdb.api_limits import MAX_TTL
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import one_key
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
-from kvdb.key_range import one_key
 from kvdb.queries.deletion import end_lease
 from kvdb.queries.lease_rights import may_use, may_use_all
 from kvdb.rest.context import Context

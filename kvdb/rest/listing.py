@@ -15,12 +15,12 @@ from typing import Any, Final
 from attrs import field, frozen
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.queries.deletion import Deletion, DeletionRefused, delete_range
 from kvdb.queries.folded_keys import FoldedPrefix, count_folded, scan_folded
 from kvdb.queries.range_query import count_keys, last_keys

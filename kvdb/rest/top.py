@@ -15,13 +15,13 @@ from attrs import asdict
 
 from kvdb.access.rights import reads
 from kvdb.activity.traffic import busiest
-from kvdb.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import with_prefix
+from kvdb.common.range_json import range_fields
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
-from kvdb.json_fields import text_field
-from kvdb.key_range import with_prefix
-from kvdb.range_json import range_fields
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import number_of
 

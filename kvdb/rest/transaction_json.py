@@ -19,10 +19,10 @@ from typing import Any, Final
 from attrs import frozen
 
 from kvdb.access.rights import Need, Right
-from kvdb.api_limits import MAX_REVISION
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.http.body_limit import value_limit
 from kvdb.http.responses import Problem
-from kvdb.key_range import KeyRange, one_key, with_prefix
 from kvdb.rest.json_bodies import bytes_field
 from kvdb.rest.parsing import key_too_long, lease_id_of
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target

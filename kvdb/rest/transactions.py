@@ -20,11 +20,11 @@ from typing import Any, Final
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.activity.action import READ_TRANSACTION, Action, Keys
+from kvdb.common.json_fields import text_field
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.lease_rights import leases_of
 from kvdb.queries.transaction_reads import TransactionReads

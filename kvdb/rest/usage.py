@@ -19,12 +19,12 @@ from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
 
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.queries.folded_keys import scan_folded
 from kvdb.rest.context import Context
 from kvdb.rest.listing import DEFAULT_KEYS, MAX_KEYS, MAX_PAGE_BYTES, MAX_READ_BYTES

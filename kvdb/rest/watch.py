@@ -19,15 +19,15 @@ from typing import Any, Final
 from attrs import define, field
 from twisted.internet.defer import inlineCallbacks
 
-from kvdb.api_limits import MAX_REVISION
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Change, DatabaseError, Watch
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
 from kvdb.http.streaming import Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps
-from kvdb.json_fields import text_field
-from kvdb.key_range import one_key, with_prefix
 from kvdb.queries.watch_rights import selection_for
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import (

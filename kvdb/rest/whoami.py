@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from kvdb.common.key_range import KeyRange, with_prefix
+from kvdb.common.range_json import range_fields
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
-from kvdb.key_range import KeyRange, with_prefix
-from kvdb.range_json import range_fields
 from kvdb.rest.context import Context
 
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
 from typing import Any, Final
 
-from kvdb.saved_text import decode_text, lookalike_hint, syntax_hint
+from kvdb.common.saved_text import decode_text, lookalike_hint, syntax_hint
 
 MAX_CONFIG_BYTES: Final = 1 << 20
 """The maximum size of the configuration file, in bytes."""

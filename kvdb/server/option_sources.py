@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from twisted.python import usage
 
-from kvdb.saved_text import lookalike_hint, unquoted
+from kvdb.common.saved_text import lookalike_hint, unquoted
 from kvdb.server.config_file import LISTS, ConfigError, read_config
 
 _YES: Final = ("1", "true", "yes", "on")

@@ -21,7 +21,8 @@ from typing import Any, Final, NoReturn
 from twisted.python import usage
 
 from kvdb import __version__
-from kvdb.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
+from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
+from kvdb.common.saved_text import lookalike_hint, meant_path, unquoted
 from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
@@ -29,7 +30,6 @@ from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NodeSettings
 from kvdb.peer.addresses import is_secured
 from kvdb.raft.messages import NO_NODE
-from kvdb.saved_text import lookalike_hint, meant_path, unquoted
 from kvdb.server import listen_urls, own_id
 from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.option_parsers import (

@@ -441,7 +441,7 @@ class Security(Service):
         """
         if self.peer_tls is None or not is_secured(self.peer_url):
             return
-        from kvdb.certificates import valid_for
+        from kvdb.common.certificates import valid_for
         from kvdb.tls.refusals import names_of
 
         certificate = self.peer_tls.value.certificate

@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.command_codec import CommandType
 from kvdb.store.commands import Record
 from kvdb.store.record_codec import decode_record

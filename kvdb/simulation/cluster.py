@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from attrs import define, field, frozen
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from kvdb.key_range import ALL_KEYS, KeyRange, with_prefix
+from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Role

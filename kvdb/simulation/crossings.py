@@ -15,8 +15,8 @@ from typing import Final
 
 from attrs import evolve
 
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import Unavailable
-from kvdb.key_range import ALL_KEYS
 from kvdb.node.disk_health import SPARE_SEGMENTS
 from kvdb.offline.restore import write_pairs
 from kvdb.simulation.clients import Workload

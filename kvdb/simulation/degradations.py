@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import CORRUPT_STORE, Machine, address

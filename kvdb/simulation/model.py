@@ -13,7 +13,7 @@ from typing import Any
 
 from attrs import define, frozen
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.simulation.chronicle import KeyChange
 from kvdb.simulation.history import NEVER, Result
 from kvdb.store.commands import Record

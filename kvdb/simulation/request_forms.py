@@ -15,6 +15,7 @@ from urllib.parse import quote_from_bytes, urlencode
 from attrs import frozen
 from twisted.internet.protocol import Protocol
 
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import (
     Compare as CompareMessage,
@@ -26,7 +27,6 @@ from kvdb.etcd.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.simulation.grpc_calls import GrpcConversation, GrpcReply
 from kvdb.simulation.history import Result
 from kvdb.simulation.http_calls import Conversation, Reply

@@ -26,7 +26,7 @@ from heapq import heappop, heappush
 
 from attrs import define, field
 
-from kvdb.key_range import one_key
+from kvdb.common.key_range import one_key
 from kvdb.simulation.chronicle import Chronicle, KeyChange
 from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
 from kvdb.simulation.lease_clients import LeaseBook

@@ -13,7 +13,7 @@ from itertools import permutations
 from random import Random
 from typing import Final
 
-from kvdb.key_range import one_key
+from kvdb.common.key_range import one_key
 from kvdb.simulation.accounts import enable_accounts
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.degradations import put_once

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.etcd.messages import CompactionRequest
-from kvdb.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.simulation.callers import MAX_TRIES, Client
 from kvdb.simulation.clients import Keyspace
 from kvdb.simulation.history import Result

@@ -24,7 +24,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 
-from kvdb.key_range import ALL_KEYS, KeyRange
+from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.peer.connection import QuietFactory
 from kvdb.simulation.chronicle import Chronicle, KeyChange
 from kvdb.simulation.linearizability import Violation

@@ -11,7 +11,7 @@ import enum
 
 from attrs import field, frozen
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.field_codec import FieldReader, encode_range, encode_text
 
 

@@ -23,7 +23,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.account_change import (
     AccountChange,
     ChangeAccounts,

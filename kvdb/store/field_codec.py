@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import define
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 
 _LENGTH: Final = struct.Struct(">I")
 _NO_HIGH: Final = _LENGTH.pack(0xFFFFFFFF)

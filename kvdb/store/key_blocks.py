@@ -23,7 +23,7 @@ from typing import Final, TypeAlias
 
 from attrs import define, field
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.engine.base import Pair, never_over
 from kvdb.store.range_part import TIMED_BYTES
 from kvdb.store.record_codec import RECORD

@@ -28,7 +28,7 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.block_cache import BlockCache, Records
 from kvdb.store.engine.base import EngineError, Pair, never_over
 from kvdb.store.engine.batch import WriteBatch

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import define, field
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.commands import Outcome, OutcomeStatus, Record
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache

@@ -26,7 +26,7 @@ from typing import Final
 
 from attrs import Factory, define, evolve, field
 
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from kvdb.store.commands import (
     GrantLease,
     Outcome,

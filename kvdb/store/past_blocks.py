@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from attrs import define, field
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.command_codec import CommandType
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.key_blocks import KeyBlocks

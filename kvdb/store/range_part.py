@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from attrs import define, field
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.block_cache import Encoder, Records
 from kvdb.store.engine.base import Pair, never_over
 

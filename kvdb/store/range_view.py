@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from attrs import define
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.engine.base import View
 from kvdb.store.history import history_key, unescape_key
 from kvdb.store.key_index import KeyIndex, bounds_of

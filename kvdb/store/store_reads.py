@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.key_range import ALL_KEYS, KeyRange
+from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.store.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
 from kvdb.store.commands import Outcome, Record

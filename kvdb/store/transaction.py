@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from attrs import define
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 
 MAX_CHANGED_KEYS: Final = 1000
 """

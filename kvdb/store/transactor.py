@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.commands import (
     EndLease,
     Outcome,

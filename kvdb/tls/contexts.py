@@ -41,7 +41,8 @@ _OPEN_FILES: Final = "/proc/self/fd"
 def new_context(is_server: bool, trusted: Sequence[x509.Certificate]) -> ssl.SSLContext:
     """
     Create a context that trusts only the certificates in `trusted`.  A client's context
-    verifies the server's chain, but not its names: `kvdb.certificates` does that.
+    verifies the server's chain, but not its names: `kvdb.common.certificates` does
+    that.
     """
     if is_server:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from kvdb.saved_text import pem_hint, plain_pem
+from kvdb.common.saved_text import pem_hint, plain_pem
 from kvdb.tls.contexts import new_context, present
 from kvdb.tls.fitness import objections
 from kvdb.tls.presented import observe

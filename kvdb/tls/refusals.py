@@ -6,7 +6,7 @@ import datetime
 
 from cryptography import x509
 
-from kvdb.certificates import shown_names
+from kvdb.common.certificates import shown_names
 from kvdb.tls import reasons
 
 

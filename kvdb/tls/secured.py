@@ -39,8 +39,8 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
-from kvdb import immediate_write
-from kvdb.certificates import common_name
+from kvdb.common import immediate_write
+from kvdb.common.certificates import common_name
 from kvdb.tls import reasons
 from kvdb.tls.presented import Observed
 from kvdb.tls.refusals import of_refused

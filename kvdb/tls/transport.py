@@ -7,7 +7,7 @@ that are valid when a connection is made.  Their connections are `Secured` ones.
 Rules:
 
 * The time for a handshake is bounded.  The handshakes of one port share a lane
-  (`kvdb.lanes`), and the time that one waits there does not count.
+  (`kvdb.common.lanes`), and the time that one waits there does not count.
 * A client that sends plain text to a TLS port gets a response in plain text, and is
   disconnected.
 * A requested certificate must be signed by the trusted CA; that of a server must also
@@ -34,8 +34,8 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvdb.certificates import server_name, valid_for
-from kvdb.lanes import Lane
+from kvdb.common.certificates import server_name, valid_for
+from kvdb.common.lanes import Lane
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls import reasons

@@ -22,7 +22,7 @@ from typing import Final
 
 from attrs import asdict, frozen
 
-from kvdb.json_fields import parse_json
+from kvdb.common.json_fields import parse_json
 from kvdb.wal.filesystem import FileSystem, replace_file
 
 MOVES_FILE: Final = "moves"

@@ -14,11 +14,11 @@ from kvdb.client.client import Client
 from kvdb.client.errors import ClientError, Unauthorized, Unavailable
 from kvdb.client.exchange import HTTPRequest
 from kvdb.client.tls import TLS
+from kvdb.common.key_range import with_prefix
 from kvdb.etcd.framing import frame
 from kvdb.etcd.rpc import GrpcService
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
-from kvdb.key_range import with_prefix
 from kvdb.rest.context import RestSettings
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.tls.reload import RealFiles

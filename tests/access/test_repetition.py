@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from kvdb.access.rules import Principal, parse_access
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from tests.support.access_files import cheap
 
 SECRET = cheap(b"apple")

@@ -7,7 +7,14 @@ from hypothesis import strategies as st
 
 from kvdb.access.rights import ADMIN, ANY_ROLE, reads, writes
 from kvdb.access.rules import UNRESTRICTED, Principal
-from kvdb.key_range import ALL_KEYS, KeyRange, covers, merged, one_key, with_prefix
+from kvdb.common.key_range import (
+    ALL_KEYS,
+    KeyRange,
+    covers,
+    merged,
+    one_key,
+    with_prefix,
+)
 
 low = st.sampled_from([b"", b"\0", b"a", b"a\0", b"ab", b"b", b"b\xff", b"c"])
 ranges = st.one_of(

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.access.rights import reads, writes
 from kvdb.access.rules import Principal, parse_access
 from kvdb.access.secrets import MAX_SECRET_BYTES, hash_secret, parse_hashed
-from kvdb.key_range import ALL_KEYS, one_key, with_prefix
+from kvdb.common.key_range import ALL_KEYS, one_key, with_prefix
 from tests.support.access_files import ROLES, access, cheap
 
 SECRET = cheap(b"s")

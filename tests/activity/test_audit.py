@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from kvdb.activity.action import PUT, Action, Kind, Result
 from kvdb.activity.audit import AuditLog
+from kvdb.common.key_range import KeyRange
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.etcd.actions import METHOD_OPERATIONS
 from kvdb.etcd.gateway import PATHS
 from kvdb.etcd.messages import METHODS
-from kvdb.key_range import KeyRange
 from kvdb.rest.actions import ENDPOINT_OPERATIONS, operation_of
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.store.commands import Outcome, OutcomeStatus

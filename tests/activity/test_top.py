@@ -6,7 +6,7 @@ import pytest
 
 from kvdb.activity import traffic
 from kvdb.activity.traffic import TOP_IDLE_SECONDS, Table, busiest, prefix_of
-from kvdb.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from tests.activity.observed import APIS, Observed, basic
 
 

@@ -35,9 +35,9 @@ from kvdb.client.errors import (
 )
 from kvdb.client.model import Health, Status
 from kvdb.client.testing import FakeCluster
+from kvdb.common.key_range import KeyRange
 from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.health import Condition
-from kvdb.key_range import KeyRange
 from kvdb.store.backup import BackupHeader, encode_header
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import STATE_KEY, Store

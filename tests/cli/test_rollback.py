@@ -17,7 +17,7 @@ from kvdb.cli import rollback
 from kvdb.cli.reactor_run import Input, Run
 from kvdb.cli.rollback_writer import Writer
 from kvdb.client import txn
-from kvdb.key_range import ALL_KEYS
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.store.commands import Delete, EndLease, GrantLease, Put
 from tests.cli.test_commands import Shell
 from tests.support.access_files import ROLES, cheap

@@ -4,7 +4,7 @@ import pytest
 
 from kvdb.cli.options import read_secret
 from kvdb.client.environment import completed
-from kvdb.saved_text import MAX_SECRET_FILE_BYTES
+from kvdb.common.saved_text import MAX_SECRET_FILE_BYTES
 
 
 def test_a_file_at_the_limit_is_read(tmp_path):

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
+from kvdb.common.key_range import with_prefix
 from kvdb.continuous.catalog import Catalog
 from kvdb.continuous.directory import DirectoryStorage
-from kvdb.key_range import with_prefix
 from kvdb.offline.continuous_verify import verify_periods
 from kvdb.offline.replay import ObjectReader
 from kvdb.store.account_change import AccountChange, ChangeAccounts

@@ -13,8 +13,8 @@ from twisted.internet.task import Clock, deferLater
 
 from kvdb.access.guard import Guard
 from kvdb.access.rules import parse_access
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.etcd.messages import METHODS
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site

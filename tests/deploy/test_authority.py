@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography.x509.oid import NameOID
 
-from kvdb.certificates import valid_for
+from kvdb.common.certificates import valid_for
 from kvdb.deploy.authority import issue_client, issue_member, new_authority
 from kvdb.deploy.errors import DeployError
 from kvdb.tls.contexts import new_context, present

@@ -6,9 +6,9 @@ from collections import Counter
 import pytest
 
 from kvdb.access import rules, secrets
+from kvdb.common.key_range import one_key, with_prefix
 from kvdb.etcd import accounts
 from kvdb.etcd.accounts import Users
-from kvdb.key_range import one_key, with_prefix
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.accounts import AccountTable
 from tests.access.test_guard import basic

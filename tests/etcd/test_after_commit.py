@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.database import OutcomeUnknown, Stopping, Unavailable
 from kvdb.etcd import range_stream, txn_response
 from kvdb.etcd.calls import call_unary
@@ -27,7 +28,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.range_stream import RangeStream
 from kvdb.etcd.txn import Txn
-from kvdb.key_range import ALL_KEYS, with_prefix
 from kvdb.queries import deletion, range_query
 from kvdb.store import shared_views, store_reads
 from kvdb.store.commands import Compact, Delete, GrantLease, Put

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.access import secrets
 from kvdb.access.guard import Guard
+from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Unavailable
 from kvdb.etcd import backend, permissions
 from kvdb.etcd.calls import Caller, call_unary
@@ -34,7 +35,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.server import make_services
 from kvdb.http.turns import Turns
-from kvdb.key_range import one_key, with_prefix
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream

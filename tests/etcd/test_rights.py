@@ -7,12 +7,12 @@ from google.protobuf.json_format import MessageToJson
 from twisted.internet.defer import Deferred, fail
 
 from kvdb.access import secrets
+from kvdb.common.key_range import one_key, with_prefix
+from kvdb.common.lanes import Lane
 from kvdb.database import MembershipRefused
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
-from kvdb.key_range import one_key, with_prefix
-from kvdb.lanes import Lane
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream

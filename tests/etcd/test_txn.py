@@ -9,6 +9,8 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.task import Clock
 
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.lanes import Lane
 from kvdb.etcd import txn_response
 from kvdb.etcd.calls import Services, call_unary
 from kvdb.etcd.kv import KV
@@ -21,8 +23,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.txn import Txn
 from kvdb.http.turns import TURN_SECONDS
-from kvdb.key_range import KeyRange, one_key, with_prefix
-from kvdb.lanes import Lane
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.simulation.grpc_calls import GrpcReply
 from kvdb.simulation.model import Read, Request, Step, agrees, carry_out

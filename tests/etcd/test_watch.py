@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import NoLeader, Selection, Stopping, TimedOut
 from kvdb.etcd import watch as watches
 from kvdb.etcd.calls import Caller
@@ -20,7 +21,6 @@ from kvdb.etcd.messages import (
     WatchResponse,
 )
 from kvdb.etcd.watch import PROGRESS_POLL_SECONDS, Watches
-from kvdb.key_range import ALL_KEYS
 from kvdb.node.watches import MAX_WATCHES
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction

@@ -27,13 +27,13 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import provider
 
+from kvdb.common.key_range import KeyRange
 from kvdb.database import Unavailable
 from kvdb.etcd.errors import EtcdError
 from kvdb.etcd.framing import PREFIX, MessageReader, frame
 from kvdb.http.bounded_request import BoundedRequest
 from kvdb.http.connection import MAX_PIPELINED_BYTES, PREFACE
 from kvdb.http.site import SERVER_IDLE_SECONDS, Site
-from kvdb.key_range import KeyRange
 from kvdb.peer import codec
 from kvdb.peer.addresses import parse_peer_url, tcp_dial
 from kvdb.peer.codec import decode_messages, encode_message

@@ -15,8 +15,8 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from kvdb.common.immediate_write import send_now
 from kvdb.http.port import BACKLOG, ImmediateWritePort, ImmediateWriteServer
-from kvdb.immediate_write import send_now
 from tests.support.timeouts import timed
 
 reactor: Any = default_reactor

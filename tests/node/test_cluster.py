@@ -13,6 +13,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.database import (
     MembershipRefused,
     OutcomeUnknown,
@@ -21,7 +22,6 @@ from kvdb.database import (
     Unavailable,
     UnknownMember,
 )
-from kvdb.key_range import ALL_KEYS, with_prefix
 from kvdb.node import (
     admission,
     applier,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from kvdb.queries.deletion import end_lease
 from kvdb.store import transactor
 from kvdb.store.commands import (

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -20,7 +21,6 @@ from kvdb.database import (
     Selection,
     Unavailable,
 )
-from kvdb.key_range import one_key, with_prefix
 from kvdb.node import watches as module
 from kvdb.node.watches import StoreWatch, Watches, WatchState
 from kvdb.raft.messages import Entry

@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import NoSpace, Unavailable
-from kvdb.key_range import ALL_KEYS
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import Message, MessageType
 from kvdb.store.commands import (

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.offline.dump import dump
 from kvdb.raft.confchange import encode_conf_change
 from kvdb.raft.messages import (

@@ -23,8 +23,8 @@ from kvdb.bolt.reader import BoltReader
 from kvdb.bolt.records import EtcdUser, KeyValue, Permission, revision_key
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.cli import etcd_notes
+from kvdb.common.key_range import one_key
 from kvdb.etcd.messages import DeleteRangeRequest, PutRequest, TxnRequest
-from kvdb.key_range import one_key
 from kvdb.node.history_age import revision_at
 from kvdb.node.unreplicated import apply_now
 from kvdb.offline import etcd_keys

@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import DatabaseError, OutcomeUnknown, Unavailable
 from kvdb.http.turns import Turns
-from kvdb.key_range import ALL_KEYS
 from kvdb.queries.deletion import delete_range, end_lease
 from kvdb.store.commands import (
     Command,

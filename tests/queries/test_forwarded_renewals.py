@@ -9,9 +9,9 @@ from twisted.internet.defer import maybeDeferred
 from kvdb.access.guard import Guard
 from kvdb.access.rules import Access, Principal, User
 from kvdb.access.secrets import parse_hashed
+from kvdb.common.key_range import with_prefix
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.health import Condition
-from kvdb.key_range import with_prefix
 from kvdb.node import leader_calls
 from kvdb.raft.messages import MessageType
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight

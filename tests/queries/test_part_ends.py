@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvdb.key_range import ALL_KEYS
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.queries.deletion import end_lease
 from kvdb.store.commands import GrantLease, Put
 from kvdb.store.snapshot import SnapshotReader

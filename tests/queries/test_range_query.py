@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.http.turns import Turns
-from kvdb.key_range import ALL_KEYS, KeyRange
 from kvdb.queries import range_query
 from kvdb.queries.deletion import KEYS_IN_PART, delete_range
 from kvdb.queries.range_query import (

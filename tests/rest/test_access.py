@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access.guard import FAILURES, Guard
 from kvdb.access.rules import parse_access
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
 from tests.support.access_files import Guarded, access

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Unavailable
-from kvdb.key_range import KeyRange, with_prefix
 from kvdb.rest import listing
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.range_view import RangeView

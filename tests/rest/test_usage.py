@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kvdb.json_fields import text_field
+from kvdb.common.json_fields import text_field
 from kvdb.rest import usage
 from kvdb.store import key_blocks
 from kvdb.store.commands import Delete, Put

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from attrs import define, field
 
-from kvdb.key_range import one_key, with_prefix
+from kvdb.common.key_range import one_key, with_prefix
 from kvdb.simulation.chronicle import Chronicle, KeyChange, Moment
 from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
 from kvdb.simulation.lease_clients import KnownLease, LeaseBook

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from kvdb.key_range import ALL_KEYS, KeyRange, one_key
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key
 from kvdb.node.watches import Watches, WatchIndex
 from kvdb.simulation.chronicle import Chronicle
 from kvdb.simulation.linearizability import Violation

@@ -21,7 +21,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.raft.confchange import (
     Changer,
     decode_conf_change,

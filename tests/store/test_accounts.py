@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.store import accounts
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.accounts import UserRecord

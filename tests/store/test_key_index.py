@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvdb.key_range import ALL_KEYS, KeyRange, with_prefix
+from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
 from kvdb.node.unreplicated import apply_now
 from kvdb.store import block_cache, key_blocks, key_index, past_blocks
 from kvdb.store.commands import Compact, Delete, Member, Put

@@ -10,7 +10,7 @@ from typing import get_args
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.key_range import KeyRange, one_key
+from kvdb.common.key_range import KeyRange, one_key
 from kvdb.offline.archive import verify
 from kvdb.offline.directory import real_disk
 from kvdb.offline.restore import NewCluster, restore

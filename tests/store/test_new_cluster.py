@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvdb.key_range import with_prefix
+from kvdb.common.key_range import with_prefix
 from kvdb.raft.messages import ConfChangeType
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from kvdb.store.commands import (

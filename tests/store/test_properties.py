@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store import idempotency
 from kvdb.store.commands import (
     Command,

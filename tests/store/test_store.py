@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.raft.messages import ConfChangeType
 from kvdb.store import idempotency
 from kvdb.store.command_codec import CommandType, UnknownCommand

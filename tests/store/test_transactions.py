@@ -12,7 +12,7 @@ from attrs import define, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvdb.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.raft.messages import Entry
 from kvdb.store.command_codec import (
     UnknownCommand,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
 from tests.support.access_files import cheap
 

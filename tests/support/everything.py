@@ -20,7 +20,7 @@ from typing import Any, Final
 from twisted.internet.task import Clock
 
 from kvdb.access.guard import Guard
-from kvdb.key_range import KeyRange, one_key, with_prefix
+from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.node.replica import open_replica
 from kvdb.offline.committed import apply_until
 from kvdb.offline.directory import result_of

@@ -2,8 +2,8 @@
 
 from kvdb.tls.secured import Secured
 from kvdb.tls.transport import HANDSHAKE_SECONDS
+from tests.common.test_lanes import HERD, assert_spread, slow_down
 from tests.support.certificates import Authority
-from tests.test_lanes import HERD, assert_spread, slow_down
 from tests.tls.memory import Listening, carry, dialled, material
 
 

@@ -13,7 +13,7 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from kvdb.certificates import valid_for
+from kvdb.common.certificates import valid_for
 from kvdb.http.site import HTTP_UNREAD_SECONDS
 from kvdb.telemetry.limits import Limit
 from kvdb.tls import reasons

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.key_range import one_key
+from kvdb.common.key_range import one_key
 from kvdb.store.account_change import KeyRight
 from tests.support.accounts import account_changes
 from tests.upstream.members import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.key_range import ALL_KEYS
+from kvdb.common.key_range import ALL_KEYS
 from kvdb.offline.files import real_filesystem
 from kvdb.store.commands import Member, Put
 from kvdb.store.engine.base import EngineError

@@ -9,8 +9,8 @@ from contextlib import suppress
 from typing import Final
 
 from kvdb.cli.formats.json_lines import EXPORT_FIELD, describes_key
-from kvdb.json_fields import parse_json
-from kvdb.saved_text import marked_encoding
+from kvdb.common.json_fields import parse_json
+from kvdb.common.saved_text import marked_encoding
 from kvdb.store.backup import BACKUP_MAGIC
 
 DETECTION_BYTES: Final = 64 << 10

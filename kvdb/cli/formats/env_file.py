@@ -6,7 +6,7 @@ import io
 from collections.abc import Iterator
 
 from kvdb.cli.formats.entries import InvalidInput, Located, child_key, text_entry
-from kvdb.saved_text import lookalike_hint
+from kvdb.common.saved_text import lookalike_hint
 
 
 def read_env(text: str) -> Iterator[Located]:

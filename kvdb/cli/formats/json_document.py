@@ -24,8 +24,8 @@ from kvdb.cli.formats.entries import (
     utf8,
 )
 from kvdb.cli.key_source import SourceKey
-from kvdb.json_fields import JSON_DECODER, MAX_SHOWN_NAME
-from kvdb.saved_text import syntax_hint
+from kvdb.common.json_fields import JSON_DECODER, MAX_SHOWN_NAME
+from kvdb.common.saved_text import syntax_hint
 
 _JSON_SPACE: Final = re.compile(r"[ \t\n]*")
 _STRING_OR_SPACE: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")|\s+')

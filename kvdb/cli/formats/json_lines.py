@@ -24,8 +24,8 @@ from typing import Any, BinaryIO, Final
 from kvdb.cli.console import escaped
 from kvdb.cli.formats.entries import InvalidInput, Located, from_base64, utf8
 from kvdb.cli.key_source import SourceKey
-from kvdb.json_fields import MAX_SHOWN_NAME, parse_json, text_field
-from kvdb.saved_text import marked_encoding, syntax_hint
+from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
+from kvdb.common.saved_text import marked_encoding, syntax_hint
 
 EXPORT_FIELD: Final = "kvdb_export"
 """The field that marks the header of an export, and holds the version of its format."""

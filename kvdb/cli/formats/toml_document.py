@@ -18,7 +18,7 @@ from kvdb.cli.formats.entries import (
     child_key,
     text_entry,
 )
-from kvdb.saved_text import syntax_hint
+from kvdb.common.saved_text import syntax_hint
 
 _Names = tuple[str, ...]
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kvdb.api_limits import MAX_REVISION, MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.api_limits import MAX_REVISION, MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.etcd.gateway import HTTP_STATUSES, PATHS
 from kvdb.rest import leases, listing, top
 from kvdb.rest.backup import BACKUP_TYPE

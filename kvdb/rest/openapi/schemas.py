@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvdb.api_limits import MAX_MEMBER_ID, MAX_REVISION, MAX_TTL
+from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_REVISION, MAX_TTL
 from kvdb.rest.openapi.vocabulary import (
     Json,
     array,

@@ -90,7 +90,7 @@ def record(
 def text_or_base64(name: str, schema: Json) -> Json:
     """
     Return the two fields in which JSON can carry bytes: `name` with the given schema
-    for UTF-8 text, and `name_base64` for any bytes (`kvdb.json_fields`).
+    for UTF-8 text, and `name_base64` for any bytes (`kvdb.common.json_fields`).
     """
     encoded = string(
         f"Replaces `{name}` for bytes that are not UTF-8.",

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.saved_text import lookalike_hint, unquoted
+from kvdb.common.saved_text import lookalike_hint, unquoted
 from kvdb.server.etcd_command.flags import (
     ETCD_FLAGS,
     FlagError,

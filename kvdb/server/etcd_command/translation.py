@@ -14,7 +14,7 @@ from typing import Final
 from attrs import frozen
 from twisted.python.usage import UsageError
 
-from kvdb.saved_text import typed_path
+from kvdb.common.saved_text import typed_path
 from kvdb.server.etcd_command.flags import (
     ETCD_FLAGS,
     FlagError,

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import yaml
 
-from kvdb.saved_text import decode_text
+from kvdb.common.saved_text import decode_text
 from kvdb.server.etcd_command.flags import ETCD_FLAGS, Kind, current_name
 
 MAX_YAML_BYTES: Final = 1 << 20

@@ -48,7 +48,7 @@ from rocksdict import (
     WriteOptions,
 )
 
-from kvdb.key_range import KeyRange
+from kvdb.common.key_range import KeyRange
 from kvdb.store.engine.base import (
     FULL_BACKLOG,
     MAX_RESERVE_BYTES,

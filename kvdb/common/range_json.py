@@ -1,16 +1,16 @@
 """
 The JSON form of a range of keys, in responses and in the audit log.
 
-It is not part of `kvdb.key_range`, because the code that applies entries imports that
-module and must not depend on `json`.
+It is not part of `kvdb.common.key_range`, because the code that applies entries imports
+that module and must not depend on `json`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kvdb.json_fields import text_field
-from kvdb.key_range import KeyRange, with_prefix
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import KeyRange, with_prefix
 
 
 def range_fields(keys: KeyRange) -> Mapping[str, str | None]:

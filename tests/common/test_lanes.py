@@ -14,6 +14,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
+from kvdb.common.key_range import ALL_KEYS
+from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.database import Selection
 from kvdb.etcd.calls import Caller
 from kvdb.etcd.kv import KV
@@ -21,8 +23,6 @@ from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
 from kvdb.etcd.txn import Txn
 from kvdb.http.connection import HTTPConnection
 from kvdb.http2.engine import Engine
-from kvdb.key_range import ALL_KEYS
-from kvdb.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.node.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
 from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings

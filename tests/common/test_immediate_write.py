@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.testing import StringTransport
 
-from kvdb.immediate_write import write
+from kvdb.common.immediate_write import write
 
 
 def test_other_transports_are_written_to() -> None:

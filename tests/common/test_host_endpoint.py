@@ -17,7 +17,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
-from kvdb.host_endpoint import ADDRESS_DELAY, HostEndpoint
+from kvdb.common.host_endpoint import ADDRESS_DELAY, HostEndpoint
 
 HOST = "a_name"
 FOUND = [IPv6Address("TCP", "::1", 7), IPv4Address("TCP", "127.0.0.1", 7)]

@@ -1,0 +1,15 @@
+"""
+Small helpers that several layers use.  They import nothing else of kvdb, because the
+client's wheel contains them too.
+
+::
+
+    api_limits       the limits that both members and clients check
+    key_range        ranges of keys; range_json is their JSON form
+    json_fields      the fields of JSON objects
+    saved_text       text and paths as editors and shells write them
+    certificates     verifies the other side's certificate
+    host_endpoint    connects to a host by name or address
+    immediate_write  sends short messages without waiting for the reactor
+    lanes            shares the reactor's time among kinds of work
+"""
