@@ -324,8 +324,9 @@ class Backup(Protocol):
     """
     An open backup: a copy of the whole store at one revision, read as a stream.
 
-    @ivar pieces: the backup's bytes (`kvdb.store.backup`), produced as they are read.
-        An empty piece lets the reader yield to the reactor while the next is prepared.
+    @ivar pieces: the backup's bytes (`kvdb.backup.file_format`), produced as they are
+        read.  An empty piece lets the reader yield to the reactor while the next is
+        prepared.
     """
 
     revision: int

@@ -61,7 +61,7 @@ STABLE: Final = frozenset(
 BESIDE: Final = {
     "kvdb/raft/config.py": "random",
     "kvdb/store/engine/memory.py": "sortedcontainers",
-    "kvdb/store/backup.py": "google_crc32c",
+    "kvdb/backup/file_format.py": "google_crc32c",
     "kvdb/store/snapshot.py": "google_crc32c",
 }
 """Further modules allowed in files that only store or transfer bytes."""

@@ -55,8 +55,8 @@ def verify(part: Path, stale: bool = False) -> Verified:
     @raise click.ClickException: the backup cannot be restored.
     """
     # Imported on demand, like the offline commands.
+    from kvdb.backup.file_format import BadBackup, LaterBackup
     from kvdb.offline import archive
-    from kvdb.store.backup import BadBackup, LaterBackup
     from kvdb.store.store import StoreFormatError
 
     try:
@@ -79,8 +79,8 @@ def _time_if_whole(path: Path) -> int:
 
     @raise BadBackup: it is damaged or truncated.
     """
+    from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
     from kvdb.offline.archive import ARCHIVE_READ_BYTES
-    from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
 
     end = EndCheck()
     with path.open("rb") as file:
@@ -96,7 +96,12 @@ def _time_if_whole(path: Path) -> int:
 
 def has_later_header(path: Path) -> bool:
     """Whether the header of a backup announces the format of a later release."""
-    from kvdb.store.backup import HEADER_BYTES, BadBackup, LaterBackup, decode_header
+    from kvdb.backup.file_format import (
+        HEADER_BYTES,
+        BadBackup,
+        LaterBackup,
+        decode_header,
+    )
 
     with path.open("rb") as file:
         try:
@@ -123,7 +128,7 @@ def _place_of(path: Path) -> tuple[int, int]:
     Return a backup's cluster id and the index of its last log entry, which orders the
     backups of one cluster.  Both are zero if the file is not a backup.
     """
-    from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
+    from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
 
     with open(path, "rb", opener=_without_waiting) as file:
         try:

@@ -7,12 +7,12 @@ from contextlib import ExitStack, contextmanager
 
 from attrs import frozen
 
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import with_prefix
-from kvdb.continuous.storage import StorageError
 from kvdb.offline.backup_store import open_backup
-from kvdb.store.backup import BadBackup
 from kvdb.store.range_part import parts_of
 from kvdb.store.record_codec import decode_record
 from kvdb.store.store import Store, StoreFormatError

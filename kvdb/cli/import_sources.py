@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 import click
 from attrs import frozen
 
+from kvdb.backup.storage.destination import is_continuous
 from kvdb.cli.console import escaped, printable
 from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.file_source import (
@@ -30,7 +31,6 @@ from kvdb.cli.key_source import KeySource
 from kvdb.cli.session import Readable, Session
 from kvdb.cli.sorted_keys import sorted_keys
 from kvdb.client.errors import Refused
-from kvdb.continuous.destination import is_continuous
 
 _SERVER: Final = re.compile(r"^(?!s3:|file:).*://|^[^/]*:[0-9]+/?$", re.IGNORECASE)
 """Matches `HOST:PORT`, and a URL that is not that of a continuous backup."""

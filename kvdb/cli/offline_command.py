@@ -32,6 +32,8 @@ from rich.progress import (
     ProgressColumn,
 )
 
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.console import (
     FAILED,
     NAME,
@@ -45,11 +47,9 @@ from kvdb.cli.console import (
 )
 from kvdb.cli.progress import label_column
 from kvdb.common.api_limits import MAX_MEMBER_ID
-from kvdb.continuous.storage import StorageError
 from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory
 from kvdb.server.options import parse_cluster
-from kvdb.store.backup import BadBackup
 from kvdb.store.command_codec import UnknownCommand
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 from kvdb.store.engine.base import EngineError

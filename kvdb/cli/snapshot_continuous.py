@@ -11,6 +11,8 @@ from typing import Any
 
 import click
 
+from kvdb.backup.catalog import Period
+from kvdb.backup.storage.destination import open_storage
 from kvdb.cli.console import DONE, FAILED, size_text
 from kvdb.cli.moments import Moment, exact_utc
 from kvdb.cli.offline_command import (
@@ -25,8 +27,6 @@ from kvdb.cli.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.options import FILE_NAME
-from kvdb.continuous.catalog import Period
-from kvdb.continuous.destination import open_storage
 from kvdb.offline.continuous_restore import restore_point
 from kvdb.offline.continuous_verify import verify_periods
 from kvdb.offline.directory import real_disk

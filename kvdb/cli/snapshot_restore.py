@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from kvdb.backup.file_format import BackupHeader
+from kvdb.backup.storage.destination import is_continuous
 from kvdb.cli.console import DONE, utc
 from kvdb.cli.etcd_notes import needed_options, restore_notes, source_notes
 from kvdb.cli.moments import Moment, MomentType
@@ -25,14 +27,12 @@ from kvdb.cli.offline_command import (
 )
 from kvdb.cli.options import FILE_NAME
 from kvdb.cli.snapshot_continuous import restore_url, verify_url
-from kvdb.continuous.destination import is_continuous
 from kvdb.offline import archive
 from kvdb.offline.directory import other_owner, real_disk
 from kvdb.offline.etcd_files import Source, open_source
 from kvdb.offline.etcd_restore import EtcdContents, restore_etcd, verify_etcd
 from kvdb.offline.restore import NewCluster
 from kvdb.offline.restore import restore as make
-from kvdb.store.backup import BackupHeader
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 
 

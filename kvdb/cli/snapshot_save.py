@@ -25,6 +25,9 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.destination import is_continuous, is_url, open_storage
+from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.backup_directory import (
     PART,
     Verified,
@@ -38,9 +41,6 @@ from kvdb.cli.progress import label_column
 from kvdb.cli.session import Job, Session
 from kvdb.cli.stale_reads import stale_option, stale_reads
 from kvdb.cli.whole_file import whole_or_not_at_all
-from kvdb.continuous.destination import is_continuous, is_url, open_storage
-from kvdb.continuous.storage import StorageError
-from kvdb.store.backup import BadBackup
 from kvdb.store.store_state import StoreFormatError
 
 STANDARD_OUTPUT: Final = "-"

@@ -6,10 +6,10 @@ import threading
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from kvdb.continuous.names import Full
-from kvdb.continuous.owner import Owner
-from kvdb.continuous.storage import Storage, StorageError
-from kvdb.continuous.writer import Writer
+from kvdb.backup.names import Full
+from kvdb.backup.owner import Owner
+from kvdb.backup.storage.interface import Storage, StorageError
+from kvdb.backup.writer import Writer
 from kvdb.offline.archive import ARCHIVE_READ_BYTES, verify
 from kvdb.offline.directory import Progress
 from kvdb.offline.etcd_files import Source

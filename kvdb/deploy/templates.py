@@ -13,8 +13,8 @@ from importlib.resources import files
 from typing import Final
 from urllib.parse import unquote
 
-from kvdb.continuous.destination import check_url, is_url
-from kvdb.continuous.storage import StorageError
+from kvdb.backup.storage.destination import check_url, is_url
+from kvdb.backup.storage.interface import StorageError
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import Machine, Record, toml_lines
 

@@ -11,6 +11,16 @@ from typing import Final
 MODULES: Final = {
     "kvdb.api_limits": "kvdb.common.api_limits",
     "kvdb.certificates": "kvdb.common.certificates",
+    "kvdb.continuous": "kvdb.backup",
+    "kvdb.continuous.catalog": "kvdb.backup.catalog",
+    "kvdb.continuous.destination": "kvdb.backup.storage.destination",
+    "kvdb.continuous.directory": "kvdb.backup.storage.directory",
+    "kvdb.continuous.names": "kvdb.backup.names",
+    "kvdb.continuous.owner": "kvdb.backup.owner",
+    "kvdb.continuous.s3": "kvdb.backup.storage.s3",
+    "kvdb.continuous.segment": "kvdb.backup.segment",
+    "kvdb.continuous.storage": "kvdb.backup.storage.interface",
+    "kvdb.continuous.writer": "kvdb.backup.writer",
     "kvdb.host_endpoint": "kvdb.common.host_endpoint",
     "kvdb.immediate_write": "kvdb.common.immediate_write",
     "kvdb.interfaces": "kvdb.database",
@@ -19,6 +29,7 @@ MODULES: Final = {
     "kvdb.offline.__main__": "kvdb.cli.__main__",
     "kvdb.range_json": "kvdb.common.range_json",
     "kvdb.saved_text": "kvdb.common.saved_text",
+    "kvdb.store.backup": "kvdb.backup.file_format",
 }
 """The successor of each module that has moved, was merged, or has become a package."""
 

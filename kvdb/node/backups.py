@@ -10,9 +10,9 @@ from typing import Final
 
 from attrs import define, field
 
+from kvdb.backup.file_format import BackupHeader, backup_pieces
 from kvdb.database import NoSpace, Unavailable
 from kvdb.node.timestamps import time_ms_of
-from kvdb.store.backup import BackupHeader, backup_pieces
 from kvdb.store.etcd_snapshot import EtcdSnapshot
 from kvdb.store.snapshot import StoreSnapshot
 from kvdb.store.store import Store

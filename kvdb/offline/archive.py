@@ -15,15 +15,15 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from kvdb.offline.directory import Progress
-from kvdb.offline.etcd_files import Source
-from kvdb.store.backup import (
+from kvdb.backup.file_format import (
     BackupHeader,
     BackupReader,
     BadBackup,
     EtcdBackup,
     LaterBackup,
 )
+from kvdb.offline.directory import Progress
+from kvdb.offline.etcd_files import Source
 from kvdb.store.commands import Member
 from kvdb.store.engine.base import Pair
 from kvdb.store.engine.memory import MemoryEngines

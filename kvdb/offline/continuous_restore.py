@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from attrs import frozen
 
-from kvdb.continuous.storage import Storage
+from kvdb.backup.storage.interface import Storage
 from kvdb.offline.archive import ContentDigest
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
 from kvdb.offline.point_in_time import rebuilt

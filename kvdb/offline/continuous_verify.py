@@ -9,8 +9,8 @@ from contextlib import closing
 
 from attrs import define, field
 
-from kvdb.continuous.catalog import Catalog, Period
-from kvdb.continuous.names import Full, Segment
+from kvdb.backup.catalog import Catalog, Period
+from kvdb.backup.names import Full, Segment
 from kvdb.offline.archive import ContentDigest
 from kvdb.offline.point_in_time import in_order
 from kvdb.offline.recover import in_batches

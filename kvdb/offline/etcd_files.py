@@ -28,11 +28,11 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
+from kvdb.backup.file_format import HEADER_BYTES, EtcdBackup
 from kvdb.bolt.pages import begins_bolt_file
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.offline.directory import Progress, UnusableDirectory
 from kvdb.offline.files import exists, is_directory
-from kvdb.store.backup import HEADER_BYTES, EtcdBackup
 from kvdb.wal.filesystem import DirectoryInUse
 
 ETCD_READ_BYTES: Final = 1 << 20

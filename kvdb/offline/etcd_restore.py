@@ -28,6 +28,7 @@ from typing import Final
 
 from attrs import define, field
 
+from kvdb.backup.file_format import EtcdBackup
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.bolt.records import (
     ALARMS_BUCKET,
@@ -51,7 +52,6 @@ from kvdb.offline.etcd_lag import LagCheck
 from kvdb.offline.etcd_wal import BadEtcdLog, requests_after
 from kvdb.offline.restore import NewCluster, moved_on
 from kvdb.store.accounts import AccountTable
-from kvdb.store.backup import EtcdBackup
 from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.history import History

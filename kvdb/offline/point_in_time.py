@@ -17,14 +17,14 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.continuous.catalog import Catalog, Period
-from kvdb.continuous.names import Full, Segment
-from kvdb.continuous.owner import read_owner
-from kvdb.continuous.segment import entry_time_ms
-from kvdb.continuous.storage import Storage
+from kvdb.backup.catalog import Catalog, Period
+from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
+from kvdb.backup.names import Full, Segment
+from kvdb.backup.owner import read_owner
+from kvdb.backup.segment import entry_time_ms
+from kvdb.backup.storage.interface import Storage
 from kvdb.offline.directory import Progress
 from kvdb.offline.replay import BadObject, ObjectReader, Replay
-from kvdb.store.backup import HEADER_BYTES, BadBackup, decode_header
 from kvdb.store.engine.base import Engines
 from kvdb.store.store import Store
 

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from attrs import define, field
 
-from kvdb.continuous.names import Full, Segment
-from kvdb.continuous.segment import decode_segment
-from kvdb.continuous.storage import MissingObject, Storage
+from kvdb.backup.file_format import BadBackup, LaterBackup
+from kvdb.backup.names import Full, Segment
+from kvdb.backup.segment import decode_segment
+from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.offline.archive import Contents, read_contents
 from kvdb.offline.committed import Overlay, apply_entry
 from kvdb.offline.directory import OneEngine, Progress, keep_pace
 from kvdb.offline.etcd_files import Source
 from kvdb.raft.messages import Entry
-from kvdb.store.backup import BadBackup, LaterBackup
 from kvdb.store.command_codec import join_commands, split_commands
 from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.store import Store

@@ -21,6 +21,7 @@ from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
+from kvdb.backup.file_format import BadBackup
 from kvdb.offline.archive import Contents, read_through
 from kvdb.offline.directory import (
     OfflineDisk,
@@ -31,7 +32,6 @@ from kvdb.offline.directory import (
     write_log,
 )
 from kvdb.offline.etcd_files import Source
-from kvdb.store.backup import BadBackup
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP, Member
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.pair_kinds import is_of_accounts, pairs_taken_over

@@ -21,10 +21,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import blockingCallFromThread
 from twisted.python.failure import Failure
 
-from kvdb.continuous.destination import open_storage
-from kvdb.continuous.owner import Owner
-from kvdb.continuous.storage import StorageError
-from kvdb.continuous.writer import Writer
+from kvdb.backup.owner import Owner
+from kvdb.backup.storage.destination import open_storage
+from kvdb.backup.storage.interface import StorageError
+from kvdb.backup.writer import Writer
 from kvdb.node.backup_destination import BackupFailed, ChainEnd
 from kvdb.raft.messages import Entry
 from kvdb.server.preflight import StartupError

@@ -15,10 +15,10 @@ from datetime import timedelta
 from fractions import Fraction
 from typing import Final
 
+from kvdb.backup.storage.destination import check_url, is_url
+from kvdb.backup.storage.interface import StorageError
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.saved_text import typed_path
-from kvdb.continuous.destination import check_url, is_url
-from kvdb.continuous.storage import StorageError
 from kvdb.node.settings import NO_HISTORY
 from kvdb.peer.report import MAX_REPORTED_BYTES
 from kvdb.server.preflight import all_addresses

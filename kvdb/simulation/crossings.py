@@ -15,6 +15,7 @@ from typing import Final
 
 from attrs import evolve
 
+from kvdb.backup.file_format import BackupReader
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import Unavailable
 from kvdb.node.disk_health import SPARE_SEGMENTS
@@ -32,7 +33,6 @@ from kvdb.simulation.machine import (
     address,
     peer_url,
 )
-from kvdb.store.backup import BackupReader
 from kvdb.store.commands import REVISION_STEP, EndLease, Member, Record
 from kvdb.store.snapshot import SnapshotReader
 from kvdb.store.store import Store

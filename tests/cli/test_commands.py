@@ -20,6 +20,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock, deferLater
 
 from kvdb import __version__
+from kvdb.backup.file_format import BackupHeader, encode_header
 from kvdb.cli import backup_directory, commands
 from kvdb.cli.bench import RequestLatencies
 from kvdb.cli.console import escaped, size_text, table
@@ -38,7 +39,6 @@ from kvdb.client.testing import FakeCluster
 from kvdb.common.key_range import KeyRange
 from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.health import Condition
-from kvdb.store.backup import BackupHeader, encode_header
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import STATE_KEY, Store
 from tests.client.scripted import answer, backup, put_script, stream, then_cut
@@ -570,7 +570,7 @@ def later_backup(part, monkeypatch):
     store.bootstrap(9, MEMBERS)
     with monkeypatch.context() as patch:
         if part == "backup":
-            patch.setattr("kvdb.store.backup.BACKUP_FORMAT", 99)
+            patch.setattr("kvdb.backup.file_format.BACKUP_FORMAT", 99)
             return backup(encode_header(header) + b"unknown")
         if part == "snapshot":
             patch.setattr("kvdb.store.snapshot.SNAPSHOT_FORMAT", 99)

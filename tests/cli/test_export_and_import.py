@@ -6,10 +6,10 @@ import random
 
 import pytest
 
+from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.client.testing import FakeCluster
-from kvdb.continuous.directory import DirectoryStorage
+from tests.backup.shipped import Shipped
 from tests.cli.test_commands import Shell
-from tests.continuous.shipped import Shipped
 
 
 def new_shell():

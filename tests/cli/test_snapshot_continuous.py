@@ -8,12 +8,12 @@ import sys
 import click
 import pytest
 
-from kvdb.continuous.directory import DirectoryStorage
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.offline.backup_store import open_backup
 from kvdb.offline.directory import read_store
-from kvdb.store.backup import BadBackup
+from tests.backup.shipped import Shipped, state_of
 from tests.cli.test_offline_commands import CLUSTER, run, status
-from tests.continuous.shipped import Shipped, state_of
 from tests.support.processes import PATIENCE
 from tests.support.s3 import S3Server
 

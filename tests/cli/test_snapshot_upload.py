@@ -5,13 +5,13 @@ import threading
 
 import pytest
 
+from kvdb.backup.catalog import list_fulls
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.snapshot_upload import upload
-from kvdb.continuous.catalog import list_fulls
-from kvdb.continuous.directory import DirectoryStorage
-from kvdb.continuous.storage import StorageError
-from kvdb.store.backup import BadBackup
 from kvdb.store.commands import RegisterInstance
-from tests.continuous.shipped import Shipped, restored, state_of
+from tests.backup.shipped import Shipped, restored, state_of
 
 
 @pytest.fixture

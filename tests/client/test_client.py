@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
+from kvdb.backup.file_format import BackupReader
 from kvdb.client import (
     BadRequest,
     Client,
@@ -29,7 +30,6 @@ from kvdb.client.errors import RETRY_STATUSES
 from kvdb.client.testing import FakeCluster, NeverFinished
 from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.database import Unavailable as UnavailableInside
-from kvdb.store.backup import BackupReader
 from tests.client.scripted import answer, backup, cut, put_script, stream, then_cut
 
 PROBLEM = b'{"detail": "why", "hint": "what to do"}'

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kvdb.store.backup import BackupHeader, BackupReader
+from kvdb.backup.file_format import BackupHeader, BackupReader
 from kvdb.store.record_codec import decode_record
 from kvdb.store.snapshot import SnapshotReader
 from tests.support.processes import (

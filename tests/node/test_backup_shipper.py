@@ -4,11 +4,11 @@ import pytest
 from attrs import evolve
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 
+from kvdb.backup.file_format import decode_header
 from kvdb.node import backup_shipper, compaction
 from kvdb.node.backup_destination import BackupFailed, ChainEnd
 from kvdb.node.backup_progress import OLD_SECONDS
 from kvdb.peer.report import decode_report, encode_report
-from kvdb.store.backup import decode_header
 from kvdb.store.commands import Compact, Put
 from tests.node.cluster import Cluster
 

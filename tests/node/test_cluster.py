@@ -13,6 +13,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.backup.file_format import BackupReader
 from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.database import (
     MembershipRefused,
@@ -45,7 +46,6 @@ from kvdb.raft.messages import (
     Snapshot,
 )
 from kvdb.raft.progress import ProgressState
-from kvdb.store.backup import BackupReader
 from kvdb.store.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     Command,

@@ -9,13 +9,13 @@ from pathlib import Path
 
 from twisted.internet.task import Clock
 
+from kvdb.backup.file_format import BackupReader
 from kvdb.node.backups import Backups
 from kvdb.node.replica import open_replica
 from kvdb.offline.archive import ContentDigest
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
 from kvdb.raft.messages import Entry, HardState
-from kvdb.store.backup import BackupReader
 from kvdb.store.commands import Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.engine.rocks import RocksEngines

@@ -8,12 +8,7 @@ from pathlib import Path
 import pytest
 from google_crc32c import value as crc32c
 
-from kvdb.bolt.writer import BoltWriter
-from kvdb.offline.archive import verify
-from kvdb.offline.directory import real_disk
-from kvdb.offline.restore import NewCluster, restore
-from kvdb.raft.messages import ConfState
-from kvdb.store.backup import (
+from kvdb.backup.file_format import (
     BackupHeader,
     BackupReader,
     BadBackup,
@@ -21,6 +16,11 @@ from kvdb.store.backup import (
     backup_pieces,
     encode_header,
 )
+from kvdb.bolt.writer import BoltWriter
+from kvdb.offline.archive import verify
+from kvdb.offline.directory import real_disk
+from kvdb.offline.restore import NewCluster, restore
+from kvdb.raft.messages import ConfState
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.snapshot import StoreSnapshot
 from kvdb.store.store import Store

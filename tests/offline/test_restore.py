@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from kvdb.backup.file_format import BackupHeader, BadBackup, backup_pieces
 from kvdb.offline import directory as directories
 from kvdb.offline.archive import verify
 from kvdb.offline.directory import (
@@ -22,7 +23,6 @@ from kvdb.offline.directory import (
 )
 from kvdb.offline.fsck import fsck
 from kvdb.offline.restore import MAX_FIRST_REVISION, NewCluster, restore
-from kvdb.store.backup import BackupHeader, BadBackup, backup_pieces
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.errors import CompactedRevision

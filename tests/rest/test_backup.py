@@ -6,11 +6,11 @@ import json
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.backup.file_format import BackupReader, BadBackup
 from kvdb.database import Unavailable
 from kvdb.node import backups
 from kvdb.node.backups import MAX_BACKUPS
 from kvdb.rest.backup import BACKUP_STALL_SECONDS
-from kvdb.store.backup import BackupReader, BadBackup
 from kvdb.store.commands import Put
 from kvdb.store.engine.base import EngineDamaged
 from tests.support.local_database import Conversation, Server

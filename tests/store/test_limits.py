@@ -10,6 +10,7 @@ from typing import get_args
 import pytest
 from twisted.internet.task import Clock
 
+from kvdb.backup.file_format import BackupReader
 from kvdb.common.key_range import KeyRange, one_key
 from kvdb.offline.archive import verify
 from kvdb.offline.directory import real_disk
@@ -24,7 +25,6 @@ from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, K
 from kvdb.store.accounts import MAX_ACCOUNTS, MAX_GRANTS, encode_role, encode_user
 from kvdb.store.accounts import UserRecord as User
 from kvdb.store.alarms import MAX_ALARMS
-from kvdb.store.backup import BackupReader
 from kvdb.store.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     MAX_IDEMPOTENCY_KEY_BYTES,

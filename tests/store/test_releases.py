@@ -7,11 +7,11 @@ from typing import Final, get_args
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.backup import file_format as backup
 from kvdb.common.key_range import ALL_KEYS, one_key
 from kvdb.node.unreplicated import apply_now
 from kvdb.store import (
     account_change,
-    backup,
     commands,
     releases,
     snapshot,

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
+from kvdb.backup.catalog import Catalog
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.common.key_range import with_prefix
-from kvdb.continuous.catalog import Catalog
-from kvdb.continuous.directory import DirectoryStorage
 from kvdb.offline.continuous_verify import verify_periods
 from kvdb.offline.replay import ObjectReader
 from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.backup import BadBackup
 from kvdb.store.commands import (
     Compact,
     Condition,
@@ -24,7 +24,7 @@ from kvdb.store.commands import (
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
-from tests.continuous.shipped import (
+from tests.backup.shipped import (
     HOUR_MS,
     START_MS,
     Shipped,

@@ -5,14 +5,14 @@ from itertools import count, islice
 import pytest
 from attrs import evolve
 
-from kvdb.continuous.catalog import Catalog
-from kvdb.continuous.directory import DirectoryStorage
-from kvdb.continuous.names import NEWEST_MARKER
-from kvdb.continuous.owner import ForeignBackup, Owner, claim, read_owner
-from kvdb.continuous.storage import StorageError
-from kvdb.continuous.writer import Writer
-from kvdb.store.backup import BadBackup
-from tests.continuous.shipped import HOUR_MS, OWNER, START_MS, Shipped, restored
+from kvdb.backup.catalog import Catalog
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.names import NEWEST_MARKER
+from kvdb.backup.owner import ForeignBackup, Owner, claim, read_owner
+from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.backup.storage.interface import StorageError
+from kvdb.backup.writer import Writer
+from tests.backup.shipped import HOUR_MS, OWNER, START_MS, Shipped, restored
 
 TWIN = evolve(OWNER, instances=frozenset({21}))
 

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import unquote
 
-from kvdb.continuous.directory import DirectoryStorage
-from kvdb.continuous.names import FULLS, OWNER, parse_name
-from kvdb.continuous.storage import Storage, StorageError
+from kvdb.backup.names import FULLS, OWNER, parse_name
+from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.backup.storage.interface import Storage, StorageError
 
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _S3: Final = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
@@ -67,7 +67,7 @@ def open_storage(url: str, environ: Mapping[str, str]) -> Storage:
     """
     check_url(url)
     if found := _S3.fullmatch(url):
-        from kvdb.continuous.s3 import S3Storage
+        from kvdb.backup.storage.s3 import S3Storage
 
         return S3Storage(found[1], found[2].lstrip("/"), environ)
     found = _FILE.fullmatch(url)

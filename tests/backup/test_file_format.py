@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.store.backup import (
+from kvdb.backup.file_format import (
     HEADER_BYTES,
     BackupHeader,
     BackupReader,
@@ -35,7 +35,7 @@ def read(data: bytes, cuts: list[int]) -> tuple[BackupHeader, list[bytes], str]:
 
 
 class BackupTests(SynchronousTestCase):
-    """See kvdb.store.backup."""
+    """See kvdb.backup.file_format."""
 
     @given(HEADERS, CHUNKS, st.lists(st.integers(0, 10**6), max_size=5))
     def test_round_trip(

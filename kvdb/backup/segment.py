@@ -21,9 +21,9 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from kvdb.continuous.names import Segment
+from kvdb.backup.file_format import BadBackup, LaterBackup
+from kvdb.backup.names import Segment
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.backup import BadBackup, LaterBackup
 
 BACKUP_SEGMENT_MAGIC: Final = b"kvdbsegm"
 BACKUP_SEGMENT_FORMAT: Final = 1

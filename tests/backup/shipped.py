@@ -2,8 +2,8 @@
 
 from attrs import evolve
 
-from kvdb.continuous.owner import Owner
-from kvdb.continuous.writer import Writer
+from kvdb.backup.owner import Owner
+from kvdb.backup.writer import Writer
 from kvdb.node.backups import Backups
 from kvdb.offline.committed import apply_entry
 from kvdb.offline.point_in_time import rebuilt

@@ -19,13 +19,13 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.continuous.catalog import Catalog, list_fulls, list_segments
-from kvdb.continuous.names import NEWEST_MARKER, OLDEST_MARKER, Full, Segment
-from kvdb.continuous.owner import ForeignBackup, Owner, claim, read_owner
-from kvdb.continuous.segment import decode_segment, encode_segment, entry_time_ms
-from kvdb.continuous.storage import MissingObject, Storage, StorageError
+from kvdb.backup.catalog import Catalog, list_fulls, list_segments
+from kvdb.backup.file_format import BackupHeader, BackupReader, BadBackup, LaterBackup
+from kvdb.backup.names import NEWEST_MARKER, OLDEST_MARKER, Full, Segment
+from kvdb.backup.owner import ForeignBackup, Owner, claim, read_owner
+from kvdb.backup.segment import decode_segment, encode_segment, entry_time_ms
+from kvdb.backup.storage.interface import MissingObject, Storage, StorageError
 from kvdb.raft.messages import Entry
-from kvdb.store.backup import BackupHeader, BackupReader, BadBackup, LaterBackup
 
 BACKUP_SEGMENT_BYTES: Final = 8 << 20
 """The size at which no more entries are added to a segment."""

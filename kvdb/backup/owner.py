@@ -18,8 +18,8 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.continuous.names import CLAIMS, FULLS, OWNER
-from kvdb.continuous.storage import MissingObject, Storage, StorageError
+from kvdb.backup.names import CLAIMS, FULLS, OWNER
+from kvdb.backup.storage.interface import MissingObject, Storage, StorageError
 from kvdb.store.commands import Member
 
 LAYOUT_FORMAT: Final = 1

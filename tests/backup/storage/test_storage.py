@@ -4,10 +4,10 @@ import sys
 
 import pytest
 
-from kvdb.continuous import s3 as s3_module
-from kvdb.continuous.destination import check_url, is_continuous, open_storage
-from kvdb.continuous.storage import MissingObject, StorageError
-from tests.continuous.shipped import Shipped, restored, state_of
+from kvdb.backup.storage import s3 as s3_module
+from kvdb.backup.storage.destination import check_url, is_continuous, open_storage
+from kvdb.backup.storage.interface import MissingObject, StorageError
+from tests.backup.shipped import Shipped, restored, state_of
 from tests.support.s3 import KEY_ID, SECRET, S3Server
 
 

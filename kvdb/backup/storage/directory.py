@@ -17,7 +17,7 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.continuous.storage import MissingObject, StorageError
+from kvdb.backup.storage.interface import MissingObject, StorageError
 
 UPLOADS: Final = "uploads"
 """The subdirectory for files that are still being written."""

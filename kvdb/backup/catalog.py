@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from attrs import define, field, frozen
 
-from kvdb.continuous.names import (
+from kvdb.backup.names import (
     FULLS,
     NEWEST_MARKER,
     OLDEST_MARKER,
@@ -19,7 +19,7 @@ from kvdb.continuous.names import (
     parse_name,
     segments_after,
 )
-from kvdb.continuous.storage import MissingObject, Storage
+from kvdb.backup.storage.interface import MissingObject, Storage
 
 
 @define(slots=True)

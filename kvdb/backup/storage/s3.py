@@ -16,7 +16,7 @@ import obstore
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from kvdb.continuous.storage import MissingObject, StorageError
+from kvdb.backup.storage.interface import MissingObject, StorageError
 
 S3_PART_BYTES: Final = 16 << 20
 """The size of the parts in which a full backup is uploaded."""

@@ -1,0 +1,18 @@
+"""
+The stored forms of backups (docs/internals/backup-format.md): the backup file, and the
+continuous backup, which consists of such files and of segments of the Raft log.  Begin
+with `file_format`, and then read `writer`.
+
+::
+
+    file_format  the format of a backup file
+    segment      the format of a segment
+    names        the names of the objects of a continuous backup
+    owner        which cluster may write to a place
+    catalog      lists the objects, and finds what can be restored from them
+    writer       adds objects, and removes old ones
+    storage/     the kinds of places that hold objects: directories and S3
+
+Calls to a storage block, so a member makes them from a thread.  `kvdb.node.backup`
+decides when a member takes and ships backups, and `kvdb.offline.backups` restores them.
+"""
