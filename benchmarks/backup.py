@@ -42,7 +42,7 @@ from kvdb.offline.files import real_filesystem
 from kvdb.offline.fsck import fsck
 from kvdb.offline.restore import NewCluster, Restored, restore
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import Member, Put
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.store import Store

@@ -512,7 +512,7 @@ class Database(Protocol):
     def open_etcd_snapshot(self) -> Backup:
         """
         Open a copy of this member's store in the format of etcd's snapshot files
-        (`kvdb.store.etcd_snapshot`).
+        (`kvdb.store.snapshots.etcd_snapshot`).
 
         @raise Unavailable: too many backups are open.
         """

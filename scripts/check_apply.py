@@ -32,8 +32,8 @@ NOT_CHECKED: Final = frozenset(
         "kvdb/store/engine/compactions.py",
         "kvdb/store/engine/rocks.py",
         "kvdb/store/engine/writeback.py",
-        "kvdb/store/etcd_accounts.py",
-        "kvdb/store/etcd_snapshot.py",
+        "kvdb/store/snapshots/etcd_accounts.py",
+        "kvdb/store/snapshots/etcd_snapshot.py",
         "kvdb/store/limits.py",
         "kvdb/telemetry/limits.py",
     }
@@ -62,7 +62,7 @@ BESIDE: Final = {
     "kvdb/raft/config.py": "random",
     "kvdb/store/engine/memory.py": "sortedcontainers",
     "kvdb/backup/file_format.py": "google_crc32c",
-    "kvdb/store/snapshot.py": "google_crc32c",
+    "kvdb/store/snapshots/snapshot.py": "google_crc32c",
 }
 """Further modules allowed in files that only store or transfer bytes."""
 

@@ -15,7 +15,7 @@ The backup format: a store's snapshot as a file, or as a stream.
     62     chunks, each:  length of the body (4), CRC-32C of the body (4), body
            end:           length 0 (4), SHA-256 of everything before (32)
 
-The bodies are a snapshot's chunks (`kvdb.store.snapshot`).
+The bodies are a snapshot's chunks (`kvdb.store.snapshots.snapshot`).
 
 Rules:
 

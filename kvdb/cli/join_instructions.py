@@ -12,7 +12,7 @@ from kvdb.cli.account_calls import Accounts, NotEnabled, UsesAccessFile
 from kvdb.cli.session import Session
 from kvdb.client.errors import ClientError
 from kvdb.client.model import Member
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 if TYPE_CHECKING:
     from kvdb.cli.recorded_machines import RecordedMachines

@@ -19,7 +19,7 @@ from kvdb.cli.session import Session
 from kvdb.client.errors import ClientError, Forbidden, NotFound, Refused
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 MAX_ID_ATTEMPTS: Final = 1000
 """The most member ids that are tried, and found used, before a command gives up."""

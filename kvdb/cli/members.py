@@ -17,7 +17,7 @@ from kvdb.cli.session import Job, Session, ShortJob, reactor_job, short_job
 from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
-from kvdb.store.peer_urls import url_problem
+from kvdb.store.membership.peer_urls import url_problem
 
 if TYPE_CHECKING:
     from kvdb.cli.recorded_machines import RecordedMachines

@@ -18,7 +18,7 @@ from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import ETC_DIRECTORY
 from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
 from kvdb.deploy.record import parse_peer_address
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 
 class RecordedMachines:

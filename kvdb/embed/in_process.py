@@ -28,7 +28,7 @@ from kvdb.server.logs import Log
 from kvdb.server.preflight import StartupError, check, connection_capacity
 from kvdb.server.service import Kvdb
 from kvdb.server.settings import Settings
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 if TYPE_CHECKING:
     from kvdb.client import Client

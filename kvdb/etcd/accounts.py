@@ -34,15 +34,15 @@ from kvdb.access.rules import MAX_PREFIXES, Access, Principal, User
 from kvdb.access.secrets import parse_hashed
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Database, Unavailable
-from kvdb.store.account_change import KeyGrant, KeyRight
-from kvdb.store.accounts import (
+from kvdb.store.access.account_change import KeyGrant, KeyRight
+from kvdb.store.access.accounts import (
     MAX_ACCOUNTS,
     ROOT,
     AccountState,
     AccountTable,
     UserRecord,
 )
-from kvdb.store.first_enabling import was_ever_enabled
+from kvdb.store.access.first_enabling import was_ever_enabled
 
 INITIAL_ACCOUNTS_SECONDS: Final = 0.5
 """How long a request waits for the leader to create the initial accounts."""

@@ -66,10 +66,15 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import check_all
 from kvdb.http.turns import Steps
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
-from kvdb.store.accounts import AccountTable
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
+from kvdb.store.access.accounts import AccountTable
+from kvdb.store.access.first_enabling import RECORD_ENABLING, WAS_ENABLED, is_unrecorded
 from kvdb.store.commands import Reason
-from kvdb.store.first_enabling import RECORD_ENABLING, WAS_ENABLED, is_unrecorded
 from kvdb.store.limits import MAX_NAME_BYTES
 
 TOKEN_KEY_BYTES: Final = 32

@@ -34,7 +34,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.http.turns import Steps
 from kvdb.store import commands
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.membership.peer_urls import read_url, url_problem
 
 
 def url_of(urls: Sequence[str]) -> str:

@@ -42,10 +42,10 @@ from kvdb.queries.range_query import (
     run_query_patiently,
 )
 from kvdb.queries.transaction_reads import TransactionReads
+from kvdb.store.codecs.record_codec import RECORD, encode_record
 from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
 from kvdb.store.limits import APPLIED_LIMITS
-from kvdb.store.range_part import PART_KEYS
-from kvdb.store.record_codec import RECORD, encode_record
+from kvdb.store.ranges.range_part import PART_KEYS
 from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
 from kvdb.telemetry.limits import Limit
 

@@ -21,7 +21,7 @@ from kvdb.etcd.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from kvdb.etcd.paced import Messages, PacedCall
 from kvdb.etcd.wire import first_field, kv_encoder
 from kvdb.store.errors import Unavailable
-from kvdb.store.range_view import RangeView
+from kvdb.store.ranges.range_view import RangeView
 
 CHUNK_KEYS: Final = 256
 """The limit on the number of records in one response of `RangeStream`."""

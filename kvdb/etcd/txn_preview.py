@@ -25,8 +25,8 @@ from kvdb.etcd.messages import RangeRequest
 from kvdb.etcd.txn_plan import Plan, WithPrevious
 from kvdb.http.turns import Steps
 from kvdb.queries import range_query
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Outcome, OutcomeStatus
-from kvdb.store.record_codec import RECORD
 from kvdb.store.store_reads import StoreReads
 from kvdb.store.transaction import (
     DeleteKeys,

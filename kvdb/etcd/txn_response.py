@@ -41,8 +41,8 @@ from kvdb.queries.range_query import (
     select,
 )
 from kvdb.queries.transaction_reads import TransactionReads
+from kvdb.store.codecs.record_codec import encode_record
 from kvdb.store.commands import Outcome
-from kvdb.store.record_codec import encode_record
 from kvdb.store.transaction import DeleteKeys, PutKey
 from kvdb.telemetry.limits import Limit
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvdb.queries.range_query import Found
-from kvdb.store.block_cache import Encoder
-from kvdb.store.record_codec import RECORD
+from kvdb.store.codecs.record_codec import RECORD
+from kvdb.store.ranges.block_cache import Encoder
 
 MAX_VARINTS: Final = 1 << 14
 """The limit on entries in each cache of encoded varints, at about 110 bytes each."""

@@ -35,7 +35,7 @@ from kvdb.peer.handshake import (
     RefusalCode,
     admit,
 )
-from kvdb.store.member_ids import ROTATION_FORMAT
+from kvdb.store.membership.member_ids import ROTATION_FORMAT
 from kvdb.store.releases import FOUNDING_VERSION, STORE_FORMATS
 from kvdb.store.store import Store
 from kvdb.wal.starts import NO_INSTANCE

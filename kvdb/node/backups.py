@@ -13,8 +13,8 @@ from attrs import define, field
 from kvdb.backup.file_format import BackupHeader, backup_pieces
 from kvdb.database import NoSpace, Unavailable
 from kvdb.node.timestamps import time_ms_of
-from kvdb.store.etcd_snapshot import EtcdSnapshot
-from kvdb.store.snapshot import StoreSnapshot
+from kvdb.store.snapshots.etcd_snapshot import EtcdSnapshot
+from kvdb.store.snapshots.snapshot import StoreSnapshot
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
 from kvdb.wal.filesystem import DiskFull

@@ -28,7 +28,7 @@ from twisted.logger import Logger
 from kvdb.node.replica import Replica
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.command_codec import decode_command, split_commands
+from kvdb.store.codecs.command_codec import decode_command, split_commands
 from kvdb.store.commands import adds_data
 from kvdb.store.engine.base import MAX_RESERVE_BYTES
 from kvdb.wal.filesystem import DiskFull, Space

@@ -28,7 +28,7 @@ from kvdb.node.proposals import MAX_PASSED_BYTES
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.config import ProposalDropped
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     UnknownCommand,
     decode_command,
     decode_member_change,

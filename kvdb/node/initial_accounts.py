@@ -26,10 +26,14 @@ from twisted.logger import Logger
 from kvdb.access.initial import InitialUser
 from kvdb.database import DatabaseError, NoLeader, OutcomeUnknown
 from kvdb.node.pump import Pump, PumpObserver
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.accounts import ROOT, AccountTable
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.accounts import ROOT, AccountTable
+from kvdb.store.access.first_enabling import (
+    RECORD_ENABLING,
+    is_unrecorded,
+    was_ever_enabled,
+)
 from kvdb.store.commands import OutcomeStatus
-from kvdb.store.first_enabling import RECORD_ENABLING, is_unrecorded, was_ever_enabled
 from kvdb.store.store import Store
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 

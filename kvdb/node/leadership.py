@@ -32,7 +32,7 @@ from kvdb.health import Ability, Fitness, fitness_of
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE
-from kvdb.store.member_rules import voters_of
+from kvdb.store.membership.member_rules import voters_of
 
 log = Logger(namespace="kvdb.node")
 

@@ -11,7 +11,8 @@ Rules:
 * a task that failed is retried at the next tick, and runs only once at a time;
 * names and URLs are recorded once all members can apply that;
 * once all have this release, the leader records it (`kvdb.node.capabilities`);
-* members agree on the form of their ids through the log (`kvdb.store.member_ids`).
+* members agree on the form of their ids through the log
+  (`kvdb.store.membership.member_ids`).
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.reports import Reports
 from kvdb.raft.messages import NO_NODE, ConfChangeType
 from kvdb.store.commands import RegisterInstance, SetMember
-from kvdb.store.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT
-from kvdb.store.member_rules import CAUGHT_UP_ENTRIES, can_commit
+from kvdb.store.membership.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT
+from kvdb.store.membership.member_rules import CAUGHT_UP_ENTRIES, can_commit
 from kvdb.store.releases import (
     COMMAND_VERSIONS,
     FOUNDING_FORMAT,
@@ -162,7 +163,7 @@ class MemberUpkeep(PumpObserver):
         Show etcd clients the plain member ids if one of the cluster's initial members
         runs an earlier release.  A new cluster otherwise shows the ids with their bits
         rotated so that JavaScript does not round them, which earlier releases cannot do
-        (`kvdb.store.member_ids`).
+        (`kvdb.store.membership.member_ids`).
         """
         version = STORE_FORMATS[ROTATION_FORMAT]
         if self.membership.capabilities.has_met_earlier_than(version):
@@ -172,7 +173,7 @@ class MemberUpkeep(PumpObserver):
         """
         If the members might otherwise disagree, propose a command that decides how all
         of them show member ids to etcd clients: unchanged, or with their bits rotated
-        so that JavaScript does not round them (`kvdb.store.member_ids`).
+        so that JavaScript does not round them (`kvdb.store.membership.member_ids`).
         """
         store = self.pump.store
         if store.format_version >= ROTATION_FORMAT:

@@ -8,7 +8,7 @@ anything.  A removed member is notified and stops.  Ids are never reused.
 Rules:
 
 * the store decides what the replicated membership allows, when the change is applied
-  (`kvdb.store.member_rules`);
+  (`kvdb.store.membership.member_rules`);
 * what only this member knows (which members it reaches, and how far a learner is) it
   checks when the change is requested and again when the change leaves the queue, and
   records in the entry.  So it is checked a third time when the entry is applied,
@@ -42,10 +42,10 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.raft.confchange import decode_conf_change, encode_conf_change
 from kvdb.raft.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry
-from kvdb.store.command_codec import Judged, encode_member_change
+from kvdb.store.codecs.command_codec import Judged, encode_member_change
 from kvdb.store.commands import Member, Outcome, OutcomeStatus, Reason, SetMember
-from kvdb.store.member_rules import can_commit, explain, voters_of
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.membership.member_rules import can_commit, explain, voters_of
+from kvdb.store.membership.peer_urls import read_url, url_problem
 from kvdb.store.releases import JUDGED_VERSION
 from kvdb.store.store import AppliedChange, Settled, Store
 from kvdb.wal.moves import Move, moved_url

@@ -41,7 +41,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.database import Completion, DatabaseError, OutcomeUnknown, Unavailable
 from kvdb.raft.config import ProposalDropped
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.command_codec import join_commands
+from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Outcome
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit

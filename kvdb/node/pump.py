@@ -85,7 +85,7 @@ from kvdb.raft.messages import (
 from kvdb.raft.rawnode import RawNode
 from kvdb.raft.status import Status
 from kvdb.raft.step import Config
-from kvdb.store.command_codec import encode_command
+from kvdb.store.codecs.command_codec import encode_command
 from kvdb.store.commands import Command, Outcome, Put, may_be_long, value_bytes
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store

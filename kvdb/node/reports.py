@@ -28,7 +28,7 @@ from kvdb.node.pump import Pump
 from kvdb.peer.report import BackupReport, MemberReport
 from kvdb.raft.messages import Role
 from kvdb.raft.status import Status
-from kvdb.store.member_rules import can_commit, voters_of
+from kvdb.store.membership.member_rules import can_commit, voters_of
 from kvdb.store.rolling_hash import MAX_WINDOWS
 
 log = Logger(namespace="kvdb.node")

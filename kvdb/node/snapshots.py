@@ -27,7 +27,7 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot
 from kvdb.store.engine.base import SLOW_BACKLOG, EngineError
-from kvdb.store.snapshot import SnapshotReceiver
+from kvdb.store.snapshots.snapshot import SnapshotReceiver
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
 

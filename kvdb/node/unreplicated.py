@@ -28,7 +28,7 @@ from kvdb.node.backups import Backups
 from kvdb.node.lease_expiry import LeaseExpiry
 from kvdb.node.watches import Watches
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import Command, Outcome
 from kvdb.store.limits import excess_of
 from kvdb.store.store import Store

@@ -47,9 +47,9 @@ from kvdb.database import (
     Unavailable,
     WatchListener,
 )
-from kvdb.store.command_codec import CommandType
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import Event
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
-from kvdb.store.record_codec import Event
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
 

@@ -34,7 +34,7 @@ from kvdb.store.pair_kinds import (
     RECORDS,
     kind_of,
 )
-from kvdb.store.snapshot import (
+from kvdb.store.snapshots.snapshot import (
     SNAPSHOT_FORMAT,
     SNAPSHOT_MAGIC,
     BadSnapshot,

@@ -17,7 +17,7 @@ from kvdb.offline.files import ReadOnlyFileSystem
 from kvdb.offline.findings import LATER, START, Findings
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     UnknownCommand,
     decode_command,
     decode_member_change,

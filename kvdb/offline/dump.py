@@ -20,8 +20,8 @@ from kvdb.offline.committed import apply_until, committed_index
 from kvdb.offline.directory import locked, read_log, read_store
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.account_change import ChangeAccounts
-from kvdb.store.command_codec import (
+from kvdb.store.access.account_change import ChangeAccounts
+from kvdb.store.codecs.command_codec import (
     decode_command,
     decode_member_change,
     split_commands,

@@ -23,8 +23,8 @@ from kvdb.bolt.records import (
 )
 from kvdb.common.key_range import KeyRange
 from kvdb.etcd.backend import range_of
-from kvdb.store.account_change import KeyGrant, KeyRight
-from kvdb.store.accounts import (
+from kvdb.store.access.account_change import KeyGrant, KeyRight
+from kvdb.store.access.accounts import (
     ROOT,
     AccountState,
     AccountTable,

@@ -24,11 +24,8 @@ from google.protobuf.message import DecodeError
 from kvdb.bolt.records import REVISION
 from kvdb.etcd.messages import KeyValue
 from kvdb.offline.directory import keep_pace
-from kvdb.store.command_codec import CommandType
-from kvdb.store.engine.base import Engine, Pair
-from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.history import History, history_key
-from kvdb.store.record_codec import (
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import (
     EVENT,
     JOINS,
     RECORD,
@@ -36,6 +33,9 @@ from kvdb.store.record_codec import (
     decode_events,
     encode_event,
 )
+from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.history import History, history_key
 
 REPLAYED_CHANGES: Final = 2000
 """The most changes from an etcd database that are read ahead and replayed together."""

@@ -26,8 +26,8 @@ from kvdb.bolt.records import Message
 from kvdb.common.key_range import KeyRange, covers, merged, one_key
 from kvdb.etcd.backend import range_of, signed, unsigned
 from kvdb.etcd.messages import Compare, DeleteRangeRequest, PutRequest, TxnRequest
-from kvdb.store.account_change import KeyRight
-from kvdb.store.accounts import ROOT, AccountTable
+from kvdb.store.access.account_change import KeyRight
+from kvdb.store.access.accounts import ROOT, AccountTable
 from kvdb.store.commands import Record
 from kvdb.store.store import Store
 

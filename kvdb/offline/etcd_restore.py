@@ -51,7 +51,8 @@ from kvdb.offline.etcd_keys import REPLAYED_CHANGES, KeyReplay, write_bounded
 from kvdb.offline.etcd_lag import LagCheck
 from kvdb.offline.etcd_wal import BadEtcdLog, requests_after
 from kvdb.offline.restore import NewCluster, moved_on
-from kvdb.store.accounts import AccountTable
+from kvdb.store.access.accounts import AccountTable
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.history import History
@@ -62,7 +63,6 @@ from kvdb.store.leases import (
     attachment,
     encode_lease,
 )
-from kvdb.store.record_codec import RECORD
 from kvdb.store.releases import FOUNDING_FORMAT
 from kvdb.store.store import Store
 from kvdb.store.store_state import BOOTSTRAP_INDEX, STATE_KEY, encode_state

@@ -36,7 +36,7 @@ from kvdb.offline.directory import (
     read_store,
 )
 from kvdb.store.commands import Member
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import FileSystem
 from kvdb.wal.log import WriteAheadLog

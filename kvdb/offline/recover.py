@@ -39,7 +39,7 @@ from kvdb.offline.files import ReadOnlyFileSystem
 from kvdb.offline.restore import moved_on, write_pairs
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import EntryType
-from kvdb.store.command_codec import decode_command, split_commands
+from kvdb.store.codecs.command_codec import decode_command, split_commands
 from kvdb.store.commands import REVISION_STEP, Member
 from kvdb.store.engine.base import Pair
 from kvdb.store.pair_kinds import RECORDS, all_taken_over

@@ -22,7 +22,7 @@ from kvdb.offline.committed import Overlay, apply_entry
 from kvdb.offline.directory import OneEngine, Progress, keep_pace
 from kvdb.offline.etcd_files import Source
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import join_commands, split_commands
+from kvdb.store.codecs.command_codec import join_commands, split_commands
 from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.store import Store
 

@@ -15,7 +15,7 @@ from typing import Final, cast
 from twisted.internet.interfaces import IReactorTCP, IStreamClientEndpoint
 
 from kvdb.common.host_endpoint import HostEndpoint
-from kvdb.store.peer_urls import MAX_URL_BYTES, SCHEMES, read_url
+from kvdb.store.membership.peer_urls import MAX_URL_BYTES, SCHEMES, read_url
 
 __all__ = [
     "MAX_URL_BYTES",

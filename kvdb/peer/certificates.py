@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvdb.peer.handshake import Refusal, RefusalCode
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 Authenticator = Callable[[Any, int, str], Refusal | None]
 """

@@ -55,7 +55,7 @@ from kvdb.peer.handshake import (
 )
 from kvdb.peer.peers import MAX_HANDSHAKES, Listen
 from kvdb.raft.messages import APPLY_THREAD, NO_NODE
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 from kvdb.tls.reasons import of_lost
 
 log = Logger(namespace="kvdb.peer")

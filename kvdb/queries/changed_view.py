@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from attrs import frozen
 
 from kvdb.common.key_range import KeyRange, merged, one_key
-from kvdb.store.range_part import RangePart
-from kvdb.store.range_view import Counting, RangeView
+from kvdb.store.ranges.range_part import RangePart
+from kvdb.store.ranges.range_view import Counting, RangeView
 
 
 @frozen(slots=True, eq=False)

@@ -13,7 +13,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.range_query import CHECKED_AFTER
-from kvdb.store.range_view import RangeView
+from kvdb.store.ranges.range_view import RangeView
 
 _LENGTHS: Final = struct.Struct(">II")
 

@@ -20,7 +20,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.range_query import count_keys
-from kvdb.store.range_view import RangeView
+from kvdb.store.ranges.range_view import RangeView
 
 
 @frozen(slots=True)

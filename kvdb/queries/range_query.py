@@ -11,7 +11,7 @@ Rules:
 
 * A query sees one revision.
 * It reads no further than its result needs.  The index of keys counts the rest of the
-  range (`kvdb.store.key_index`).
+  range (`kvdb.store.ranges.key_index`).
 * A turn of the reactor reads for about a millisecond (`kvdb.http.turns`), whatever the
   size of the range.
 * At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in key order is read
@@ -32,11 +32,11 @@ from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallba
 from kvdb.common.key_range import KeyRange
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.changed_view import ChangedView
-from kvdb.store import range_part
-from kvdb.store.block_cache import Encoder
-from kvdb.store.range_part import RangePart, parts_of
-from kvdb.store.range_view import RangeView
-from kvdb.store.record_codec import RECORD
+from kvdb.store.codecs.record_codec import RECORD
+from kvdb.store.ranges import range_part
+from kvdb.store.ranges.block_cache import Encoder
+from kvdb.store.ranges.range_part import RangePart, parts_of
+from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.transaction import Target
 from kvdb.telemetry.limits import Limit
 

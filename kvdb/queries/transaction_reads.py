@@ -14,10 +14,10 @@ from collections import deque
 from kvdb.common.key_range import KeyRange
 from kvdb.queries.changed_view import ChangedView
 from kvdb.queries.range_query import Found
+from kvdb.store.codecs.record_codec import encode_record
 from kvdb.store.commands import Outcome, Record
 from kvdb.store.keyspace import record_after
-from kvdb.store.range_view import RangeView
-from kvdb.store.record_codec import encode_record
+from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.store_reads import StoreReads
 from kvdb.store.transaction import PutKey, Transaction, branches_of
 

@@ -35,10 +35,10 @@ from kvdb.rest.parsing import (
     revision_of,
 )
 from kvdb.rest.refusals import refused
+from kvdb.store.codecs.record_codec import RECORD, decode_record
 from kvdb.store.commands import Record
-from kvdb.store.range_part import RangePart, Reader, parts_of
-from kvdb.store.range_view import RangeView
-from kvdb.store.record_codec import RECORD, decode_record
+from kvdb.store.ranges.range_part import RangePart, Reader, parts_of
+from kvdb.store.ranges.range_view import RangeView
 
 MAX_KEYS: Final = 1000
 """The most keys that one page of a list response has."""

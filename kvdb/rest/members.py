@@ -20,7 +20,7 @@ from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.parsing import idempotency_key_of, member_id_of
 from kvdb.rest.probes import compact_json
-from kvdb.store.peer_urls import url_problem
+from kvdb.store.membership.peer_urls import url_problem
 
 MEMBERS_PREFIX: Final = b"/_/members/"
 

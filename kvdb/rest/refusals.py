@@ -15,7 +15,7 @@ from kvdb.access.rules import Principal
 from kvdb.http.responses import Problem
 from kvdb.store.commands import Outcome, Reason
 from kvdb.store.limits import APPLIED_LIMITS
-from kvdb.store.member_rules import explain
+from kvdb.store.membership.member_rules import explain
 
 CHALLENGE: Final = b'Basic realm="kvdb", charset="UTF-8", Bearer realm="kvdb"'
 

@@ -29,8 +29,8 @@ from kvdb.queries.folded_keys import scan_folded
 from kvdb.rest.context import Context
 from kvdb.rest.listing import DEFAULT_KEYS, MAX_KEYS, MAX_PAGE_BYTES, MAX_READ_BYTES
 from kvdb.rest.parsing import consistency_of, number_of, parameter_of
-from kvdb.store.key_index import Usage
-from kvdb.store.record_codec import RECORD
+from kvdb.store.codecs.record_codec import RECORD
+from kvdb.store.ranges.key_index import Usage
 
 
 @inlineCallbacks

@@ -22,7 +22,7 @@ from kvdb.server.listen_urls import Listener
 from kvdb.server.preflight import listen_error
 from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import UnixSocketPort
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 
 log = Logger(namespace="kvdb.server")
 

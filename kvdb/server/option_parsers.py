@@ -22,7 +22,7 @@ from kvdb.common.saved_text import typed_path
 from kvdb.node.settings import NO_HISTORY
 from kvdb.peer.report import MAX_REPORTED_BYTES
 from kvdb.server.preflight import all_addresses
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.membership.peer_urls import read_url, url_problem
 
 MAX_MEMBER_NAME: Final = 255
 """The maximum length of a member's name (`--name`), in characters."""

@@ -57,7 +57,7 @@ from kvdb.server.preflight import (
 )
 from kvdb.server.settings import Settings
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 from kvdb.tls.settings import TLSFiles
 
 # Programs also import `MAX_MEMBER_NAME`, `ignored_variables` and `parse_cluster`

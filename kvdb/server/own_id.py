@@ -12,7 +12,7 @@ import os
 from collections.abc import Mapping
 
 from kvdb.server.settings import Settings
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.membership.peer_urls import read_url, url_problem
 
 
 def parse_peer_url_option(text: str) -> str:

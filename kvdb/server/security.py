@@ -40,7 +40,7 @@ from kvdb.peer.handshake import (
 from kvdb.server.host import Host
 from kvdb.server.listen_urls import Listener, is_loopback, is_unspecified
 from kvdb.server.settings import Settings
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls.reload import (

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvdb.access.secrets import SALT_BYTES, SCRYPT_BYTES, Hashed
 from kvdb.node.node import Node
-from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 
 ROOT_SECRET: Final = "simulated"
 

@@ -17,9 +17,9 @@ from typing import Final
 from attrs import define, field, frozen
 
 from kvdb.common.key_range import KeyRange
-from kvdb.store.command_codec import CommandType
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.commands import Record
-from kvdb.store.record_codec import decode_record
 from kvdb.store.store import FIRST_REVISION, Store
 
 KeyChange = tuple[bytes, Record | None]

@@ -34,7 +34,7 @@ from kvdb.simulation.machine import (
     peer_url,
 )
 from kvdb.store.commands import REVISION_STEP, EndLease, Member, Record
-from kvdb.store.snapshot import SnapshotReader
+from kvdb.store.snapshots.snapshot import SnapshotReader
 from kvdb.store.store import Store
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.moves import Move, MovesFile

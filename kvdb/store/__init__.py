@@ -1,1 +1,25 @@
-"""The replicated state machine: applies committed commands, and serves records."""
+"""
+The replicated state machine: applies committed commands, and serves records.  Begin
+with `commands`, and then read `store`.
+
+::
+
+    commands, transaction    the commands of the log, and their outcomes
+    store                    applies commands; store_reads serves records
+    keyspace, history        the current records of keys, and the replaced ones
+    transactor               applies transactions, and ends leases
+    leases, alarms,          the other replicated state
+    idempotency, store_state
+    limits, releases         what a command may contain, and since which release
+    rolling_hash             the hash with which members compare their states
+    pair_kinds, pair_checks  every kind of record in the engine, and its checks
+    access/                  users and roles
+    codecs/                  the bytes of commands and records
+    engine/                  the storage engines: RocksDB, and one in memory
+    membership/              the members, and the rules for changing them
+    ranges/                  reading and counting ranges of keys
+    snapshots/               the whole store as a stream, in kvdb's or etcd's format
+
+Rule: applying an entry depends only on the entry and the state
+(scripts/check_apply.py).
+"""

@@ -18,7 +18,7 @@ from typing import Final
 
 from attrs import define, frozen
 
-from kvdb.store.account_change import ChangeAccounts
+from kvdb.store.access.account_change import ChangeAccounts
 from kvdb.store.transaction import PutKey, Transaction
 
 NO_REVISION: Final = 0

@@ -25,12 +25,8 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.store.command_codec import CommandType
-from kvdb.store.commands import Record
-from kvdb.store.engine.base import never_over
-from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.errors import CompactedRevision
-from kvdb.store.record_codec import (
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import (
     EVENT,
     JOINS,
     Event,
@@ -38,6 +34,10 @@ from kvdb.store.record_codec import (
     decode_record,
     encode_event,
 )
+from kvdb.store.commands import Record
+from kvdb.store.engine.base import never_over
+from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.errors import CompactedRevision
 
 _U64: Final = struct.Struct(">Q")
 _MAX_REVISION: Final = 2**64 - 1

@@ -20,10 +20,10 @@ from typing import Final
 from attrs import define
 
 from kvdb.raft.messages import ConfChangeV2
-from kvdb.store.command_codec import Envelope, MemberChange
+from kvdb.store.codecs.command_codec import Envelope, MemberChange
+from kvdb.store.codecs.record_codec import decode_outcome, encode_outcome
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
 from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.record_codec import decode_outcome, encode_outcome
 
 MAX_IDEMPOTENCY_KEYS: Final = 100_000
 """

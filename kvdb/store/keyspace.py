@@ -17,13 +17,13 @@ from collections.abc import Iterable, Iterator
 from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Outcome, OutcomeStatus, Record
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.history import History
-from kvdb.store.key_index import KeyIndex, bounds_of
 from kvdb.store.leases import LeaseTable
-from kvdb.store.record_codec import RECORD
+from kvdb.store.ranges.key_index import KeyIndex, bounds_of
 from kvdb.store.rolling_hash import RollingHash
 from kvdb.store.transaction import PutKey
 

@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.accounts import MAX_ACCOUNTS, MAX_GRANTS
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.accounts import MAX_ACCOUNTS, MAX_GRANTS
 from kvdb.store.alarms import MAX_ALARMS
 from kvdb.store.commands import (
     MAX_IDEMPOTENCY_KEY_BYTES,

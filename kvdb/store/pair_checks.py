@@ -14,11 +14,11 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.store.accounts import ROOT, AccountState, UserRecord, decode_user
-from kvdb.store.command_codec import CommandType
+from kvdb.store.access.accounts import ROOT, AccountState, UserRecord, decode_user
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import RECORD, Event
 from kvdb.store.commands import Member, Record
 from kvdb.store.leases import Lease
-from kvdb.store.record_codec import RECORD, Event
 
 _U64: Final = struct.Struct(">Q")
 _CHANGES: Final = (CommandType.PUT, CommandType.DELETE)

@@ -29,19 +29,14 @@ from typing import Any, Final, Generic, TypeVar
 from attrs import asdict, evolve, frozen
 
 from kvdb.store import pair_checks as checks
-from kvdb.store.accounts import (
+from kvdb.store.access.accounts import (
     decode_accounts,
     decode_role,
     decode_user,
     encode_accounts,
 )
 from kvdb.store.alarms import decode_alarms
-from kvdb.store.commands import Member, Record
-from kvdb.store.engine.base import Engine, Pair
-from kvdb.store.history import decode_history_key
-from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
-from kvdb.store.pair_checks import Beside
-from kvdb.store.record_codec import (
+from kvdb.store.codecs.record_codec import (
     RECORD,
     decode_conf_state,
     decode_events,
@@ -49,6 +44,11 @@ from kvdb.store.record_codec import (
     decode_outcome,
     decode_record,
 )
+from kvdb.store.commands import Member, Record
+from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.history import decode_history_key
+from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
+from kvdb.store.pair_checks import Beside
 from kvdb.store.store_state import BOOTSTRAP_INDEX, StoreFormatError, decode_state
 
 _U64: Final = struct.Struct(">Q")
@@ -195,7 +195,7 @@ RECORDS: Final = PairKind(
 MEMBERS: Final = PairKind(
     b"n",
     "member",
-    "kvdb.store.members",
+    "kvdb.store.membership.members",
     lambda name, value: (_number(name), decode_member(value)),
     None,
     checks.check_member,
@@ -204,7 +204,7 @@ MEMBERS: Final = PairKind(
 MEMBERSHIP: Final = PairKind(
     b"mc",
     "membership",
-    "kvdb.store.members",
+    "kvdb.store.membership.members",
     lambda _, value: decode_conf_state(value),
     None,
 )
@@ -230,14 +230,14 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     PairKind(
         b"r",
         "former member",
-        "kvdb.store.members",
+        "kvdb.store.membership.members",
         _numbered_key,
         None,
     ),
     PairKind(
         b"mi",
         "form of member ids",
-        "kvdb.store.member_ids",
+        "kvdb.store.membership.member_ids",
         lambda _, value: _number(value),
         None,
     ),
@@ -251,7 +251,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     PairKind(
         b"ma",
         "accounts",
-        "kvdb.store.accounts",
+        "kvdb.store.access.accounts",
         lambda _, value: decode_accounts(value),
         _without_token_key,
         checks.check_accounts,
@@ -260,7 +260,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     PairKind(
         b"u",
         "user",
-        "kvdb.store.accounts",
+        "kvdb.store.access.accounts",
         lambda name, value: (name.decode(), decode_user(value)),
         _copy_unchanged,
         checks.check_user,
@@ -268,7 +268,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     PairKind(
         b"o",
         "role",
-        "kvdb.store.accounts",
+        "kvdb.store.access.accounts",
         lambda name, value: (name.decode(), decode_role(value)),
         _copy_unchanged,
     ),
@@ -400,7 +400,7 @@ def is_of_accounts(key: bytes) -> bool:
     Whether a key of the storage engine belongs to access control: to a user, a role, or
     the global state, such as whether access control is enabled.
     """
-    return kind_of(key).owner == "kvdb.store.accounts"
+    return kind_of(key).owner == "kvdb.store.access.accounts"
 
 
 def all_taken_over(engine: Engine) -> Iterator[Pair]:

@@ -33,7 +33,7 @@ from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from typing import Final
 
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     AdvanceRevision,

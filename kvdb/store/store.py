@@ -8,16 +8,17 @@ The content of the engine, by the first byte of the key
 ``k``                  `kvdb.store.keyspace`: current records
 ``v``, ``h``, ``b``    `kvdb.store.history`: replaced records, and events
 ``l``, ``a``           `kvdb.store.leases`: leases, and the keys attached to them
-``u``, ``o``, ``ma``   `kvdb.store.accounts`: users and roles
+``u``, ``o``, ``ma``   `kvdb.store.access.accounts`: users and roles
 ``ml``                 `kvdb.store.alarms`
 ``i``, ``j``           `kvdb.store.idempotency`: outcomes for retries
-``n``, ``r``, ``mc``   `kvdb.store.members`: current and former members
-``mi``                 `kvdb.store.member_ids`: the form of member ids
+``n``, ``r``, ``mc``   `kvdb.store.membership.members`: current and former members
+``mi``                 `kvdb.store.membership.member_ids`: the form of member ids
 ``ms``                 `kvdb.store.store_state`: everything else
 =====================  ===========================================================
 
 `kvdb.store.pair_kinds` says what becomes of each kind of record when a whole store is
-copied or checked.  `kvdb.store.founding` creates the initial state of a new cluster.
+copied or checked.  `kvdb.store.membership.founding` creates the initial state of a new
+cluster.
 
 Rules:
 
@@ -44,10 +45,10 @@ from attrs import define, evolve, field, frozen
 
 from kvdb.raft.confchange import Change, as_v2
 from kvdb.raft.messages import NO_NODE, ConfChangeV2, ConfState, Entry
-from kvdb.store.account_change import ChangeAccounts
-from kvdb.store.accounts import AccountTable
+from kvdb.store.access.account_change import ChangeAccounts
+from kvdb.store.access.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     Envelope,
     MemberChange,
     decode_command,
@@ -55,6 +56,7 @@ from kvdb.store.command_codec import (
     decode_plain_put,
     split_commands,
 )
+from kvdb.store.codecs.record_codec import RECORD, encode_conf_state
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     AdvanceRevision,
@@ -77,18 +79,20 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.base import Engine, Engines, never_over
 from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.etcd_snapshot import EtcdSnapshot
-from kvdb.store.founding import FIRST_REVISION, adopt_restored_data, record_founders
 from kvdb.store.history import History
 from kvdb.store.idempotency import IdempotencyTable, fingerprint, fingerprint_of_change
-from kvdb.store.key_index import KeyIndex
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
-from kvdb.store.member_ids import MemberIdForm
-from kvdb.store.member_rules import TRANSIENT, refusal, update_refusal
-from kvdb.store.members import MemberTable
+from kvdb.store.membership.founding import (
+    FIRST_REVISION,
+    adopt_restored_data,
+    record_founders,
+)
+from kvdb.store.membership.member_ids import MemberIdForm
+from kvdb.store.membership.member_rules import TRANSIENT, refusal, update_refusal
+from kvdb.store.membership.members import MemberTable
 from kvdb.store.pair_kinds import check_kinds, kind_of
-from kvdb.store.record_codec import RECORD, encode_conf_state
+from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
     STORE_FORMATS,
@@ -97,7 +101,8 @@ from kvdb.store.releases import (
     since,
 )
 from kvdb.store.rolling_hash import RollingHash
-from kvdb.store.snapshot import SnapshotReceiver, StoreSnapshot
+from kvdb.store.snapshots.etcd_snapshot import EtcdSnapshot
+from kvdb.store.snapshots.snapshot import SnapshotReceiver, StoreSnapshot
 from kvdb.store.store_reads import StoreReads
 from kvdb.store.store_state import (
     BOOTSTRAP_INDEX,

@@ -15,22 +15,22 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
-from kvdb.store.accounts import AccountTable
+from kvdb.store.access.accounts import AccountTable
 from kvdb.store.alarms import AlarmTable
+from kvdb.store.codecs.record_codec import RECORD, Event, decode_record
 from kvdb.store.commands import Outcome, Record
 from kvdb.store.engine.base import Engine, EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
 from kvdb.store.history import History, KeyChange
-from kvdb.store.key_index import Usage
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
-from kvdb.store.members import MemberTable
-from kvdb.store.range_part import PART_BYTES, PART_KEYS, RangePart
-from kvdb.store.range_view import RangeView
-from kvdb.store.record_codec import RECORD, Event, decode_record
+from kvdb.store.membership.members import MemberTable
+from kvdb.store.ranges.key_index import Usage
+from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, RangePart
+from kvdb.store.ranges.range_view import RangeView
+from kvdb.store.ranges.shared_views import SharedViews
 from kvdb.store.releases import STORE_FORMATS
-from kvdb.store.shared_views import SharedViews
 from kvdb.store.transaction import Transaction
 from kvdb.store.transactor import transact
 from kvdb.telemetry.limits import Limit
@@ -38,8 +38,8 @@ from kvdb.telemetry.limits import Limit
 MAX_OPEN_RANGES: Final = 65_536
 """
 The maximum number of range reads in flight; further reads are refused.  The reads share
-point-in-time views of the storage engine (`kvdb.store.shared_views`), so each needs
-little memory.
+point-in-time views of the storage engine (`kvdb.store.ranges.shared_views`), so each
+needs little memory.
 """
 
 QUICK_RECORD_BYTES: Final = 16 << 10

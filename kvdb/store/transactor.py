@@ -14,6 +14,7 @@ from typing import Final
 from attrs import define
 
 from kvdb.common.key_range import KeyRange
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import (
     EndLease,
     Outcome,
@@ -21,7 +22,6 @@ from kvdb.store.commands import (
     Reason,
 )
 from kvdb.store.keyspace import Keyspace
-from kvdb.store.record_codec import RECORD
 from kvdb.store.releases import LONG_COMPARES
 from kvdb.store.transaction import (
     FORMER_COMPARED_KEYS,

@@ -20,7 +20,7 @@ from kvdb.etcd.rpc import GrpcService
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import RestSettings
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.tls.reload import RealFiles
 from tests.etcd import test_rpc
 from tests.etcd.streams import MemoryStream

@@ -16,7 +16,7 @@ from kvdb.etcd.gateway import PATHS
 from kvdb.etcd.messages import METHODS
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
-from kvdb.store.account_change import KeyRight
+from kvdb.store.access.account_change import KeyRight
 from tests.etcd.streams import call
 from tests.support.access_files import Beside
 from tests.support.accounts import enable_accounts

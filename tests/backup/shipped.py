@@ -8,7 +8,7 @@ from kvdb.node.backups import Backups
 from kvdb.offline.committed import apply_entry
 from kvdb.offline.point_in_time import rebuilt
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.pair_kinds import all_taken_over, pairs_taken_over

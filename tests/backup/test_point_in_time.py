@@ -10,7 +10,7 @@ from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.common.key_range import with_prefix
 from kvdb.offline.continuous_verify import verify_periods
 from kvdb.offline.replay import ObjectReader
-from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import (
     Compact,
     Condition,

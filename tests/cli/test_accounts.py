@@ -15,7 +15,7 @@ from kvdb.client.testing import FakeCluster
 from kvdb.database import OutcomeUnknown
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
-from kvdb.store import accounts
+from kvdb.store.access import accounts
 from tests.support.access_files import Beside, access
 
 

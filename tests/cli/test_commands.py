@@ -573,7 +573,7 @@ def later_backup(part, monkeypatch):
             patch.setattr("kvdb.backup.file_format.BACKUP_FORMAT", 99)
             return backup(encode_header(header) + b"unknown")
         if part == "snapshot":
-            patch.setattr("kvdb.store.snapshot.SNAPSHOT_FORMAT", 99)
+            patch.setattr("kvdb.store.snapshots.snapshot.SNAPSHOT_FORMAT", 99)
         else:
             store.engine.write({STATE_KEY: b"\xff" * 200})
         return backup_of(store)

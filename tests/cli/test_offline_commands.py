@@ -22,7 +22,7 @@ from kvdb.cli.commands import tree
 from kvdb.offline import disk
 from kvdb.offline.directory import UNFINISHED, new_directory
 from kvdb.offline.files import real_filesystem
-from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import Put
 from kvdb.store.engine.rocks import RocksEngine
 from kvdb.wal.filesystem import DirectoryInUse, hold_lock

@@ -29,7 +29,7 @@ from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.store.commands import Compact, EndLease, GrantLease, Put
 from kvdb.store.engine.memory import MemoryEngine
-from kvdb.store.range_part import parts_of
+from kvdb.store.ranges.range_part import parts_of
 from kvdb.store.store import Store
 from kvdb.store.transaction import PutKey, Transaction
 from tests.etcd.calling import backend_of

@@ -18,7 +18,7 @@ from kvdb.etcd.messages import METHODS
 from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
-from kvdb.store.account_change import KeyRight
+from kvdb.store.access.account_change import KeyRight
 from kvdb.store.commands import Command, GrantLease, Put
 from tests.contract.paths import JSON_ADDRESSES, LEASE, Path
 from tests.etcd.streams import call

@@ -126,7 +126,7 @@ ETCD: Final = (
     *both_reads("range", "KV/Range", ALL, "open_range"),
     *both_reads("cached range", "KV/Range", ALL, "open_range", is_repeated=True),
     *both_reads("range in parts", "KV/Range", ALL, "open_range",
-                limits={"kvdb.store.range_part.PART_KEYS": 1}),
+                limits={"kvdb.store.ranges.range_part.PART_KEYS": 1}),
     *both_reads("sorted range", "KV/Range", {**ALL, "sort_order": "DESCEND"},
                 "open_range"),
     *both_reads("long range", "KV/Range", ALL, "open_range",

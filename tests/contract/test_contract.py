@@ -9,7 +9,7 @@ from kvdb.etcd.backend import shown_id
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import METHODS
 from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
-from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from tests.contract.member import CHANGES, Member
 from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from kvdb.backup.file_format import BackupHeader, BackupReader
-from kvdb.store.record_codec import decode_record
-from kvdb.store.snapshot import SnapshotReader
+from kvdb.store.codecs.record_codec import decode_record
+from kvdb.store.snapshots.snapshot import SnapshotReader
 from tests.support.processes import (
     PATIENCE,
     LocalCluster,

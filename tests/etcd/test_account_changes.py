@@ -9,8 +9,13 @@ from kvdb.access import rules, secrets
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.etcd import accounts
 from kvdb.etcd.accounts import Users
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
-from kvdb.store.accounts import AccountTable
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
+from kvdb.store.access.accounts import AccountTable
 from tests.access.test_guard import basic
 from tests.etcd.test_auth import Member
 from tests.support.access_files import cheap

@@ -29,11 +29,12 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.range_stream import RangeStream
 from kvdb.etcd.txn import Txn
 from kvdb.queries import deletion, range_query
-from kvdb.store import shared_views, store_reads
+from kvdb.store import store_reads
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.history import history_key
-from kvdb.store.shared_views import MAX_HELD_VIEWS, REOPENED_FROM
+from kvdb.store.ranges import shared_views
+from kvdb.store.ranges.shared_views import MAX_HELD_VIEWS, REOPENED_FROM
 from kvdb.store.transaction import MAX_CHANGED_KEYS
 from tests.etcd.calling import CALLER, Stream, backend_of
 from tests.support.local_database import LocalDatabase, Server
@@ -241,7 +242,7 @@ def test_the_limit_on_reads_is_checked_before_the_commit(monkeypatch):
 @pytest.mark.usefixtures("long_ranges")
 def test_large_reads_wait_for_memory(monkeypatch):
     monkeypatch.setattr(range_query, "MAX_LARGE_QUERIES", 2)
-    monkeypatch.setattr("kvdb.store.range_part.PART_KEYS", 32)
+    monkeypatch.setattr("kvdb.store.ranges.range_part.PART_KEYS", 32)
     monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 50_000)
     member = Member()
     member.fill(400, bytes(200))

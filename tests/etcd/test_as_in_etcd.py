@@ -12,7 +12,7 @@ from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import Code, error_of
 from kvdb.etcd.messages import METHODS, RangeResponse
 from kvdb.store.commands import Compact, GrantLease, Put, SetAlarm
-from kvdb.store.member_ids import ID_ROTATION
+from kvdb.store.membership.member_ids import ID_ROTATION
 from tests.etcd.calling import Stream, backend_of
 from tests.etcd.test_auth import Member
 from tests.etcd.test_rights import BY_NAME

@@ -35,7 +35,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.server import make_services
 from kvdb.http.turns import Turns
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
 from tests.support.access_files import Beside, access

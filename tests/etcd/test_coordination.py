@@ -31,7 +31,7 @@ from kvdb.etcd.messages import (
     UnlockRequest,
 )
 from kvdb.store.commands import Delete, Put
-from kvdb.store.shared_views import MAX_HELD_VIEWS
+from kvdb.store.ranges.shared_views import MAX_HELD_VIEWS
 from tests.etcd.calling import CALLER, Stream, backend_of
 from tests.support.local_database import LocalDatabase
 

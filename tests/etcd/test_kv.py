@@ -15,8 +15,8 @@ from kvdb.etcd.kv import KV
 from kvdb.etcd.messages import RangeRequest
 from kvdb.queries import range_query
 from kvdb.store.commands import Put
-from kvdb.store.range_part import PART_KEYS
-from kvdb.store.shared_views import MAX_HELD_VIEWS
+from kvdb.store.ranges.range_part import PART_KEYS
+from kvdb.store.ranges.shared_views import MAX_HELD_VIEWS
 from tests.etcd.calling import CALLER, Api, backend_of
 from tests.support.local_database import LocalDatabase, Reply, Server
 

@@ -38,7 +38,7 @@ from kvdb.etcd.txn import Txn
 from kvdb.etcd.version import VERSION
 from kvdb.node.backups import MAX_BACKUPS
 from kvdb.store.commands import Compact, Delete, Put
-from kvdb.store.etcd_snapshot import SORTED_KEYS
+from kvdb.store.snapshots.etcd_snapshot import SORTED_KEYS
 from kvdb.store.store import Store
 from tests.etcd.calling import CALLER, Api, Stream, backend_of
 from tests.support.local_database import LocalDatabase
@@ -274,7 +274,7 @@ class TestSnapshot:
         for number in range(SORTED_KEYS + 1):
             database.write(Put(b"%d" % number, b""))
         database.backups.room = lambda: -1
-        monkeypatch.setattr("kvdb.store.etcd_snapshot.UNCHECKED_BYTES", 100)
+        monkeypatch.setattr("kvdb.store.snapshots.etcd_snapshot.UNCHECKED_BYTES", 100)
         call.received(SnapshotRequest())
         clock.pump([0.0] * 9)
         assert stream.error is not None

@@ -7,9 +7,9 @@ import pytest
 from kvdb.etcd.calls import LongResponse
 from kvdb.etcd.messages import RangeResponse, RangeStreamResponse
 from kvdb.queries import range_query
-from kvdb.store import block_cache, key_blocks, key_index, range_part
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.memory import MemoryView
+from kvdb.store.ranges import block_cache, key_blocks, key_index, range_part
 from tests.etcd.test_as_in_etcd import ALL, call, with_keys
 
 

@@ -13,7 +13,12 @@ from kvdb.database import MembershipRefused
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
 from tests.etcd.test_auth import Member, basic, filled

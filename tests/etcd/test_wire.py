@@ -11,8 +11,8 @@ from kvdb.etcd.kv import key_value
 from kvdb.etcd.messages import RangeResponse, TxnRequest, TxnResponse
 from kvdb.etcd.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Delete, GrantLease, Put, SetAlarm
-from kvdb.store.record_codec import RECORD
 from tests.etcd.test_as_in_etcd import ALL, call
 from tests.etcd.test_auth import Member
 

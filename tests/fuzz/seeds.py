@@ -43,13 +43,21 @@ from kvdb.raft.messages import (
     Snapshot,
 )
 from kvdb.simulation.filesystem import SimulatedFileSystem
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     CommandType,
     Judged,
     encode_command,
     encode_member_change,
     join_commands,
 )
+from kvdb.store.codecs.record_codec import (
+    Event,
+    encode_conf_state,
+    encode_event,
+    encode_member,
+    encode_outcome,
+)
+from kvdb.store.codecs.record_codec import encode_record as encode_stored
 from kvdb.store.commands import (
     Command,
     Compact,
@@ -66,14 +74,6 @@ from kvdb.store.commands import (
     SetMember,
 )
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.record_codec import (
-    Event,
-    encode_conf_state,
-    encode_event,
-    encode_member,
-    encode_outcome,
-)
-from kvdb.store.record_codec import encode_record as encode_stored
 from kvdb.store.store import Store
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.records import HEAD, RecordType, encode_entry, encode_record

@@ -63,9 +63,9 @@ from kvdb.raft.messages import ConfState, Entry, EntryType, HardState
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.simulation.filesystem import SimulatedFileSystem
-from kvdb.store import record_codec
 from kvdb.store import store as stores
-from kvdb.store.command_codec import (
+from kvdb.store.codecs import record_codec
+from kvdb.store.codecs.command_codec import (
     UnknownCommand,
     decode_command,
     decode_member_change,
@@ -75,8 +75,8 @@ from kvdb.store.command_codec import (
 from kvdb.store.commands import Member, Put
 from kvdb.store.engine.base import View
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.peer_urls import url_problem
-from kvdb.store.snapshot import BadSnapshot, SnapshotReceiver, StoreSnapshot
+from kvdb.store.membership.peer_urls import url_problem
+from kvdb.store.snapshots.snapshot import BadSnapshot, SnapshotReceiver, StoreSnapshot
 from kvdb.store.store import Store
 from kvdb.wal.log import WalFormatError, WriteAheadLog
 from kvdb.wal.records import (

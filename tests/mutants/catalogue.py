@@ -161,14 +161,14 @@ MUTANTS: Final = (
         "store/store.py",
         "        self._keys.index.close()\n",
         "",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "the block cache does not count serialized records",
-        "store/block_cache.py",
+        "store/ranges/block_cache.py",
         "            added += sum(map(len, made))\n",
         "",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "a failed read counts as damage",
@@ -485,21 +485,21 @@ MUTANTS: Final = (
     # Membership.
     Mutant(
         "a learner is promoted immediately",
-        "store/member_rules.py",
+        "store/membership/member_rules.py",
         "            if behind > CAUGHT_UP_ENTRIES:\n",
         "            if behind > index:\n",
         tests="tests/store",
     ),
     Mutant(
         "reachability is not checked again when a change is applied",
-        "store/member_rules.py",
+        "store/membership/member_rules.py",
         "    if can_commit(voters, judged.reached):\n",
         "    if can_commit(voters, voters):\n",
         tests="tests/node/test_membership.py",
     ),
     Mutant(
         "a removal is checked with the removed voter included",
-        "store/member_rules.py",
+        "store/membership/member_rules.py",
         "        return None if left == voters else _without_quorum(left, record.judged)\n",
         "        return None if left == voters else _without_quorum(voters, record.judged)\n",
         tests="tests/store tests/node/test_membership.py",
@@ -548,14 +548,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "non-ASCII characters are allowed in a peer URL",
-        "store/peer_urls.py",
+        "store/membership/peer_urls.py",
         "    if not _SHOWN.issuperset(url):\n        return _invalid_url_message(url)\n",
         "    if not url.isprintable():\n        return _invalid_url_message(url)\n",
         tests="tests/store",
     ),
     Mutant(
         "the unspecified address is dialled",
-        "store/peer_urls.py",
+        "store/membership/peer_urls.py",
         "    if address[0] == 0:\n",
         "    if address == (0, 0, 0, 1):\n",
         tests="tests/store",
@@ -604,7 +604,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "ids of removed members can be reused",
-        "store/member_rules.py",
+        "store/membership/member_rules.py",
         "    if node in removed:\n",
         "    if node in removed and node in members:\n",
         tests="tests/store",
@@ -728,14 +728,14 @@ MUTANTS: Final = (
         "node/timestamps.py",
         " if seconds > 0 else 0",
         "",
-        tests="tests/store/test_codecs.py",
+        tests="tests/store/codecs/test_codecs.py",
     ),
     Mutant(
         "a scan has no end in the engine",
         "store/engine/rocks.py",
         "    options.set_iterate_upper_bound(high)\n",
         "",
-        tests="tests/store/test_engines.py",
+        tests="tests/store/engine/test_engines.py",
     ),
     Mutant(
         "recover uses only the membership of the store",
@@ -834,31 +834,31 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a write leaves the old record in a cached block",
-        "store/key_index.py",
+        "store/ranges/key_index.py",
         "        if count or size or hot:\n",
         "        if count or size:\n",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "a count at a recent revision includes the keys created since",
-        "store/key_index.py",
+        "store/ranges/key_index.py",
         "count - sum(added for _, _, added in self._since(revision, keys))",
         "count",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "a count at an old revision lacks the keys deleted since",
-        "store/past_blocks.py",
+        "store/ranges/past_blocks.py",
         "self.blocks.change(event.key, 1, 0)",
         "pass",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "a block stays cached when it is merged with the next one",
-        "store/key_blocks.py",
+        "store/ranges/key_blocks.py",
         "            self.resized(self.firsts[block])\n            self.resized(self",
         "            self.resized(self",
-        tests="tests/store/test_key_index.py",
+        tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(
         "a failed update is not tried again",
@@ -1167,7 +1167,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "an incomplete snapshot is installed",
-        "store/snapshot.py",
+        "store/snapshots/snapshot.py",
         "        if not self._reader.whole:\n",
         "        if not self._reader._started:\n",
         tests="tests/store",
@@ -1323,10 +1323,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a restored cluster accepts watches of the old one",
-        "store/founding.py",
+        "store/membership/founding.py",
         "    keys.revision = keys.history.compacted = revision\n",
         "    keys.revision = revision\n",
-        tests="tests/store/test_new_cluster.py",
+        tests="tests/store/membership/test_new_cluster.py",
     ),
     Mutant(
         "users are left out of a new cluster",
@@ -1553,7 +1553,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a scan does not end by time",
-        "store/range_part.py",
+        "store/ranges/range_part.py",
         "                if self.is_over():\n",
         "                if not self.most:\n",
         tests="tests/common/test_lanes.py",
@@ -1575,14 +1575,14 @@ MUTANTS: Final = (
     # Ranges and history.
     Mutant(
         "a range of the past has newer values",
-        "store/range_view.py",
+        "store/ranges/range_view.py",
         "            if RECORD.unpack_from(record)[1] <= self.revision:\n",
         "            if RECORD.unpack_from(record)[0] <= self.revision:\n",
         seed=8,
     ),
     Mutant(
         "a range of the past lacks keys that were deleted since",
-        "store/range_view.py",
+        "store/ranges/range_view.py",
         "            while past is not None and past[0] < key:\n"
         "                if past[1]:\n"
         "                    yield past\n",
@@ -1826,7 +1826,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a view is reopened although its readers' history was swept",
-        "store/shared_views.py",
+        "store/ranges/shared_views.py",
         " and view.oldest_read >= swept",
         "",
         tests="tests/etcd/test_after_commit.py",

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import DatabaseError, NotCapable, Unavailable
 from kvdb.node.node import Node
-from kvdb.store.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import (
     Command,
     Compact,

@@ -46,7 +46,7 @@ from kvdb.raft.messages import (
     Snapshot,
 )
 from kvdb.raft.progress import ProgressState
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     Command,
     Compact,

@@ -18,7 +18,11 @@ from kvdb.raft.messages import (
     Entry,
     EntryType,
 )
-from kvdb.store.command_codec import encode_command, encode_member_change, join_commands
+from kvdb.store.codecs.command_codec import (
+    encode_command,
+    encode_member_change,
+    join_commands,
+)
 from kvdb.store.commands import Put
 from kvdb.store.limits import MAX_KEY_BYTES
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvdb.database import NotCapable
 from kvdb.store.commands import AdvanceRevision
-from kvdb.store.member_ids import ID_ROTATION
+from kvdb.store.membership.member_ids import ID_ROTATION
 from kvdb.store.releases import MAX_VERSION, NEWEST
 from tests.node.cluster import Cluster
 

@@ -5,11 +5,11 @@ import pytest
 from kvdb.access.initial import InitialUser
 from kvdb.access.secrets import parse_hashed
 from kvdb.node.initial_accounts import missing_changes
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.accounts import ROOT, AccountTable, UserRecord
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.accounts import ROOT, AccountTable, UserRecord
+from kvdb.store.access.first_enabling import RECORD_ENABLING, WAS_ENABLED
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.memory import MemoryEngine
-from kvdb.store.first_enabling import RECORD_ENABLING, WAS_ENABLED
 from tests.node.cluster import Cluster
 from tests.support.access_files import cheap
 

@@ -10,7 +10,7 @@ from kvdb.database import Unavailable
 from kvdb.node.lease_expiry import CLOCK_SECONDS, GRACE_SECONDS, LEASE_POLL_SECONDS
 from kvdb.node.node import Node
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     Command,

@@ -21,7 +21,7 @@ from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import EntryType
-from kvdb.store.command_codec import MemberChange, decode_member_change
+from kvdb.store.codecs.command_codec import MemberChange, decode_member_change
 from kvdb.store.releases import JUDGED_VERSION
 from kvdb.wal.moves import Move
 from tests.node.cluster import Cluster, url

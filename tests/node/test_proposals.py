@@ -15,7 +15,7 @@ from kvdb.node import proposals
 from kvdb.node.proposals import GATHERED_ENTRY_BYTES, MAX_BATCH_BYTES, Proposals
 from kvdb.raft.config import ProposalDropped
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.command_codec import split_commands
+from kvdb.store.codecs.command_codec import split_commands
 from kvdb.store.commands import Outcome, OutcomeStatus
 
 DONE = Outcome(OutcomeStatus.DONE, 7)

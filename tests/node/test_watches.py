@@ -24,7 +24,7 @@ from kvdb.database import (
 from kvdb.node import watches as module
 from kvdb.node.watches import StoreWatch, Watches, WatchState
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import AdvanceRevision, Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store

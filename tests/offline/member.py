@@ -19,7 +19,7 @@ from kvdb.raft.messages import Entry, HardState
 from kvdb.store.commands import Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.engine.rocks import RocksEngines
-from kvdb.store.snapshot import SnapshotReader
+from kvdb.store.snapshots.snapshot import SnapshotReader
 from kvdb.store.store import Store
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from tests.support.entries import entry

@@ -22,7 +22,7 @@ from kvdb.offline.directory import real_disk
 from kvdb.offline.restore import NewCluster, restore
 from kvdb.raft.messages import ConfState
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.snapshot import StoreSnapshot
+from kvdb.store.snapshots.snapshot import StoreSnapshot
 from kvdb.store.store import Store
 from tests.offline.member import (
     CLUSTER_ID,

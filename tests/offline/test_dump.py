@@ -18,8 +18,8 @@ from kvdb.raft.messages import (
     Entry,
     EntryType,
 )
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.command_codec import encode_member_change
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.codecs.command_codec import encode_member_change
 from kvdb.store.commands import (
     Command,
     Compact,

@@ -29,7 +29,7 @@ from kvdb.node.history_age import revision_at
 from kvdb.node.unreplicated import apply_now
 from kvdb.offline import etcd_keys
 from kvdb.offline.directory import real_disk
-from kvdb.store.account_change import KeyGrant, KeyRight
+from kvdb.store.access.account_change import KeyGrant, KeyRight
 from kvdb.store.commands import Compact, Put
 from kvdb.store.engine import rocks
 from kvdb.store.engine.rocks import RocksEngine

@@ -28,8 +28,8 @@ from kvdb.offline.recover import opened, recover
 from kvdb.offline.restore import NewCluster, restore
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import ConfChangeType, EntryType, HardState
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.command_codec import CommandType, decode_command, split_commands
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.codecs.command_codec import CommandType, decode_command, split_commands
 from kvdb.store.commands import Command, Compact
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.pair_kinds import KINDS, kind_of

@@ -16,18 +16,18 @@ from kvdb.offline.files import real_filesystem
 from kvdb.offline.findings import MAX_FINDINGS, Finding, Findings
 from kvdb.offline.fsck import Checked, fsck
 from kvdb.raft.messages import Entry, EntryType
-from kvdb.store.accounts import (
+from kvdb.store.access.accounts import (
     AccountState,
     UserRecord,
     encode_accounts,
     encode_user,
 )
-from kvdb.store.command_codec import CommandType
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import Event, encode_event, encode_record
 from kvdb.store.commands import Command, GrantLease, Put, Record
 from kvdb.store.engine.base import EngineError
 from kvdb.store.engine.rocks import RocksEngine
 from kvdb.store.leases import Lease, encode_lease
-from kvdb.store.record_codec import Event, encode_event, encode_record
 from kvdb.store.transaction import PutKey, Transaction
 from kvdb.wal.instance import InstanceFile
 from kvdb.wal.log import WriteAheadLog

@@ -24,7 +24,7 @@ from kvdb.raft.messages import (
     Entry,
     EntryType,
 )
-from kvdb.store.command_codec import encode_member_change
+from kvdb.store.codecs.command_codec import encode_member_change
 from kvdb.store.commands import Put
 from kvdb.wal.filesystem import DirectoryInUse, hold_lock
 from kvdb.wal.instance import InstanceFile, PartsDiffer

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from kvdb.peer.addresses import MAX_URL_BYTES, parse_peer_url, tcp_dial, url_of
-from kvdb.store.peer_urls import url_problem
+from kvdb.store.membership.peer_urls import url_problem
 
 
 @implementer(IReactorPluggableNameResolver, IHostnameResolver)

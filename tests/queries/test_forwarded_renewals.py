@@ -14,7 +14,7 @@ from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.health import Condition
 from kvdb.node import leader_calls
 from kvdb.raft.messages import MessageType
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from kvdb.store.releases import LEADER_CALLS_VERSION
 from tests.node.cluster import Cluster, Wire

@@ -9,7 +9,7 @@ import pytest
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.queries.deletion import end_lease
 from kvdb.store.commands import GrantLease, Put
-from kvdb.store.snapshot import SnapshotReader
+from kvdb.store.snapshots.snapshot import SnapshotReader
 from tests.support.local_database import Server
 
 KEYS = [b"/a/", b"/a/\0", b"/a/\0\0", b"/a/b", b"/a/bb"]

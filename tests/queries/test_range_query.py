@@ -23,9 +23,9 @@ from kvdb.queries.range_query import (
     TooLarge,
     run_query,
 )
-from kvdb.store import range_part
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Put
-from kvdb.store.record_codec import RECORD
+from kvdb.store.ranges import range_part
 from kvdb.store.transaction import MAX_CHANGED_KEYS, Target
 from tests.support.local_database import LocalDatabase
 

@@ -12,7 +12,7 @@ from kvdb.access.guard import FAILURES, Guard
 from kvdb.access.rules import parse_access
 from kvdb.common.key_range import with_prefix
 from kvdb.rest.endpoints import ENDPOINTS
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyRight
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from tests.support.access_files import Guarded, access
 from tests.support.accounts import enable_accounts
 from tests.support.local_database import Reply, Server, slow_path

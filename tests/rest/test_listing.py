@@ -15,7 +15,7 @@ from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Unavailable
 from kvdb.rest import listing
 from kvdb.store.commands import Compact, Delete, Put
-from kvdb.store.range_view import RangeView
+from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.store import Store
 from kvdb.store.transaction import MAX_CHANGED_KEYS
 from tests.support.local_database import Server

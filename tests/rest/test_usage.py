@@ -12,10 +12,10 @@ import pytest
 
 from kvdb.common.json_fields import text_field
 from kvdb.rest import usage
-from kvdb.store import key_blocks
 from kvdb.store.commands import Delete, Put
-from kvdb.store.key_index import KeyIndex
-from kvdb.store.range_view import RangeView
+from kvdb.store.ranges import key_blocks
+from kvdb.store.ranges.key_index import KeyIndex
+from kvdb.store.ranges.range_view import RangeView
 from tests.support.local_database import Server
 
 PARTS = (b"/", b"/", b"a", b"b", b"::", b"\xff", b"\0")

@@ -8,7 +8,7 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 
 from kvdb.access import secrets
 from kvdb.access.initial import MAX_INITIAL_USERS, parse_initial, render
-from kvdb.store.first_enabling import WAS_ENABLED
+from kvdb.store.access.first_enabling import WAS_ENABLED
 from tests.server.test_service import Nodes
 from tests.support.timeouts import timed
 

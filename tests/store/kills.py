@@ -32,9 +32,9 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.store import snapshot
 from kvdb.store.engine import rocks
 from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.snapshots import snapshot
 from kvdb.store.store import Store
 from tests.store.power import Power, preload
 from tests.store.writer import made_entry, open_store

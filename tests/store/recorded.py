@@ -37,13 +37,13 @@ from kvdb.raft.messages import (
     EntryType,
 )
 from kvdb.raft.tracker import Tracker
-from kvdb.store.account_change import (
+from kvdb.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
     KeyGrant,
     KeyRight,
 )
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     Judged,
     encode_command,
     encode_member_change,

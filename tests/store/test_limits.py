@@ -21,11 +21,21 @@ from kvdb.peer.snapshots import MAX_CHUNK_BYTES
 from kvdb.raft.messages import Entry, Message, MessageType
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.store import limits
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
-from kvdb.store.accounts import MAX_ACCOUNTS, MAX_GRANTS, encode_role, encode_user
-from kvdb.store.accounts import UserRecord as User
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
+from kvdb.store.access.accounts import (
+    MAX_ACCOUNTS,
+    MAX_GRANTS,
+    encode_role,
+    encode_user,
+)
+from kvdb.store.access.accounts import UserRecord as User
 from kvdb.store.alarms import MAX_ALARMS
-from kvdb.store.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
     MAX_IDEMPOTENCY_KEY_BYTES,
     AdvanceLeaseClock,
@@ -53,7 +63,7 @@ from kvdb.store.limits import (
     MAX_STORED_BYTES,
     excess_of,
 )
-from kvdb.store.snapshot import MAX_PAIR_BYTES, SnapshotReader
+from kvdb.store.snapshots.snapshot import MAX_PAIR_BYTES, SnapshotReader
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
@@ -316,7 +326,7 @@ def test_longer_pairs_of_earlier_releases_are_sent_and_saved(tmp_path: Path) -> 
 
 def test_their_backups_can_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     store = with_long_pairs()
-    monkeypatch.setattr("kvdb.store.snapshot.MAX_PAIR_BYTES", 1 << 30)
+    monkeypatch.setattr("kvdb.store.snapshots.snapshot.MAX_PAIR_BYTES", 1 << 30)
     reader, snapshot, pairs = BackupReader(), SnapshotReader(), 0
     for chunk in reader.feed(backup_of(store)):
         pairs += len(snapshot.decode(chunk))

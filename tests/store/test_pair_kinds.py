@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.store.command_codec import CommandType
+from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.pair_kinds import KINDS, kind_of
 from kvdb.store.store import Store, StoreFormatError

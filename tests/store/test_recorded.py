@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.store import peer_urls
+from kvdb.store.membership import peer_urls
 from tests.store import recorded
 from tests.support import ROOT
 

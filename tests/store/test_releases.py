@@ -10,17 +10,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.backup import file_format as backup
 from kvdb.common.key_range import ALL_KEYS, one_key
 from kvdb.node.unreplicated import apply_now
-from kvdb.store import (
-    account_change,
-    commands,
-    releases,
-    snapshot,
-    store,
-    store_state,
-    transaction,
-)
-from kvdb.store.account_change import AccountChange, ChangeAccounts
-from kvdb.store.command_codec import CommandType, encode_command
+from kvdb.store import commands, releases, store, store_state, transaction
+from kvdb.store.access import account_change
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.codecs.command_codec import CommandType, encode_command
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     AdvanceRevision,
@@ -51,6 +44,7 @@ from kvdb.store.releases import (
     STORE_FORMATS,
     since,
 )
+from kvdb.store.snapshots import snapshot
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     Compare,

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from kvdb.raft.messages import ConfChangeType, ConfState
 from kvdb.store import rolling_hash
+from kvdb.store.codecs.record_codec import decode_outcome
 from kvdb.store.commands import Compact, Delete, OutcomeStatus, Put, Reason
-from kvdb.store.record_codec import decode_outcome
 from kvdb.store.store import Store
 from tests.store.suite import StoreTestCase
 from tests.support.entries import Changer, bootstrap, do, entry, together

@@ -5,7 +5,8 @@ from __future__ import annotations
 from kvdb.common.key_range import KeyRange
 from kvdb.raft.messages import ConfChangeType
 from kvdb.store import idempotency
-from kvdb.store.command_codec import CommandType, UnknownCommand
+from kvdb.store.codecs.command_codec import CommandType, UnknownCommand
+from kvdb.store.codecs.record_codec import Event
 from kvdb.store.commands import (
     Compact,
     Condition,
@@ -22,7 +23,6 @@ from kvdb.store.commands import (
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import MARK_BYTES
-from kvdb.store.record_codec import Event
 from kvdb.store.store import Store, StoreFormatError
 from tests.store.suite import OnRocks, StoreTestCase
 from tests.support.entries import TIME_MS, Changer, bootstrap, do, entry, together

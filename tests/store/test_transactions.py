@@ -14,12 +14,13 @@ from hypothesis import strategies as st
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.raft.messages import Entry
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     UnknownCommand,
     decode_command,
     encode_command,
     join_commands,
 )
+from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.commands import (
     Command,
     Compact,
@@ -32,7 +33,6 @@ from kvdb.store.commands import (
     RenewLease,
 )
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.record_codec import decode_record
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,

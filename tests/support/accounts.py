@@ -6,7 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kvdb.common.key_range import KeyRange
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
 from tests.support.access_files import cheap
 
 Grants = Mapping[str, Sequence[tuple[KeyRight, KeyRange]]]

@@ -14,7 +14,7 @@ from kvdb.raft.messages import (
     ConfState,
     Entry,
 )
-from kvdb.store.command_codec import (
+from kvdb.store.codecs.command_codec import (
     Judged,
     encode_command,
     encode_member_change,

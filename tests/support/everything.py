@@ -34,8 +34,13 @@ from kvdb.raft.messages import (
     EntryType,
     HardState,
 )
-from kvdb.store.account_change import AccountChange, ChangeAccounts, KeyGrant, KeyRight
-from kvdb.store.command_codec import encode_member_change
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
+from kvdb.store.codecs.command_codec import encode_member_change
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     AdvanceRevision,
@@ -56,7 +61,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.history import MARK_BYTES
-from kvdb.store.member_ids import ROTATE_IDS
+from kvdb.store.membership.member_ids import ROTATE_IDS
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     Compare,

@@ -25,7 +25,7 @@ from kvdb.rest.openapi.vocabulary import (
     text_or_base64,
 )
 from kvdb.rest.transaction_json import MAX_OPERATIONS
-from kvdb.store.peer_urls import MAX_URL_BYTES
+from kvdb.store.membership.peer_urls import MAX_URL_BYTES
 from kvdb.store.transaction import Relation
 
 LEASE_ID: Final = string(

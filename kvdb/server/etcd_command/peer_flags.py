@@ -23,7 +23,7 @@ from kvdb.server.etcd_command.sources import Given
 from kvdb.server.listen_urls import Listener, is_unspecified, parse_listen_url
 from kvdb.server.option_parsers import parse_cluster
 from kvdb.server.preflight import all_addresses
-from kvdb.store.peer_urls import read_url, url_problem
+from kvdb.store.membership.peer_urls import read_url, url_problem
 
 _DEFAULT_PEER_PORT: Final = 2380
 

@@ -30,7 +30,7 @@ from kvdb.server.listen_urls import is_unspecified
 from kvdb.server.option_sources import OptionSources, variable_name
 from kvdb.server.options import Options
 from kvdb.store.limits import MAX_STORED_BYTES
-from kvdb.store.peer_urls import read_url
+from kvdb.store.membership.peer_urls import read_url
 from kvdb.wal.data_directory import RealDirectories, has_log
 
 Values = dict[str, str | bool]

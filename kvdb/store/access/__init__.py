@@ -1,0 +1,1 @@
+"""The replicated users and roles, and the command that changes them."""

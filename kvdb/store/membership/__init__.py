@@ -1,0 +1,3 @@
+"""
+The replicated membership, the rules for changing it, and a new cluster's first state.
+"""

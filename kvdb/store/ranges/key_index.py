@@ -1,0 +1,316 @@
+"""
+The index through which ranges of keys are read and counted.
+
+It has three parts, which describe the current keys:
+
+* `kvdb.store.ranges.key_blocks` divides the keys into blocks with known counts and
+  bytes.  A count is the sum of the blocks within the range, plus the keys at its two
+  edges.
+* `kvdb.store.ranges.block_cache` holds the records of the blocks that are read often.
+* A list of the latest changes corrects both for a read at a recent revision.
+
+A read at an older revision takes its records from a view of the engine, and its count
+from `kvdb.store.ranges.past_blocks`.
+
+Rules:
+
+* The index is derived from the engine, and is only in memory.  Applying an entry
+  updates it and never reads it, so members may have different blocks.
+* It starts empty, and gives correct answers from the start.
+* It is read only between batches, when the engine has all changes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from attrs import frozen
+
+from kvdb.common.key_range import KeyRange
+from kvdb.store.codecs.record_codec import RECORD, Event
+from kvdb.store.engine.base import EngineError, Pair, never_over
+from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.errors import CompactedRevision
+from kvdb.store.history import History, history_key
+from kvdb.store.ranges.block_cache import BlockCache, Records
+from kvdb.store.ranges.key_blocks import KeyBlocks
+from kvdb.store.ranges.past_blocks import PastBlocks, PastRevisions
+from kvdb.store.ranges.range_part import TIMED_BYTES, RangePart, parts_of
+
+RECENT_CHANGES: Final = 2048
+"""
+The number of the latest changes of keys that the index remembers.  A read at a revision
+before them cannot use the cached blocks.
+"""
+
+MAX_SEEKS: Final = 64
+"""
+The number of searches in the storage engine after which reading a range pauses.  A read
+at a past revision needs some for each key that has changed since.
+"""
+
+_SEEK_COST: Final = 16
+"""How many records the storage engine reads in the time that starting a scan takes."""
+
+_HEADER_BYTES: Final = RECORD.size
+
+
+@frozen(slots=True)
+class Usage:
+    """The number of keys in a range, and the bytes of those keys and their values."""
+
+    keys: int
+    size: int
+
+
+class KeyIndex:
+    """
+    The index of the keys in one engine, whose newest change is at `revision`.
+
+    @ivar is_wanted: whether a count has been asked for.  From then on, the store counts
+        the remaining gaps in the background.
+    @ivar time_limit: see `kvdb.store.store.Store`.
+    """
+
+    def __init__(
+        self,
+        batch: WriteBatch,
+        history: History,
+        revision: int,
+        time_limit: Callable[[], Callable[[], bool]] = lambda: never_over,
+    ) -> None:
+        self.time_limit = time_limit
+        self.cache = BlockCache()
+        self.blocks = KeyBlocks(self.cache.drop)
+        self.is_wanted = False
+        self._batch = batch
+        self._history = history
+        self._opened_at = revision
+        self._is_closed = False
+        self._seeks = 0
+        self._past = PastRevisions()
+        # Each change has its revision, its key, the key's previous mod_revision (0 if
+        # the key was missing), and what it added to the number of keys.
+        self._changes: deque[tuple[int, bytes, int, int]] = deque(maxlen=RECENT_CHANGES)
+
+    def close(self) -> None:
+        """
+        Stop using the engine, which a snapshot has replaced.  Reads in flight continue
+        from their views of the engine.
+        """
+        self._is_closed = True
+        self.cache.clear()
+
+    # Writing.
+
+    def note_change(
+        self,
+        revision: int,
+        key: bytes,
+        previous: int,
+        old: bytes | None,
+        new: bytes | None,
+    ) -> None:
+        """
+        Record that the encoded record of `key` has changed from `old` to `new`, where
+        None stands for a missing key.
+
+        @param previous: the mod_revision of `old`; 0 if the key was missing.
+        """
+        if old is None:
+            assert new is not None, "a missing key was deleted"
+            count, size = 1, len(key) + len(new) - _HEADER_BYTES
+        elif new is None:
+            count, size = -1, _HEADER_BYTES - len(key) - len(old)
+        else:
+            count, size = 0, len(new) - len(old)
+        self._changes.append((revision, key, previous, count))
+        hot = self.cache.hot
+        if count or size or hot:
+            block = hot.get(self.blocks.change(key, count, size))
+            if block is not None:
+                self.cache.resize(block, block.write(key, new))
+
+    def end_batch(self) -> None:
+        """Split and merge blocks, now that the engine has the batch's changes."""
+        try:
+            self.blocks.rebalance(self._scan)
+        except EngineError:
+            # The entries are applied, and that must not fail because of the index.  The
+            # engine has noted any damage, which the member's health reports.
+            self.blocks.rebalance(None)
+
+    # Reading.
+
+    def reaches(self, revision: int) -> bool:
+        """Whether `read` and `count` can answer for `revision`."""
+        changes = self._changes
+        is_full = len(changes) == changes.maxlen
+        oldest = changes[0][0] if is_full else self._opened_at
+        return revision >= max(oldest, self._history.swept) and not self._is_closed
+
+    def read(
+        self, keys: KeyRange, most: int, max_bytes: int, revision: int | None = None
+    ) -> RangePart:
+        """
+        Read the first records of a range, now or at a revision that the index
+        `reaches`.
+        """
+        part = RangePart(most, max_bytes, is_over=self.time_limit())
+        self._seeks = 0
+        low = keys.low
+        # The changes come newest first, so each key keeps what preceded its oldest one.
+        changed = {key: previous for key, previous, _ in self._since(revision, keys)}
+        for key in sorted(changed):
+            stopped_at = self._read_current(part, low, key)
+            if stopped_at is None and self._must_pause(part):
+                stopped_at = key
+            if stopped_at is not None:
+                break
+            if previous := changed[key]:
+                record = self._batch.engine.get(history_key(key, previous))
+                assert record, f"the record of revision {previous} was swept too early"
+                part.add_scanned([(key, record)])
+            low = key + b"\0"
+        else:
+            stopped_at = self._read_current(part, low, keys.high)
+        if stopped_at is not None:
+            part.rest = KeyRange(stopped_at, keys.high)
+        return part
+
+    def _must_pause(self, part: RangePart) -> bool:
+        if part.is_full or self._seeks >= MAX_SEEKS:
+            return True
+        # An empty part goes on, so that every part makes progress.
+        return bool(part.count) and part.is_over()
+
+    def _read_current(
+        self, part: RangePart, low: bytes, high: bytes | None
+    ) -> bytes | None:
+        """
+        Add the current records with `low <= key < high` to `part`.  Return the key at
+        which to continue if not all were read, or else None.
+        """
+        blocks = self.blocks
+        block = blocks.find(low)
+        while high is None or low < high:
+            if self._must_pause(part):
+                return low
+            end = blocks.end(block)
+            if high is not None and (end is None or high < end):
+                end = high
+            if (cached := self._cached(block, part.is_over)) is not None:
+                stopped_at = part.add_cached(cached, low, end)
+            else:
+                before = part.count
+                stopped_at = part.add_scanned(self._scan(KeyRange(low, end)))
+                cost = _SEEK_COST + part.count - before
+                self.cache.note_miss(blocks.firsts[block], cost)
+            if stopped_at is not None or end is None:
+                return stopped_at
+            low, block = end, block + 1
+        return None
+
+    def _cached(self, block: int, is_over: Callable[[], bool]) -> Records | None:
+        """
+        The records of a block, if it is cached, or has now become worth caching and can
+        be read before `is_over`.
+        """
+        blocks, cache = self.blocks, self.cache
+        first = blocks.firsts[block]
+        cached = cache.get(first)
+        if (
+            cached is None
+            and cache.is_worth_loading(first, blocks.counts[block])
+            and not blocks.is_gap(block)
+        ):
+            scan = self._scan(KeyRange(first, blocks.end(block)))
+            step = 1 + TIMED_BYTES * blocks.counts[block] // (1 + blocks.sizes[block])
+            found: list[Pair] = []
+            while more := list(islice(scan, step)):
+                found += more
+                if is_over():
+                    return None  # the next attempt finds these in the engine's cache
+            cached = cache.load(first, found)
+        return cached
+
+    def _scan(self, keys: KeyRange) -> Iterator[Pair]:
+        self._seeks += 1
+        for name, record in self._batch.engine.scan(*bounds_of(keys)):
+            yield name[1:], record
+
+    def _since(
+        self, revision: int | None, keys: KeyRange
+    ) -> Iterator[tuple[bytes, int, int]]:
+        """
+        Yield the changes of `keys` after `revision`, newest first: the key, its
+        previous mod_revision, and what the change added to the number of keys.
+        """
+        if revision is None:
+            return
+        low, high = keys.low, keys.high
+        for changed_at, key, previous, count in reversed(self._changes):
+            if changed_at <= revision:
+                return
+            if low <= key and (high is None or key < high):
+                yield key, previous, count
+
+    # Counting.
+
+    def count_slice(self, keys: KeyRange) -> bool:
+        """
+        Count a few thousand of the keys in a range that the index has not counted yet,
+        and return whether `count` and `usage` can now answer for the range.
+        """
+        self.is_wanted = True
+        return self.blocks.count_slice(keys, self._scan, self.time_limit())
+
+    def count(self, keys: KeyRange, revision: int | None = None) -> int:
+        """
+        The number of keys in a range, now or at a revision that the index `reaches`.
+        `count_slice` must just have returned True for the range.
+        """
+        whole, edges = self.blocks.divide(keys)
+        count = self.blocks.count(whole)
+        for edge in edges:
+            count += sum(part.count for part in parts_of(self.read, edge))
+        return count - sum(added for _, _, added in self._since(revision, keys))
+
+    def usage(self, keys: KeyRange) -> Usage:
+        """
+        The current keys and bytes of a range.  `count_slice` must just have returned
+        True for the range.
+        """
+        whole, edges = self.blocks.divide(keys)
+        count, size = self.blocks.count(whole), sum(self.blocks.sizes[whole])
+        for edge in edges:
+            for part in parts_of(self.read, edge):
+                count += part.count
+                size += part.size - part.count * _HEADER_BYTES
+        return Usage(count, size)
+
+    def past(self, keys: KeyRange, revision: int) -> PastBlocks:
+        """The blocks at a revision that the index does not reach, to count `keys`."""
+        newest = self._changes[-1][0] if self._changes else self._opened_at
+        return self._past.get(revision, keys, self.blocks, newest)
+
+    def events(self, after: int) -> Iterator[tuple[int, Sequence[Event]]]:
+        """
+        Yield each revision above `after` with its changes, for `PastBlocks.undo_slice`.
+
+        @raise CompactedRevision: the changes are no longer in the engine.
+        """
+        if self._is_closed:
+            raise CompactedRevision("a snapshot has replaced the history")
+        return self._history.events(self._batch, after, just_applied=True)
+
+
+def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:
+    """
+    Translate a range of clients' keys into the range of keys under which the storage
+    engine keeps their current records: the first key, and the exclusive end.
+    """
+    return b"k" + keys.low, b"l" if keys.high is None else b"k" + keys.high

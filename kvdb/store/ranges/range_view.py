@@ -1,0 +1,212 @@
+"""
+A view of all keys as of one revision, which is read in slices while the store continues
+to change.
+
+Records and counts come from the index of keys (`kvdb.store.ranges.key_index`) for as
+long as that reaches back to the revision, and from a view of the engine afterwards.
+
+In the engine, a key's record at a revision is its current one, unless that record is
+newer than the revision.  Otherwise it is the newest replaced record at or before the
+revision.  Current and replaced records are both sorted by key, so a scan merges them.
+
+Rules: what is written after the view was opened is not in it; a view holds files of the
+engine, and must be closed.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Generator, Iterator
+from typing import Final, TypeAlias
+
+from attrs import define
+
+from kvdb.common.key_range import KeyRange
+from kvdb.store.codecs.record_codec import RECORD
+from kvdb.store.engine.base import View
+from kvdb.store.history import history_key, unescape_key
+from kvdb.store.ranges.key_index import KeyIndex, bounds_of
+from kvdb.store.ranges.range_part import RangePart, parts_of
+from kvdb.store.ranges.shared_views import Scan, SharedView, SharedViews
+
+_REVISION: Final = struct.Struct(">Q")
+_MAX_REVISION: Final = 2**64 - 1
+
+SKIPPED_ONE_BY_ONE: Final = 8
+"""
+When a range is read at a past revision, the number of unneeded past records of keys
+that the scan steps over one at a time before it seeks past them instead.
+"""
+
+SCANNED_BLOCKS: Final = 4
+"""
+The most blocks of keys that one read from a view of the engine covers.  Without that
+bound, a read could search the history of the whole range for the next past record.
+"""
+
+Counting: TypeAlias = Generator[None, None, int]
+"""A generator that yields wherever its caller may pause, and returns a key count."""
+
+
+@define(slots=True, eq=False, repr=False)
+class RangeView:
+    """
+    One reader's view of all keys as of one revision.  The reader must close the view.
+
+    @ivar revision: the revision as of which keys are read.
+    @ivar closed: a callback that receives the view once it is closed.
+    """
+
+    revision: int
+    _index: KeyIndex
+    _shared: SharedView
+    _views: SharedViews
+    closed: Callable[[RangeView], None] = lambda _: None
+    is_open: bool = True
+
+    def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
+        """
+        Read the first records of a range: up to `most`, and none after `max_bytes` have
+        been read.
+        """
+        index = self._index
+        if index.reaches(self.revision):
+            return index.read(keys, most, max_bytes, self.revision)
+        end = index.blocks.end(index.blocks.find(keys.low) + SCANNED_BLOCKS - 1)
+        is_over = index.time_limit()
+        if end is None or end not in keys:
+            return RangePart.of(self.scan(keys), keys, most, max_bytes, is_over)
+        scan = self.scan(KeyRange(keys.low, end))
+        part = RangePart.of(scan, keys, most, max_bytes, is_over)
+        part.rest = part.rest or KeyRange(end, keys.high)
+        return part
+
+    def count(self, keys: KeyRange) -> Counting:
+        """Count the keys in a range, in steps that each take a short time."""
+        index = self._index
+        while index.reaches(self.revision):
+            if index.count_slice(keys):
+                return index.count(keys, self.revision)
+            yield
+        past = index.past(keys, self.revision)
+        while not past.undo_slice(index.events):
+            yield
+        while not past.blocks.count_slice(keys, self.scan, index.time_limit()):
+            yield
+        whole, edges = past.blocks.divide(keys)
+        count = past.blocks.count(whole)
+        for edge in edges:
+            for part in parts_of(self.read, edge):
+                count += part.count
+                del part  # thousands of readers may be waiting for a turn
+                yield
+        return count
+
+    def start_of_last(self, keys: KeyRange, count: int) -> bytes:
+        """
+        Estimate a key of the range `keys` after which at least `count` of its keys
+        follow; the range's start if there seems to be none.
+        """
+        return self._index.blocks.start_of_last(keys, count)
+
+    def scan(self, keys: KeyRange) -> Iterator[tuple[bytes, bytes]]:
+        """
+        Yield the keys in a range with their encoded records (`RECORD`, then the value),
+        in order, from the view of the engine.  Unlike `read`, a scan reads no further
+        than its caller asks.
+        """
+        shared = self._shared
+        while True:
+            shared.interrupt_scan()
+            shared.scan = scan = self._scan_from_start(keys)
+            for found in scan:
+                yield found
+                if shared.scan is not scan:
+                    # Another reader has moved the engine views, or reopened them.
+                    keys = KeyRange(found[0] + b"\0", keys.high)
+                    break
+            else:
+                return
+
+    def _scan_from_start(self, keys: KeyRange) -> Scan:
+        shared = self._shared
+        current = shared.current.scan(*bounds_of(keys))
+        if self.revision >= shared.revision:
+            return ((name[1:], record) for name, record in current)
+        return self._merge(current, self._scan_replaced(shared.replaced, keys))
+
+    def hold(self) -> None:
+        """
+        Declare that this view of the store stays open for as long as a client takes to
+        read the response.  An open view keeps the storage engine from deleting old
+        files, so at most `MAX_HELD_VIEWS` may be held in this way.
+
+        @raise Unavailable: slow readers already hold too many views.
+        """
+        self._views.hold(self._shared)
+
+    def close(self) -> None:
+        """
+        Close this view of the store, so that the storage engine can delete the files
+        that it kept for the view.  A second call does nothing.
+        """
+        if not self.is_open:
+            return
+        self.is_open = False
+        self._views.release(self._shared)
+        self.closed(self)
+
+    def _merge(
+        self,
+        current: Iterator[tuple[bytes, bytes]],
+        replaced: Iterator[tuple[bytes, bytes]],
+    ) -> Scan:
+        past = next(replaced, None)
+        for name, record in current:
+            key = name[1:]
+            while past is not None and past[0] < key:
+                if past[1]:
+                    yield past
+                past = next(replaced, None)
+            before = None
+            if past is not None and past[0] == key:
+                before = past
+                past = next(replaced, None)
+            if RECORD.unpack_from(record)[1] <= self.revision:
+                yield key, record
+            elif before is not None and before[1]:
+                yield before
+        while past is not None:
+            if past[1]:
+                yield past
+            past = next(replaced, None)
+
+    def _scan_replaced(
+        self, view: View, keys: KeyRange
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """
+        Yield each key in the range with its newest past (overwritten or deleted) record
+        at or before the view's revision.  The record is empty if the key was deleted.
+        """
+        low = history_key(keys.low, _MAX_REVISION)
+        end = b"w" if keys.high is None else history_key(keys.high, _MAX_REVISION)
+        newest = _REVISION.pack(_MAX_REVISION - self.revision)
+        done = b""
+        while True:
+            skipped = 0
+            for name, record in view.scan(low, end):
+                prefix, counted_down = name[:-8], name[-8:]
+                if prefix == done:
+                    after = prefix[:-1] + b"\x02"
+                elif counted_down >= newest:
+                    done = prefix
+                    yield unescape_key(prefix), record
+                    continue
+                else:
+                    after = prefix + newest
+                skipped += 1
+                if skipped > SKIPPED_ONE_BY_ONE:
+                    low = after
+                    break
+            else:
+                return
