@@ -35,7 +35,7 @@ from benchmarks.process import (
     kill_all,
 )
 from benchmarks.systems.kvdb import TWISTD
-from kvdb.node.backups import Backups
+from kvdb.node.backup.online import Backups
 from kvdb.offline.archive import verify
 from kvdb.offline.directory import real_disk
 from kvdb.offline.files import real_filesystem

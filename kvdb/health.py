@@ -8,10 +8,11 @@ The health of a member: the conditions that it is in, and what each of them rule
 
 Rules:
 
-* `kvdb.node.health_monitor` alone decides which conditions hold.  Everything else asks
-  `Health` for an ability, and does not look at the disk, the engine or the Raft core.
+* `kvdb.node.health.health_monitor` alone decides which conditions hold.  Everything
+  else asks `Health` for an ability, and does not look at the disk, the engine or the
+  Raft core.
 * Every condition has a row in `EFFECTS`.  docs/using/guarantees.md shows the same
-  table, and tests/node/test_health.py checks it against every consumer.
+  table, and tests/node/health/test_health.py checks it against every consumer.
 """
 
 from __future__ import annotations

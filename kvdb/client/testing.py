@@ -64,8 +64,8 @@ from kvdb.database import (
     UnknownMember,
 )
 from kvdb.http.site import Site
-from kvdb.node.backups import Backups
-from kvdb.node.lease_expiry import LeaseExpiry
+from kvdb.node.backup.online import Backups
+from kvdb.node.leases.lease_expiry import LeaseExpiry
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.unreplicated import Unreplicated, apply_now
 from kvdb.node.watches import Watches

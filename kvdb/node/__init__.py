@@ -1,3 +1,25 @@
 """
-The node: moves data between the Raft core, the log, the store and the peers.
+The node: moves data between the Raft core, the log, the store and the peers.  Begin
+with `pump`, and then read `node`.
+
+::
+
+    pump                  the loop that drives the Raft core
+    node                  assembles the parts, and implements `kvdb.database`
+    reads, overdue_reads  linearizable reads
+    watches               delivers changes of keys
+    outbox                messages on their way to the other members
+    initial_accounts      creates the first users
+    settings, status      what a node is given, and what it reports
+    explanations          the texts of timeouts and of fatal errors
+    unreplicated          a database without Raft, for tests
+    backup/               when a member takes backups, and ships continuous ones
+    elections/            when a member campaigns, and when it hands leadership over
+    health/               finds a member's conditions, such as a slow disk or lag
+    leases/               the time of leases, and their end
+    members/              who may connect, and changes of the membership
+    storage/              writing the log, applying entries, compaction and snapshots
+    writes/               writes, from their admission until they are applied
+
+Rule: the rules of the Raft paper are in `kvdb.raft`, and none are here.
 """

@@ -11,8 +11,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import NoLeader, TimedOut, Unavailable
-from kvdb.node.log_writer import LogWriter
-from kvdb.node.write_gate import WriteGate
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.raft.log import AcknowledgedLost, CommittedConflict
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.engine.base import EngineError

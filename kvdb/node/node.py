@@ -36,32 +36,32 @@ from kvdb.database import (
     WatchListener,
 )
 from kvdb.health import Ability, Condition, Health, Unhealthy
-from kvdb.node.admission import Admission
-from kvdb.node.backup_destination import BackupDestination
-from kvdb.node.backup_progress import BackupProgress
-from kvdb.node.backup_shipper import BackupShipper
-from kvdb.node.backups import Backups, OpenBackup
-from kvdb.node.capabilities import Capabilities
-from kvdb.node.compaction import Compaction
-from kvdb.node.failover import Failover
-from kvdb.node.health_monitor import HealthMonitor
+from kvdb.node.backup.destination import BackupDestination
+from kvdb.node.backup.online import Backups, OpenBackup
+from kvdb.node.backup.progress import BackupProgress
+from kvdb.node.backup.shipper import BackupShipper
+from kvdb.node.elections.failover import Failover
+from kvdb.node.elections.leadership import Leadership
+from kvdb.node.health.health_monitor import HealthMonitor
+from kvdb.node.health.no_leader_log import NoLeaderLog
+from kvdb.node.health.reports import Reports
 from kvdb.node.initial_accounts import InitialAccounts
-from kvdb.node.leader_calls import CALL_TYPES, LeaderCalls
-from kvdb.node.leadership import Leadership
-from kvdb.node.lease_expiry import LeaseExpiry
-from kvdb.node.member_upkeep import MemberUpkeep
-from kvdb.node.membership import Membership
-from kvdb.node.no_leader_log import NoLeaderLog
+from kvdb.node.leases.leader_calls import CALL_TYPES, LeaderCalls
+from kvdb.node.leases.lease_expiry import LeaseExpiry
+from kvdb.node.leases.working_time import WorkingTime
+from kvdb.node.members.admission import Admission
+from kvdb.node.members.capabilities import Capabilities
+from kvdb.node.members.member_upkeep import MemberUpkeep
+from kvdb.node.members.membership import Membership
+from kvdb.node.members.peer_starts import PeerStarts
 from kvdb.node.outbox import Outbox
-from kvdb.node.peer_starts import PeerStarts
 from kvdb.node.pump import Pump, PumpObserver
-from kvdb.node.replica import Replica
-from kvdb.node.reports import Reports
 from kvdb.node.settings import NodeSettings
-from kvdb.node.snapshots import Incoming, Snapshots
 from kvdb.node.status import node_status
+from kvdb.node.storage.compaction import Compaction
+from kvdb.node.storage.replica import Replica
+from kvdb.node.storage.snapshots import Incoming, Snapshots
 from kvdb.node.watches import Watches
-from kvdb.node.working_time import WorkingTime
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused

@@ -46,28 +46,28 @@ from kvdb.database import (
     Unavailable,
 )
 from kvdb.health import Ability, Health
-from kvdb.node.applier import Applier
-from kvdb.node.batching import Batching
-from kvdb.node.disk_health import DiskHealth
-from kvdb.node.election_timer import ElectionTimer
+from kvdb.node.elections.election_timer import ElectionTimer
 from kvdb.node.explanations import NO_LEADER as NO_LEADER
 from kvdb.node.explanations import NOT_ADDED as NOT_ADDED
 from kvdb.node.explanations import REMEDIES as REMEDIES
 from kvdb.node.explanations import RETRY as RETRY
 from kvdb.node.explanations import log_fatal_error, timeout_error
-from kvdb.node.forwarded_proposals import ForwardedProposals
-from kvdb.node.log_bound import LogBound
-from kvdb.node.log_writer import LogWriter
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.outbox import Outbox
 from kvdb.node.overdue_reads import OverdueReads
-from kvdb.node.proposals import Proposals
 from kvdb.node.raft_logger import NodeRaftLogger
 from kvdb.node.reads import Reads
-from kvdb.node.replica import Replica
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.applier import Applier
+from kvdb.node.storage.log_bound import LogBound
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.storage.replica import Replica
 from kvdb.node.timestamps import time_ms_of
-from kvdb.node.write_admission import WriteAdmission
-from kvdb.node.write_gate import WriteGate
+from kvdb.node.writes.batching import Batching
+from kvdb.node.writes.forwarded_proposals import ForwardedProposals
+from kvdb.node.writes.proposals import Proposals
+from kvdb.node.writes.write_admission import WriteAdmission
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.raft.config import PeerNotFound, ProposalDropped
 from kvdb.raft.messages import (
     APPEND_THREAD,
@@ -697,7 +697,7 @@ class Pump:
     def _advance(self) -> None:
         """
         Process the output of the Raft core, and apply as many committed entries as fit
-        in one reactor turn (see `kvdb.node.applier`).
+        in one reactor turn (see `kvdb.node.storage.applier`).
         """
         raw_node, applier = self.raw_node, self.applier
         self._advancing = True

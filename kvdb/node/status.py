@@ -12,8 +12,8 @@ from kvdb import __version__
 from kvdb.database import MemberStatus, NodeStatus
 from kvdb.health import Condition, from_bits
 from kvdb.node.explanations import NOT_ADDED
+from kvdb.node.health.reports import Reports, own_role
 from kvdb.node.pump import Pump
-from kvdb.node.reports import Reports, own_role
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
 from kvdb.store.commands import Member

@@ -24,8 +24,8 @@ from kvdb.database import (
     WatchListener,
 )
 from kvdb.health import Ability, Health
-from kvdb.node.backups import Backups
-from kvdb.node.lease_expiry import LeaseExpiry
+from kvdb.node.backup.online import Backups
+from kvdb.node.leases.lease_expiry import LeaseExpiry
 from kvdb.node.watches import Watches
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands

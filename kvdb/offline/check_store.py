@@ -19,7 +19,7 @@ from typing import Final
 from attrs import define, field, frozen
 from google_crc32c import value as crc32c
 
-from kvdb.node.replica import continues, may_be_ahead
+from kvdb.node.storage.replica import continues, may_be_ahead
 from kvdb.offline.archive import ContentDigest
 from kvdb.offline.check_log import Read
 from kvdb.offline.directory import OneEngine, read_engine

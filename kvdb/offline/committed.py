@@ -18,7 +18,7 @@ from typing import Final
 from attrs import define, field
 from sortedcontainers import SortedDict
 
-from kvdb.node.replica import Replica, continues
+from kvdb.node.storage.replica import Replica, continues
 from kvdb.raft.confchange import Changer, decode_conf_change, restore
 from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker

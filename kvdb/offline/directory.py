@@ -29,7 +29,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from kvdb.node.replica import open_replica
+from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import Overlay
 from kvdb.offline.files import (
     ReadOnlyFileSystem,

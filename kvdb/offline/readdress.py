@@ -26,7 +26,7 @@ from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
-from kvdb.node.replica import continues
+from kvdb.node.storage.replica import continues
 from kvdb.offline.committed import apply_until
 from kvdb.offline.directory import (
     UnusableDirectory,

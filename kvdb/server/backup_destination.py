@@ -4,7 +4,7 @@ Connects a member to the storage of its continuous backup, whose calls block.
 Rules:
 
 * Each call runs in a thread of its own, so storage that hangs delays nothing else.  The
-  caller bounds their number (`kvdb.node.backup_shipper`).
+  caller bounds their number (`kvdb.node.backup.shipper`).
 * The threads are daemons: the process exits without waiting for them.
 """
 
@@ -25,7 +25,7 @@ from kvdb.backup.owner import Owner
 from kvdb.backup.storage.destination import open_storage
 from kvdb.backup.storage.interface import StorageError
 from kvdb.backup.writer import Writer
-from kvdb.node.backup_destination import BackupFailed, ChainEnd
+from kvdb.node.backup.destination import BackupFailed, ChainEnd
 from kvdb.raft.messages import Entry
 from kvdb.server.preflight import StartupError
 

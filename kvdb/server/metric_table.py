@@ -22,7 +22,7 @@ from attrs import frozen
 from kvdb import __version__
 from kvdb.health import Condition
 from kvdb.http.site import Calls, Site
-from kvdb.node.backup_progress import BackupProgress
+from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
 from kvdb.node.status import alarms

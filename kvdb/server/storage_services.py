@@ -21,7 +21,7 @@ from twisted.internet.defer import (
 )
 from twisted.logger import Logger
 
-from kvdb.node.replica import Replica, open_replica
+from kvdb.node.storage.replica import Replica, open_replica
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.host import Host
 from kvdb.server.own_id import listed_id, why_no_id

@@ -39,7 +39,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from kvdb.node.lease_expiry import GRACE_SECONDS
+from kvdb.node.leases.lease_expiry import GRACE_SECONDS
 from kvdb.node.node import Node
 from kvdb.raft.messages import Entry, EntryType, Message, MessageType, Role
 from kvdb.simulation.chronicle import NO_MOMENT, Chronicle, Moment

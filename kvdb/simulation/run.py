@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import define, evolve, frozen
 
-from kvdb.node.lease_expiry import END_RETRY_SECONDS
+from kvdb.node.leases.lease_expiry import END_RETRY_SECONDS
 from kvdb.simulation import linearizability, serializability, stale_reads
 from kvdb.simulation.cluster import LOOK_SECONDS, Cluster, Plan
 from kvdb.simulation.faults import Fault, arm, mend
@@ -39,7 +39,7 @@ READ_SECONDS: Final = 10.0
 LATE_TICKS: Final = 2
 """
 By how many ticks a leader may be late in noticing that a lease has expired
-(`kvdb.node.lease_expiry`).  A new leader may take `END_RETRY_SECONDS` more.
+(`kvdb.node.leases.lease_expiry`).  A new leader may take `END_RETRY_SECONDS` more.
 """
 
 COMMIT_SECONDS: Final = 0.3

@@ -9,7 +9,8 @@ Leases: keys attached to a lease are deleted when it ends.
 
 The store does not know the time: each member measures how long ago it applied the last
 renewal of a lease, and a leader proposes the end of those that are due
-(`kvdb.node.lease_expiry`).  For members that restart, leaders record how time passes.
+(`kvdb.node.leases.lease_expiry`).  For members that restart, leaders record how time
+passes.
 
 Rules: a lease expires only if it has not been renewed since the leader decided to end
 it (the index of the last renewal shows that, also when the id has been reused for a new
@@ -94,7 +95,8 @@ class LeaseTable:
 
     @ivar by_id: the leases, by id.
     @ivar changed: the ids of leases that were granted, renewed or ended and whose
-        expiry the member has yet to reschedule; `kvdb.node.lease_expiry` removes them.
+        expiry the member has yet to reschedule; `kvdb.node.leases.lease_expiry` removes
+        them.
     @ivar clock_ms: the lease clock: the milliseconds that leaders have recorded in the
         log as elapsed, from which a restarted member learns the age of leases.
     @ivar removed: the number of leases that have ended since the table was loaded.

@@ -14,9 +14,9 @@ The numbers below are those versions::
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
-(`kvdb.node.capabilities`).  The store records that by its own format: it has the lowest
-one that can hold what was applied, so the first command of a version raises it on every
-member, at the same entry.
+(`kvdb.node.members.capabilities`).  The store records that by its own format: it has
+the lowest one that can hold what was applied, so the first command of a version raises
+it on every member, at the same entry.
 
 Rules:
 
@@ -177,7 +177,7 @@ ALARM_STOPS_GRANTS: Final = 6
 LEADER_CALLS_VERSION: Final = 7
 """
 The first protocol version with the messages CALL and CALL_RESP, by which a follower has
-its leader check and commit renewals of leases (`kvdb.node.leader_calls`).
+its leader check and commit renewals of leases (`kvdb.node.leases.leader_calls`).
 """
 
 REPORT_VERSION: Final = 2

@@ -253,7 +253,7 @@ class Store(StoreReads):
     def former_urls(self) -> set[tuple[int, str]]:
         """
         The (member id, peer URL) tuples of the peer URLs that members had before an
-        update.  `kvdb.node.membership` empties the set when it has noted them.
+        update.  `kvdb.node.members.membership` empties the set when it has noted them.
         """
         return self._members.former_urls
 

@@ -11,7 +11,7 @@ file next to the log of each member::
 
 Rules: `new` stands for each URL in `old`, and for no other, so the file does not affect
 a URL that the member is given later; it is removed once the log has recorded the new
-URLs and the store has them on disk (`kvdb.node.member_upkeep`).
+URLs and the store has them on disk (`kvdb.node.members.member_upkeep`).
 """
 
 from __future__ import annotations

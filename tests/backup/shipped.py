@@ -4,7 +4,7 @@ from attrs import evolve
 
 from kvdb.backup.owner import Owner
 from kvdb.backup.writer import Writer
-from kvdb.node.backups import Backups
+from kvdb.node.backup.online import Backups
 from kvdb.offline.committed import apply_entry
 from kvdb.offline.point_in_time import rebuilt
 from kvdb.raft.messages import Entry

@@ -14,7 +14,7 @@ lease takes the place of each that ends.  The exit status is 1 if a check fails:
 * after the last fault all leases end.
 
 How late they ended is reported: after their time, and after the bound that
-`kvdb.node.lease_expiry` states.
+`kvdb.node.leases.lease_expiry` states.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from kvdb.etcd.messages import (
     LeaseLeasesRequest,
     PutRequest,
 )
-from kvdb.node.lease_expiry import GRACE_SECONDS
+from kvdb.node.leases.lease_expiry import GRACE_SECONDS
 from tests.chaos.cluster import TICK, Cluster, Node
 from tests.chaos.etcd_caller import CHANNEL_OPTIONS, result_of
 from tests.chaos.leaders import Leadership, LeaderWatch
@@ -135,8 +135,8 @@ class End:
 
 def due(lease: HeldLease, leaderships: Sequence[Leadership]) -> float:
     """
-    When a lease should have ended, by the rules of `kvdb.node.lease_expiry`: a leader
-    counts from the last renewal, or from its own start if that was later.
+    When a lease should have ended, by the rules of `kvdb.node.leases.lease_expiry`: a
+    leader counts from the last renewal, or from its own start if that was later.
     """
     for one in leaderships:
         counted = max(lease.answered, one.up_since)

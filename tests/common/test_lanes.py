@@ -23,7 +23,7 @@ from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
 from kvdb.etcd.txn import Txn
 from kvdb.http.connection import HTTPConnection
 from kvdb.http2.engine import Engine
-from kvdb.node.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
+from kvdb.node.leases.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
 from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site

@@ -36,7 +36,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.txn import Txn
 from kvdb.etcd.version import VERSION
-from kvdb.node.backups import MAX_BACKUPS
+from kvdb.node.backup.online import MAX_BACKUPS
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.snapshots.etcd_snapshot import SORTED_KEYS
 from kvdb.store.store import Store

@@ -15,10 +15,10 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
-from kvdb.node.backup_destination import BackupDestination
+from kvdb.node.backup.destination import BackupDestination
 from kvdb.node.node import Node
-from kvdb.node.replica import open_replica
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.replica import open_replica
 from kvdb.peer.codec import decode_messages, encode_frames
 from kvdb.peer.handshake import Hello, MemberIdentity, Purpose, Refusal
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused

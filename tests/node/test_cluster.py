@@ -23,17 +23,12 @@ from kvdb.database import (
     Unavailable,
     UnknownMember,
 )
-from kvdb.node import (
-    admission,
-    applier,
-    batching,
-    member_upkeep,
-    membership,
-    proposals,
-    pump,
-)
+from kvdb.node import pump
+from kvdb.node.members import admission, member_upkeep, membership
 from kvdb.node.node import Node
+from kvdb.node.storage import applier
 from kvdb.node.timestamps import MAX_TIME_MS
+from kvdb.node.writes import batching, proposals
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.raft.confchange import encode_conf_change
 from kvdb.raft.messages import (

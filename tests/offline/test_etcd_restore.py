@@ -25,7 +25,7 @@ from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.cli import etcd_notes
 from kvdb.common.key_range import one_key
 from kvdb.etcd.messages import DeleteRangeRequest, PutRequest, TxnRequest
-from kvdb.node.history_age import revision_at
+from kvdb.node.storage.history_age import revision_at
 from kvdb.node.unreplicated import apply_now
 from kvdb.offline import etcd_keys
 from kvdb.offline.directory import real_disk

@@ -18,7 +18,7 @@ from typing import Any, get_args
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.node.replica import open_replica
+from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import apply_until, committed_index
 from kvdb.offline.directory import real_disk, result_of
 from kvdb.offline.files import real_filesystem

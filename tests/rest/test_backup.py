@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.backup.file_format import BackupReader, BadBackup
 from kvdb.database import Unavailable
-from kvdb.node import backups
-from kvdb.node.backups import MAX_BACKUPS
+from kvdb.node.backup import online as backups
+from kvdb.node.backup.online import MAX_BACKUPS
 from kvdb.rest.backup import BACKUP_STALL_SECONDS
 from kvdb.store.commands import Put
 from kvdb.store.engine.base import EngineDamaged

@@ -14,8 +14,8 @@ from kvdb.rest.monitoring import (
 from kvdb.rest.probes import CHECKS_BY_PATH
 from kvdb.rest.server import make_site
 from kvdb.store.commands import SetAlarm
+from tests.node.health.test_health import force, settled
 from tests.node.served import Served
-from tests.node.test_health import force, settled
 from tests.support.local_database import Conversation
 
 

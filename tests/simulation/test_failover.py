@@ -7,7 +7,7 @@ from statistics import median
 import pytest
 from attrs import evolve
 
-from kvdb.node.failover import Failover
+from kvdb.node.elections.failover import Failover
 from kvdb.node.settings import NodeSettings
 from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster, Plan

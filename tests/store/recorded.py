@@ -177,7 +177,7 @@ def applied(data: bytes) -> str:
 
 
 def _change(store: Store, entry: Entry) -> Settled:
-    """As in `kvdb.node.membership.Membership.apply`."""
+    """As in `kvdb.node.members.membership.Membership.apply`."""
 
     def switch(change: ConfChangeV2) -> ConfState:
         tracker = Tracker(256, 0)

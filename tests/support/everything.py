@@ -21,7 +21,7 @@ from twisted.internet.task import Clock
 
 from kvdb.access.guard import Guard
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
-from kvdb.node.replica import open_replica
+from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import apply_until
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem

@@ -12,8 +12,8 @@ plain ids that its clients know.
 Each founder creates the initial state by itself, perhaps with release 0.2.0, which
 refuses a store with that record.  So founders do not write it.  They only *expect* the
 rotation, in memory, which spares clients a change of ids in the usual case.  The log
-settles the question (`kvdb.node.member_upkeep`): `ROTATE_IDS` writes the record once
-the store's format has it, and `KEEP_IDS` ends the expectation.
+settles the question (`kvdb.node.members.member_upkeep`): `ROTATE_IDS` writes the record
+once the store's format has it, and `KEEP_IDS` ends the expectation.
 
 Both commands register a data directory for member 0, which cannot exist.  Every earlier
 release applies that as `NOT_FOUND` and changes nothing, so they need no new format.

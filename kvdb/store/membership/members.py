@@ -53,7 +53,7 @@ class MemberTable:
         replaces the dictionary, so callers can detect a change by identity.
     @ivar removed: ids of former members.
     @ivar former_urls: the (member id, peer URL) tuples of members' previous peer URLs,
-        which stay here until `kvdb.node.membership` has noted them.
+        which stay here until `kvdb.node.members.membership` has noted them.
     @ivar id_form: whether clients of etcd see member ids plain, or with their bits
         rotated so that JavaScript does not round them.
     """

@@ -11,7 +11,7 @@ from unittest import mock
 from rocksdict import Options, Rdict
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.node.backups import Backups
+from kvdb.node.backup.online import Backups
 from kvdb.store.commands import (
     Put,
     Record,

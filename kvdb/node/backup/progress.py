@@ -1,0 +1,192 @@
+"""
+What a member knows about the progress of its cluster's continuous backup.
+
+The leader learns it from its own uploads (`kvdb.node.backup.shipper`), and the other
+members from the leader's reports.  Every member uses it for its status and warnings,
+and to keep the log entries that it would have to ship if it became the leader.
+
+Rule: ages cross the network, not times, so that the members' clocks need not agree.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from attrs import define, field
+
+from kvdb.database import BackupStatus
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.peer.report import BackupReport, MemberReport
+
+OLD_SECONDS: Final = 60.0
+"""By how many seconds the backup's age may exceed `--backup-interval` before a member
+warns of it."""
+
+
+def url_digest(url: str) -> int:
+    """The number by which members compare their `--backup-url`."""
+    text = url.removeprefix("file://").rstrip("/").encode(errors="replace")
+    return int.from_bytes(hashlib.sha256(text).digest()[:8], "big")
+
+
+@define(slots=True, eq=False)
+class BackupProgress(PumpObserver):
+    """
+    The state of continuous backup as one member knows it.  Times are those of the
+    member's monotonic clock.
+
+    @ivar latest_report: returns the age and the content of a member's recent report.
+    @ivar index: the last log entry that can be restored; 0 if unknown.
+    @ivar revision: the newest revision that can be restored; 0 if unknown.
+    @ivar complete_at: the last time at which the backup is known to have held every
+        change; None if unknown.
+    @ivar full_at: when the newest full backup was started; None if unknown.
+    @ivar gaps: the number of gaps between the retained chains.
+    @ivar error: why the leader's last attempt failed; empty if it succeeded.
+    @ivar is_unshared: whether this member, on becoming the leader, did not find what an
+        earlier leader had stored at the same URL.
+    """
+
+    pump: Pump
+    latest_report: Callable[[int], tuple[float, MemberReport] | None]
+    index: int = 0
+    revision: int = 0
+    complete_at: float | None = None
+    full_at: float | None = None
+    gaps: int = 0
+    error: str = ""
+    is_unshared: bool = False
+    _digest: int | None = field(init=False)
+    _started_at: float = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        url = self.pump.settings.backup_url
+        self._digest = url_digest(url) if url else None
+        self._started_at = self.pump.clock.seconds()
+
+    @property
+    def is_on(self) -> bool:
+        """Whether this member has a `--backup-url`."""
+        return self._digest is not None
+
+    def shipped_index(self) -> int | None:
+        """The last log entry that the backup no longer needs; None if backup is off."""
+        return self.index if self.is_on else None
+
+    def ticked(self) -> None:
+        """Adopt the progress that the leader has reported."""
+        if not self.is_on:
+            return
+        for member, age, report in self._other_reports():
+            if report is None or report.url_digest != self._digest:
+                continue
+            is_leader = member == self.pump.leader
+            if is_leader:
+                self.error = report.error
+            # A member that has restarted may learn from anyone, since the leader may
+            # have restarted too, and be unable to reach the storage.
+            if report.age_ms is not None and (is_leader or self.complete_at is None):
+                sent_at = self.pump.clock.seconds() - age
+                self.index, self.revision = report.index, report.revision
+                self.complete_at = sent_at - report.age_ms / 1000
+                self.gaps = report.gaps
+                if report.full_age_ms is not None:
+                    self.full_at = sent_at - report.full_age_ms / 1000
+
+    def _other_reports(self) -> Iterator[tuple[int, float, BackupReport | None]]:
+        """Yield each other member's id, and its recent report's age and backup part."""
+        for member in sorted(self.pump.store.members.keys() - {self.pump.node_id}):
+            if found := self.latest_report(member):
+                yield member, found[0], found[1].backup
+
+    def _age(self, since: float | None) -> float | None:
+        if since is None:
+            return None
+        return round(max(0.0, self.pump.clock.seconds() - since), 3)
+
+    def full_age(self) -> float | None:
+        """The age of the newest full backup in seconds; None if unknown."""
+        return self._age(self.full_at)
+
+    def report(self) -> BackupReport | None:
+        """The backup's part of this member's report; None if backup is off."""
+        if self._digest is None:
+            return None
+        age, full_age = self._age(self.complete_at), self.full_age()
+        return BackupReport(
+            url_digest=self._digest,
+            index=self.index,
+            revision=self.revision,
+            age_ms=None if age is None else round(age * 1000),
+            full_age_ms=None if full_age is None else round(full_age * 1000),
+            gaps=self.gaps,
+            error=self.error,
+        )
+
+    def status(self) -> BackupStatus | None:
+        """The backup's part of this member's status; None if backup is off."""
+        if not self.is_on:
+            return None
+        return BackupStatus(
+            url=self.pump.settings.backup_url,
+            age_seconds=self._age(self.complete_at),
+            revision=self.revision,
+            full_age_seconds=self.full_age(),
+            gaps=self.gaps,
+            error=self.error or None,
+        )
+
+    def unprotected_seconds(self) -> float:
+        """The backup's age, or the time since this member's start if it knows none."""
+        since = self._started_at if self.complete_at is None else self.complete_at
+        return max(0.0, self.pump.clock.seconds() - since)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a sentence for each problem of continuous backup."""
+        yield from self._option_warnings()
+        if not self.is_on:
+            return
+        settings, seconds = self.pump.settings, self.unprotected_seconds()
+        if self.error:
+            yield f"continuous backup fails: {self.error}"
+        if seconds > settings.backup_interval + OLD_SECONDS:
+            yield (
+                f"no backup to {settings.backup_url} has been completed for"
+                f" {seconds:.0f} seconds: check the storage and the leader's log"
+            )
+        if self.is_unshared and self.pump.leading:
+            yield (
+                f"{settings.backup_url} lacked what an earlier leader had stored there."
+                "  If each machine has its own directory, each holds only the periods"
+                " in which its member was the leader: use storage that all members"
+                " share"
+            )
+
+    def _option_warnings(self) -> Iterator[str]:
+        """Warn of members whose `--backup-url` differs from this member's."""
+        digests = {
+            member: None if report is None else report.url_digest
+            for member, _, report in self._other_reports()
+        }
+        digests[self.pump.node_id] = self._digest
+        if len(set(digests.values())) == 1:
+            return
+        advice = "give all members the same --backup-url"
+        lacking = sorted(member for member in digests if digests[member] is None)
+        if self.pump.leader in lacking:
+            yield (
+                f"nothing is backed up, because the leader, member {self.pump.leader},"
+                f" has no --backup-url: {advice}"
+            )
+        elif lacking:
+            yield (
+                "continuous backup stops if a member without --backup-url"
+                f" ({', '.join(map(str, lacking))}) becomes the leader: {advice}"
+            )
+        if len(set(digests.values()) - {None}) > 1:
+            yield (
+                "the members have different backup URLs, so each place holds only the"
+                f" periods in which its member was the leader: {advice}"
+            )

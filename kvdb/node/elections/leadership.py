@@ -1,0 +1,257 @@
+"""
+Leadership transfer: on request, when the leader stops, and while one of its conditions
+speaks against leading (`kvdb.health`).  A leader with a full disk, for example, could
+still send heartbeats, but accept no write, not even one forwarded by a member with
+space.
+
+Rules:
+
+* an unhealthy leader transfers leadership only to a member that is fitter.  It keeps
+  leading, for the sake of reads, if no such member reaches a majority of members that
+  could vote for it (with a full disk it cannot vote itself, since it could not write
+  its vote);
+* a leader that is merely slow transfers leadership only while a sync is overdue, and
+  only if recent reports show that a majority of the voters is not slow;
+* a leader whose disk has hung for a request timeout steps down if a transfer has failed
+  and a majority of the voters is fitter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from attrs import define, field
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
+from kvdb.health import Ability, Fitness, fitness_of
+from kvdb.node.health.reports import Reports
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.raft.messages import NO_NODE
+from kvdb.store.membership.member_rules import voters_of
+
+log = Logger(namespace="kvdb.node")
+
+AGAIN_SECONDS: Final = 5.0
+"""Seconds between the attempts of an unhealthy leader, such as one with a full disk, to
+transfer its leadership."""
+
+REPORT_DELAY: Final = 0.5
+"""The share of an election timeout that a slow leader allows for the other members to
+notice that they are slow too, and for their reports to arrive."""
+
+
+def _not_taken_over(_: object, seconds: float) -> Failure:
+    return Failure(Unavailable(f"no member took over within {seconds:g} s"))
+
+
+def _log_failed_transfer(failure: Failure) -> None:
+    log.info(
+        "leadership was not transferred: {reason}", reason=failure.getErrorMessage()
+    )
+
+
+@define(slots=True, eq=False)
+class Leadership(PumpObserver):
+    """
+    Transfers leadership on request, before a stop, and away from an unhealthy leader.
+
+    @ivar connected: returns the ids of the members that this one is connected to.
+    """
+
+    pump: Pump
+    reports: Reports
+    connected: Callable[[], Collection[int]]
+    # Each with the time at which it began.
+    _transfers: list[tuple[float, int, Deferred[int]]] = field(factory=list)
+    _retry_at: float = 0.0
+    _unfit_since: float | None = None
+
+    def transfer(self, to: int | None) -> Deferred[int]:
+        """
+        Transfer leadership to the member `to`, or to the best voter if `to` is None.
+        The result fires with the new leader's id, or fails after an election timeout.
+        If the election is under way by then, or disks are slow, it fails only after the
+        request timeout.
+        """
+        try:
+            to = self._target(to)
+        except (MembershipRefused, Unavailable) as error:
+            return fail(error)
+        if to == self.pump.leader:
+            return succeed(to)
+        changed: Deferred[int] = Deferred()
+        self._transfers.append((self.pump.clock.seconds(), to, changed))
+        self.pump.transfer_leadership(to)
+        return changed
+
+    def _target(self, to: int | None) -> int:
+        if to is None:
+            to = self.successor()
+        elif to not in self.pump.store.members:
+            raise UnknownMember(f"member {to} is not in the cluster")
+        elif to not in self._voters():
+            raise MembershipRefused(
+                f"member {to} is a learner, and cannot lead",
+                "It is made a voter once it has caught up.",
+            )
+        if self.pump.leader == NO_NODE:
+            raise NoLeader("no leader is known", "Retry.")
+        return to
+
+    def _voters(self) -> set[int]:
+        return voters_of(self.pump.store.conf_state)
+
+    def successor(self, among: AbstractSet[int] | None = None) -> int:
+        """
+        The id of the voter, other than the leader, that could take over leadership
+        soonest.
+
+        @param among: if given, only these members are considered.
+        @raise Unavailable: there is no such voter.
+        """
+        others = sorted(self._voters() - {self.pump.leader})
+        if among is not None:
+            others = [node for node in others if node in among]
+        if not others:
+            raise Unavailable("there is no other voter to transfer leadership to")
+        connected = self.connected()
+        reached = {*connected, self.pump.node_id}
+        fitness = {n: self.reports.fitness(n) for n in others if n in reached}
+        best = max(fitness.values(), default=None)
+        others = [n for n in fitness if fitness[n] is best] or others
+        if not self.pump.leading:
+            own = self.pump.node_id
+            return max(others, key=lambda node: (node == own, node in connected, -node))
+        progress = self.pump.status().progress
+        return max(
+            others, key=lambda node: (node in connected, progress[node].match, -node)
+        )
+
+    def before_stop(self) -> Deferred[None]:
+        """
+        Transfer leadership if this member leads and another member can.  The result
+        fires when the transfer is done or has failed, within an election timeout.
+        """
+        if not self.pump.leading or not self.pump.running:
+            return succeed(None)
+        done = self.transfer(None).addTimeout(
+            self.pump.settings.election_timeout, self.pump.clock, _not_taken_over
+        )
+        return done.addCallbacks(lambda _: None, _log_failed_transfer)
+
+    def leader_changed(self) -> None:
+        leader = self.pump.leader
+        if leader == NO_NODE:
+            return
+        awaited, self._transfers = self._transfers, []
+        for began, to, changed in awaited:
+            if changed.called:
+                continue  # its caller has stopped waiting
+            if leader == to:
+                changed.callback(leader)
+            else:
+                self._transfers.append((began, to, changed))
+
+    def _patience(self, to: int) -> float:
+        """The seconds after which a transfer to the member `to` counts as failed."""
+        pump, settings = self.pump, self.pump.settings
+        # An election needs two syncs in a row.
+        if (
+            pump.leader == NO_NODE
+            or pump.disk.is_slow
+            or self.reports.fitness(to) is Fitness.SLOW
+        ):
+            return max(settings.election_timeout, settings.request_timeout)
+        return settings.election_timeout
+
+    def ticked(self) -> None:
+        now = self.pump.clock.seconds()
+        awaited, self._transfers = self._transfers, []
+        for began, to, changed in awaited:
+            if changed.called:
+                continue  # its caller has stopped waiting
+            if began + self._patience(to) > now:
+                self._transfers.append((began, to, changed))
+            else:
+                changed.errback(
+                    Unavailable(f"member {to} did not take over in time", "Retry.")
+                )
+        if not self.pump.leading or self.pump.health.allows(Ability.LEAD):
+            self._retry_at, self._unfit_since = 0.0, None
+            return
+        if self._unfit_since is None:
+            self._unfit_since = now
+        if now >= self._retry_at and (
+            fitter := self._fitter_members(now - self._unfit_since)
+        ):
+            has_failed, self._retry_at = self._retry_at > 0, now + AGAIN_SECONDS
+            if has_failed and self._is_better_without_leader(fitter):
+                log.warn("stepping down, because the disk hangs and a transfer failed")
+                self.pump.step_down()
+            else:
+                self._transfer_to(self.successor(fitter))
+
+    def _is_better_without_leader(self, fitter: AbstractSet[int]) -> bool:
+        """
+        Whether this leader's disk hangs, and the members `fitter` can elect another
+        leader by themselves.  A transfer to a slow disk may never succeed under steady
+        writes, because the successor must have synced the whole log in time.
+        """
+        disk = self.pump.disk
+        return (
+            disk.is_hung
+            and disk.stalled_for >= self.pump.settings.request_timeout
+            and len(fitter) > len(self._voters()) // 2
+        )
+
+    def _fitter_members(self, unfit_seconds: float) -> set[int]:
+        """
+        The voters that would lead better than this unhealthy leader, and that reach
+        enough voters to win the election.
+
+        @param unfit_seconds: how long this member has been unhealthy as the leader.
+        """
+        pump, own = self.pump, fitness_of(self.pump.health.conditions)
+        if own is Fitness.SLOW and not pump.disk.stalled_for:
+            return set()  # the slowness may be over
+        voters = self._voters()
+        reached = {pump.node_id, *self.reports.connected()}
+        able = voters & {n for n in reached if self._could_vote(n)}
+        fitter = {
+            node
+            for node in able - {pump.node_id}
+            if self.reports.fitness(node) > own
+            and len(able & self._reached(node)) > len(voters) // 2
+        }
+        if own is not Fitness.SLOW:
+            return fitter
+        # Disks often become slow together, and an older report would not show that yet.
+        oldest = unfit_seconds - REPORT_DELAY * pump.settings.election_timeout
+        ages = {n: found[0] for n in fitter if (found := self.reports.latest(n))}
+        fast = {node for node, age in ages.items() if age <= oldest}
+        # Without a majority of fast disks, commits are as slow under any leader, and
+        # the election would only add its own syncs to the requests in flight.
+        return fast if len(fast) > len(voters) // 2 else set()
+
+    def _transfer_to(self, to: int) -> None:
+        log.warn(
+            "transferring leadership to member {to}, because this member is unfit to"
+            " lead: {state}",
+            state=", ".join(self.pump.health.names()),
+            to=to,
+        )
+        self.transfer(to).addErrback(_log_failed_transfer)
+
+    def _could_vote(self, node: int) -> bool:
+        found = self.reports.latest(node)
+        return found is not None and found[1].takes_writes and not found[1].is_full
+
+    def _reached(self, node: int) -> set[int]:
+        """The ids of `node` and of the members that it reports being connected to."""
+        found = self.reports.latest(node)
+        return {node} if found is None else {node, *found[1].links}

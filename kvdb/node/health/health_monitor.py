@@ -1,0 +1,234 @@
+"""
+Finds the conditions of a member (`kvdb.health`), and logs when they begin and end.
+
+Rules:
+
+* The conditions are found again at every tick and at every change of the leader.  Those
+  of a start end as soon as the entry that ends them is applied, because a request that
+  has passed a read barrier must not be refused for them.
+* `STORE_DAMAGED` lasts until a snapshot replaces the store, and `DATA_GONE` until the
+  process ends: files that come back may be an older copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from attrs import define, field
+from twisted.logger import Logger, LogLevel
+
+from kvdb.health import Ability, Condition, Health
+from kvdb.node.health.lag import BEHIND_PATIENCE, Lag
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.raft.messages import NO_NODE
+
+log = Logger(namespace="kvdb.node")
+
+STALL_PATIENCE: Final = 3
+"""The number of election timeouts for which the storage engine must refuse writes
+before the member reports itself as unhealthy, with the condition `ENGINE_STALLED`."""
+
+REPLAY_PATIENCE: Final = 3
+"""The number of election timeouts for which a member that has just started waits to
+learn from a leader whether the last entries of its log are committed."""
+
+CANNOT_APPLY: Final = frozenset(
+    {Condition.DISK_FULL, Condition.DISK_HUNG, Condition.ENGINE_STALLED}
+)
+"""The health conditions under which a member cannot append or apply new entries."""
+
+_LEVELS: Final = {
+    Condition.ENGINE_STALLED: LogLevel.warn,
+    Condition.BEHIND: LogLevel.warn,
+    Condition.DISK_SLOW: LogLevel.warn,
+    Condition.STORE_DAMAGED: LogLevel.critical,
+    Condition.DATA_GONE: LogLevel.critical,
+}
+"""The log level at which the health monitor announces that a health condition has
+begun.  The conditions not listed here are normal whenever a member starts, or are
+logged in more detail by the code that detects them."""
+
+
+@define(slots=True, eq=False)
+class HealthMonitor(PumpObserver):
+    """
+    Detects what is wrong with this member, such as a full disk or a missing leader, and
+    records those conditions in its `Health`.
+
+    @ivar is_leaving: returns whether this member was removed from the cluster.
+    @ivar caught_up: called once, when the member has applied everything that the
+        cluster committed before the member started.
+    """
+
+    health: Health
+    pump: Pump
+    is_leaving: Callable[[], bool]
+    caught_up: Callable[[], None]
+    has_caught_up: bool = field(default=False, init=False)
+    _committed_at_start: int = field(init=False)
+    _replay_until: int = field(init=False)
+    _blocked_seconds: float = 0.0  # since the start, without a way to commit
+    _missing_file: str | None = None
+    _lag: Lag = field(init=False)
+    _cannot_apply_since: float | None = None
+
+    def __attrs_post_init__(self) -> None:
+        core = self.pump.status()
+        self._committed_at_start = core.commit_index
+        # The commit index is not synced when it advances.  So after a power loss this
+        # member may have applied, and shown to clients, any entry of its log.
+        self._replay_until = core.last_index
+        settings = self.pump.settings
+        request_ticks = round(settings.request_timeout / settings.tick)
+        self._lag = Lag(self.pump.read_barrier, settings.election_ticks, request_ticks)
+
+    def ticked(self) -> None:
+        self._missing_file = self._missing_file or self.pump.replica.missing_file()
+        self._measure_lag()
+        if not self.has_caught_up:
+            self._limit_replay()
+            if self.pump.leader != NO_NODE:
+                self.ask_whether_caught_up()
+        self.refresh()
+
+    def leader_changed(self) -> None:
+        self.refresh()
+
+    def ask_whether_caught_up(self) -> None:
+        """
+        Start a linearizable read (ReadIndex) whose completion shows that this member
+        has applied everything that the cluster committed before the member's start.
+        """
+        self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+
+    def _note_caught_up(self, _: None) -> None:
+        if not self.has_caught_up:
+            self.has_caught_up = True
+            self.refresh()
+            self.caught_up()
+
+    def _limit_replay(self) -> None:
+        """
+        Stop waiting for the last entries of the log to be applied after a restart, if
+        the member has been without a leader, or unable to apply entries, for
+        `REPLAY_PATIENCE` election timeouts.  Its replay of the log then counts as
+        complete at the commit index that it knew when it started.
+        """
+        settings = self.pump.settings
+        if self.pump.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
+            self._blocked_seconds += settings.tick
+        if self._blocked_seconds >= REPLAY_PATIENCE * settings.election_timeout:
+            # The only member that is left must still serve stale reads and backups.
+            self._replay_until = self._committed_at_start
+
+    def _measure_lag(self) -> None:
+        """Find out, at each tick, whether this member keeps up with the cluster."""
+        pump = self.pump
+        if pump.leader != NO_NODE:
+            self._lag.ticked()
+        follows = pump.leader != NO_NODE and not pump.leading
+        if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
+            self._cannot_apply_since = None
+        elif self._cannot_apply_since is None:
+            self._cannot_apply_since = pump.clock.seconds()
+
+    def _is_behind(self) -> bool:
+        if self._lag.is_behind and self.pump.leader != NO_NODE:
+            return True
+        since = self._cannot_apply_since
+        patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
+        return since is not None and since <= self.pump.clock.seconds() - patience
+
+    def refresh(self) -> None:
+        """
+        Recompute this member's health conditions (such as a hung disk), log the
+        changes, and give up leadership if a new condition requires that.
+        """
+        before, found = self.health.conditions, dict(self._conditions())
+        if not (before or found):
+            return
+        self.health.update(found)
+        for condition, level in _LEVELS.items():
+            if condition in found and condition not in before:
+                log.emit(level, "{what}", what=found[condition])
+            elif condition in before and condition not in found:
+                log.info("the condition {name} has ended", name=condition.value)
+        begun = found.keys() - before.keys()
+        if Condition.DATA_GONE in begun:
+            # Step down instead of transferring leadership: a transfer would need this
+            # member's log.
+            self.pump.step_down()
+        if begun and not self.health.allows(Ability.REPLICATE):
+            self.pump.forget_leader()
+
+    def _conditions(self) -> Iterator[tuple[Condition, str]]:
+        if not self.has_caught_up:
+            yield from self._conditions_of_start()
+        if self.pump.leader == NO_NODE:
+            yield Condition.NO_LEADER, "this member knows no leader"
+        if self.is_leaving():
+            yield Condition.LEAVING, "this member was removed from the cluster"
+        yield from self._conditions_of_disk()
+        if self._is_behind():
+            yield (
+                Condition.BEHIND,
+                "this member does not keep up with the cluster: it ends watches, and"
+                " refuses linearizable reads and backups, until it does",
+            )
+        yield from self._conditions_of_data()
+
+    def _conditions_of_start(self) -> Iterator[tuple[Condition, str]]:
+        left = self._replay_until - self.pump.store.applied_index
+        if left > 0:
+            yield (
+                Condition.REPLAYING,
+                f"this member is replaying its log: {left} entries are left",
+            )
+        elif not self.pump.store.applied_index:
+            yield Condition.REPLAYING, "this member has joined, and has no data yet"
+        yield Condition.CATCHING_UP, "this member has not caught up since its start"
+
+    def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:
+        pump = self.pump
+        if pump.full is not None:
+            yield (
+                Condition.NO_SPACE if pump.writer.full is None else Condition.DISK_FULL,
+                f"{pump.full}; writes are refused until there is space again",
+            )
+        if pump.disk.is_slow:
+            yield (
+                Condition.DISK_SLOW,
+                f"the disk under {pump.log.directory} is slow: a sync has taken longer"
+                f" than the election timeout of {pump.settings.election_timeout:g} s",
+            )
+        if pump.disk.is_hung:
+            yield (
+                Condition.DISK_HUNG,
+                f"the disk under {pump.log.directory} has not responded for"
+                f" {pump.disk.stalled_for:.1f} s; check the disk",
+            )
+        if pump.gate.stalled_seconds > STALL_PATIENCE * pump.settings.election_timeout:
+            yield (
+                Condition.ENGINE_STALLED,
+                f"the store in {pump.store.engines.directory} has accepted no writes"
+                f" for {pump.gate.stalled_seconds:.0f} s, because its disk is too slow:"
+                " check the disk, or write less",
+            )
+
+    def _conditions_of_data(self) -> Iterator[tuple[Condition, str]]:
+        damage = self.pump.store.engine.damage.reason
+        if damage:
+            yield (
+                Condition.STORE_DAMAGED,
+                f"this member's store is damaged, so it serves no clients: {damage}",
+            )
+        if self._missing_file is not None:
+            yield (
+                Condition.DATA_GONE,
+                f"{self._missing_file} was deleted or moved, so this member no longer"
+                " takes part in the cluster.  If it is the only member, save its data"
+                " before you stop it (GET /_/snapshot?consistency=stale), and restore"
+                " that backup.  Otherwise remove it, and add it under a new id with an"
+                " empty data directory",
+            )

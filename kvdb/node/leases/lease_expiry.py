@@ -1,0 +1,400 @@
+"""
+Ends leases that were not renewed.
+
+Every member measures how long ago it applied the last renewal of each lease, in working
+time (`kvdb.node.leases.working_time`), which stands still during an outage.  The leader
+proposes the end of those whose time is over.
+
+Rules:
+
+* No lease ends early: its time begins when the renewal is applied, so after the client
+  asked for it; `GRACE_SECONDS` are added, as the client counts from the response; and
+  the proposal counts only if the lease was not renewed since
+  (`kvdb.store.transactor.end_lease`).
+* The end of a lease is proposed only after an entry was applied when the lease was
+  already over.  Otherwise a leader that has lost its majority without knowing it would
+  put the end into its log, and commit it after the outage.
+* After a long outage every lease lasts until its client has had time to reconnect, but
+  all outages together extend it by at most its TTL and `CLOCK_SECONDS`.
+* With a leader, and no long outage shortly before, a lease ends at most
+  `GRACE_SECONDS`, two ticks and two commits late, or as much later as it takes to end
+  `MAX_ENDED_PER_TICK` at a time.  Renewed leases do not count for that; followers look
+  at them too, so that a new leader is not behind.
+* Clients' writes wait for the ends that precede them in the log.  So leases with many
+  keys end one after the other, `MAX_ENDING_KEYS` at a time, and may end later than
+  that.  Leases with few keys do not wait for them.
+* A member that restarts does not know when it applied a renewal before.  So the leader
+  records at least every `CLOCK_SECONDS` how much working time has passed, if there are
+  leases; by this clock of leases the member knows how old a renewal is at least.  A
+  lease may then end later by `MAX_CLOCK_STEP_MS`, and by what was not recorded: up to
+  `CLOCK_SECONDS` at each change of the leader.
+* A lease that was over before its leader was elected ends `END_RETRY_SECONDS` later.
+* What a member replays after a start, it applies in little time.  So it looks at each
+  lease every `LEASE_POLL_SECONDS`, and finds by the clock of leases that it is older.
+* No time is recorded twice: a step begins where the leader's last one ended, or when it
+  has applied an entry of its term, and counts only in such an entry.
+* No time before a renewal was applied counts for it, except for one step.  So there is
+  one step at a time, and the wait for its commit counts in the next one only as far as
+  both together fit into `MAX_CLOCK_STEP_MS`.  Slow commits get shorter steps, so that
+  no time is left out unless a commit takes about half of that maximum or more.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Final
+
+from attrs import Factory, define, field, frozen
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from kvdb.common.lanes import Lane
+from kvdb.node.leases.working_time import CLOCK_SECONDS as CLOCK_SECONDS  # noqa: PLC0414
+from kvdb.node.leases.working_time import RealTime
+from kvdb.store.commands import (
+    AdvanceLeaseClock,
+    Command,
+    EndLease,
+    Outcome,
+    OutcomeStatus,
+)
+from kvdb.store.engine.base import EngineError
+from kvdb.store.leases import MAX_CLOCK_STEP_MS, Lease
+from kvdb.store.store import Store
+
+GRACE_SECONDS: Final = 0.5
+"""Seconds added to the TTL of every lease, so that it does not expire earlier than its
+client expects.  The member counts the TTL from when it applies a renewal, but the
+client counts from the later moment when it gets the response."""
+
+MAX_ENDED_PER_TICK: Final = 100
+"""The most expired leases that the leader proposes to revoke in one tick of its
+timer."""
+
+MAX_ENDING_KEYS: Final = 1000
+"""The leader proposes the end of another large lease only while those that it has in
+flight have fewer keys than this."""
+
+SMALL_LEASE_KEYS: Final = MAX_ENDING_KEYS // MAX_ENDED_PER_TICK
+"""The most keys of a lease that ends without waiting for the ends of large leases."""
+
+MAX_EXAMINED_PER_TICK: Final = 5000
+"""The most leases that a member checks for expiry in one tick.  Most of those checked
+turn out to have been renewed."""
+
+END_RETRY_SECONDS: Final = 0.5
+"""Seconds after which a follower checks an expired lease again, in case it has become
+the leader and must end the lease."""
+
+MAX_UNDER_WAY: Final = 1000
+"""The most proposals to revoke an expired lease that the leader has in flight at
+once."""
+
+MAX_NOTED_AT_ONCE: Final = 5000
+"""The most new or changed leases whose expiry is scheduled in one reactor turn.  A
+snapshot may bring very many at once."""
+
+FIRST_STEP_SECONDS: Final = 0.25
+"""The leader regularly records in the Raft log how much time has passed, so that the
+age of leases survives restarts.  This is the delay in seconds before the first record
+after an election or an outage.  The interval then doubles up to `CLOCK_SECONDS`; it
+starts short so that leases age even if the cluster works only for moments."""
+
+LEASE_POLL_SECONDS: Final = 60.0
+"""The longest time between two checks of one lease for expiry.  It also bounds how long
+the scheduled check of a lease that no longer exists stays in memory."""
+
+PROMPT_SECONDS: Final = 0.1
+"""The seconds within which an `AdvanceLeaseClock` command, which records in the log how
+much time has passed for leases, is normally applied.  So much of that wait is added to
+the age of leases even after the longest step.  Must be less than `GRACE_SECONDS`, the
+margin added to every TTL."""
+
+
+@frozen(slots=True)
+class _Due:
+    """
+    When a lease expires, as computed from its last renewal.
+
+    @ivar renewed_index: the log index of that renewal.
+    @ivar at: the time of the expiry in working time, a clock that stands still while
+        the cluster cannot commit.  It excludes the extra time that clients get to
+        reconnect after an outage.
+    """
+
+    renewed_index: int
+    at: float
+
+
+@define(slots=True, eq=False)
+class LeaseExpiry:
+    """
+    Tracks when each lease expires, and revokes the expired ones while this member is
+    the leader.
+
+    @ivar write: proposes a command to the Raft log.
+    @ivar time: the clock by which leases age.  In a cluster it stands still while no
+        entry can be committed.
+    """
+
+    store: Store
+    clock: IReactorTime
+    write: Callable[[Command], Deferred[Outcome]]
+    time: RealTime = field(
+        default=Factory(lambda self: RealTime(self.clock), takes_self=True),
+        kw_only=True,
+    )
+    _due: dict[int, _Due] = field(factory=dict)
+    _heap: list[tuple[float, int]] = field(factory=list)
+    _next_check: dict[int, float] = field(factory=dict)  # the valid `_heap` item
+    _ends_in_flight: int = 0
+    _awaits_proof: bool = False  # a lease is over, unless there is an outage
+    _term: int | None = None
+    _interruptions: int = 0
+    _step_began: float = 0.0  # in working time
+    _stepped_at: float = 0.0  # in real time
+    _step_seconds: float = FIRST_STEP_SECONDS
+    _is_recording: bool = False
+    _large: OrderedDict[int, None] = field(factory=OrderedDict, init=False)  # expired
+    _ending_keys: int = field(default=0, init=False)  # of large leases, in flight
+    _is_ending_large: bool = field(default=False, init=False)
+    _lane: Lane = field(init=False)  # for counting keys, which may be on the disk
+
+    def __attrs_post_init__(self) -> None:
+        self._lane = Lane(self.clock)
+
+    def seconds_left(self, lease_id: int) -> float | None:
+        """
+        Seconds until a lease expires, without the margin that is added to every TTL
+        (`GRACE_SECONDS`), or None if there is no lease with this id.
+        """
+        lease = self.store.leases.by_id.get(lease_id)
+        if lease is None:
+            return None
+        due = self._due.get(lease_id)
+        if due is None:
+            return float(lease.ttl)
+        left = self._extended(lease, due.at) - GRACE_SECONDS - self.time.seconds()
+        return min(max(0.0, left), lease.ttl)
+
+    def applied(self) -> None:
+        """Schedule the expiry of the leases that newly applied entries have changed."""
+        leases = self.store.leases
+        if leases.by_id or leases.changed:
+            self.time.progressed(was_expected=bool(self._due))
+            if leases.changed:
+                self._schedule_changed(leases.changed)
+            if self._awaits_proof:
+                self._examine_due()
+            if self._large:
+                self._end_large()
+
+    def _schedule_changed(self, changed: dict[int, None]) -> None:
+        leases = self.store.leases.by_id
+        now = self.time.seconds()
+        for _ in range(min(MAX_NOTED_AT_ONCE, len(changed))):
+            lease_id, _ = changed.popitem()
+            lease = leases.get(lease_id)
+            if lease is None:
+                self._due.pop(lease_id, None)
+                self._next_check.pop(lease_id, None)
+                continue
+            self._schedule_check(lease_id, self._end_of(lease, now), now)
+
+    def _end_of(self, lease: Lease, now: float) -> float:
+        """
+        Compute and remember when `lease` expires, without the extra time that clients
+        get to reconnect after an outage.  `now` and the result are in working time, a
+        clock that stands still while the cluster cannot commit.
+        """
+        left = lease.ttl - self.store.leases.ms_since_renewal(lease) / 1000
+        at = self.time.proven() if lease.is_ending else now + left + GRACE_SECONDS
+        known = self._due.get(lease.id)
+        if known is not None and known.renewed_index == lease.renewed_index:
+            at = min(at, known.at)
+        self._due[lease.id] = _Due(lease.renewed_index, at)
+        return at
+
+    def _extended(self, lease: Lease, at: float) -> float:
+        """
+        The expiry time `at` of `lease`, postponed if its client still needs time to
+        reconnect after a recent outage.  Both times are in working time, a clock that
+        stands still while the cluster cannot commit.
+        """
+        reconnected = self.time.reconnect_until(lease.ttl)
+        if reconnected is None or lease.is_ending:
+            return at
+        # Without this bound, frequent outages would keep an abandoned lease for ever.
+        latest = at + lease.ttl + CLOCK_SECONDS
+        return max(at, min(reconnected + GRACE_SECONDS, latest))
+
+    def _schedule_check(self, lease_id: int, at: float, now: float) -> None:
+        """
+        Make sure that a lease is checked for expiry no later than `at`.  Times are in
+        working time, a clock that stands still while the cluster cannot commit.
+        """
+        at = min(at, now + LEASE_POLL_SECONDS)
+        planned = self._next_check.get(lease_id)
+        if planned is None or planned > at:
+            self._next_check[lease_id] = at
+            heappush(self._heap, (at, lease_id))
+
+    def ticked(self, term: int | None) -> None:
+        """
+        Check the leases that may have expired.  On the leader, also revoke those that
+        have, and record in the Raft log how much time has passed, so that the age of
+        leases survives a restart.
+
+        @param term: the term in which this member leads, or None if it does not lead.
+        """
+        if self.store.leases.changed:  # by a snapshot, or more than one turn notes
+            self._schedule_changed(self.store.leases.changed)
+        if term != self._term or self.time.interruptions != self._interruptions:
+            self._term, self._interruptions = term, self.time.interruptions
+            self._step_seconds = FIRST_STEP_SECONDS
+            self._begin_step()
+        self._examine_due()
+        self._end_large()
+        if term is not None:
+            self._record_time(term)
+
+    def _begin_step(self) -> None:
+        """
+        Start measuring the next interval that the leader will add to the age of all
+        leases by proposing an `AdvanceLeaseClock` command.
+        """
+        self._step_began, self._stepped_at = self.time.seconds(), self.clock.seconds()
+
+    def _record_time(self, term: int) -> None:
+        """
+        Propose an `AdvanceLeaseClock` command, which records in the log how much time
+        has passed for leases, if one is due.  It is proposed early if a lease has
+        expired, because a lease is revoked only after an entry applied since its expiry
+        has shown that the cluster was available for a renewal.
+        """
+        store = self.store
+        if not store.leases.by_id or store.applied_term < term:
+            self._begin_step()
+            return
+        # In real time: working time stands still until an entry is applied again.
+        is_due = self.clock.seconds() - self._stepped_at >= self._step_seconds
+        if self._is_recording or not (is_due or self._awaits_proof):
+            return
+        passed = int(1000 * max(0.0, self.time.seconds() - self._step_began))
+        self._begin_step()
+        self._step_seconds = min(2 * self._step_seconds, CLOCK_SECONDS)
+        self._is_recording = True
+        self.write(AdvanceLeaseClock(term, passed)).addBoth(self._time_recorded, passed)
+
+    def _time_recorded(self, result: Outcome | Failure, passed_ms: int) -> None:
+        # Whatever became of the command, its time is not recorded again.
+        self._is_recording = False
+        if isinstance(result, Failure):
+            self._begin_step()
+            return
+        # A renewal that was applied together with this step is charged for the step and
+        # for the wait since, but readers of the clock subtract only the longest step.
+        spare = PROMPT_SECONDS + max(0, MAX_CLOCK_STEP_MS - passed_ms) / 1000
+        self._step_began = max(self._step_began, self.time.seconds() - spare)
+        waited = self.clock.seconds() - self._stepped_at
+        fitting = MAX_CLOCK_STEP_MS / 1000 - PROMPT_SECONDS - waited
+        self._step_seconds = min(self._step_seconds, max(fitting, FIRST_STEP_SECONDS))
+
+    def _examine_due(self) -> None:
+        """
+        Check the leases that may have expired, and propose to revoke those that have.
+        """
+        self._awaits_proof = False
+        now = self.time.seconds()
+        over: list[tuple[Lease, float]] = []
+        most = min(MAX_ENDED_PER_TICK, MAX_UNDER_WAY - self._ends_in_flight)
+        for _ in range(MAX_EXAMINED_PER_TICK):
+            if not self._heap or self._heap[0][0] > now or len(over) >= most:
+                break
+            at, lease_id = heappop(self._heap)
+            if self._next_check.get(lease_id) == at:
+                del self._next_check[lease_id]
+                if found := self._examine(lease_id, now):
+                    over.append(found)
+        proven = self.time.proven()
+        for lease, at in over:
+            # Only an entry applied after the expiry shows that the client could have
+            # renewed.  Without one, a leader that is cut off would end the lease early.
+            if at <= proven:
+                self._end(lease, at, now)
+            else:
+                self._schedule_check(lease.id, at, now)
+        self._awaits_proof = any(at > proven for _, at in over)
+
+    def _end(self, lease: Lease, at: float, now: float) -> None:
+        """Propose the end of a lease that expired at `at`, or queue a large one."""
+        if self._lane.is_over():
+            self._schedule_check(lease.id, at, now)
+        elif self._count_keys(lease, SMALL_LEASE_KEYS + 1) > SMALL_LEASE_KEYS:
+            self._large[lease.id] = None
+        else:
+            self._propose(EndLease(lease.id, lease.renewed_index))
+
+    def _end_large(self) -> None:
+        """Propose the ends of queued large leases, within `MAX_ENDING_KEYS`."""
+        if self._is_ending_large:
+            return  # a database without Raft applies a command while it is proposed
+        self._is_ending_large = True
+        try:
+            while self._large and self._ending_keys < MAX_ENDING_KEYS:
+                lease_id, _ = self._large.popitem(last=False)
+                # While it waited, it may have been renewed, or the leader has changed.
+                now = self.time.seconds()
+                if found := self._examine(lease_id, now):
+                    lease, at = found
+                    if at > self.time.proven():
+                        self._schedule_check(lease_id, at, now)
+                    else:
+                        keys = self._count_keys(lease, MAX_ENDING_KEYS)
+                        self._propose(EndLease(lease_id, lease.renewed_index), keys)
+                if self._lane.is_over():
+                    break
+        finally:
+            self._is_ending_large = False
+
+    def _count_keys(self, lease: Lease, most: int) -> int:
+        """The number of keys that are attached to `lease`, up to `most`."""
+        try:
+            return len(self.store.keys_of_lease(lease.id, b"", most))
+        except EngineError:
+            return most  # applying the end reads the same keys, and reports the error
+
+    def _examine(self, lease_id: int, now: float) -> tuple[Lease, float] | None:
+        """
+        Return the lease and the time of its expiry, if it has expired and this member
+        is the leader.  Otherwise return None, and schedule the lease's next check
+        unless the lease no longer exists.
+        """
+        lease = self.store.leases.by_id.get(lease_id)
+        if lease is None:
+            # It has ended, or a snapshot without it was installed.
+            self._due.pop(lease_id, None)
+            return None
+        at = self._extended(lease, self._end_of(lease, now))
+        if at <= now and self._term is not None:
+            return lease, at
+        # If it is over, the leader is about to end it, or this member will lead.
+        self._schedule_check(lease_id, at if at > now else now + END_RETRY_SECONDS, now)
+        return None
+
+    def _propose(self, command: EndLease, keys: int = 0) -> None:
+        self._ends_in_flight += 1
+        self._ending_keys += keys
+        self.write(command).addBoth(self._end_completed, command, keys)
+
+    def _end_completed(
+        self, result: Outcome | Failure, command: EndLease, keys: int
+    ) -> None:
+        self._ends_in_flight -= 1
+        self._ending_keys -= keys
+        if isinstance(result, Failure) or result.status is OutcomeStatus.UNFINISHED:
+            now = self.time.proven()
+            self._schedule_check(command.lease_id, now, now)

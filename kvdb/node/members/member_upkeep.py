@@ -1,0 +1,266 @@
+"""
+Tasks that keep the replicated membership up to date.
+
+The leader promotes learners that have caught up to voters, and records the data
+directories of new members.  Each member records its own name, and where it serves
+clients.  If members were moved while stopped (`kvdb.wal.moves`), each records its new
+URL, and the leader those of all.
+
+Rules:
+
+* a task that failed is retried at the next tick, and runs only once at a time;
+* names and URLs are recorded once all members can apply that;
+* once all have this release, the leader records it (`kvdb.node.members.capabilities`);
+* members agree on the form of their ids through the log
+  (`kvdb.store.membership.member_ids`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from attrs import define, field
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.database import Unavailable
+from kvdb.node.health.reports import Reports
+from kvdb.node.members.admission import Admission
+from kvdb.node.members.membership import Membership
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.raft.messages import NO_NODE, ConfChangeType
+from kvdb.store.commands import RegisterInstance, SetMember
+from kvdb.store.membership.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT
+from kvdb.store.membership.member_rules import CAUGHT_UP_ENTRIES, can_commit
+from kvdb.store.releases import (
+    COMMAND_VERSIONS,
+    FOUNDING_FORMAT,
+    NEWEST,
+    NEWEST_STORED_VERSION,
+    STORE_FORMATS,
+)
+from kvdb.wal.starts import NO_INSTANCE
+
+log = Logger(namespace="kvdb.node")
+
+
+@define(slots=True, eq=False)
+class MemberUpkeep(PumpObserver):
+    """
+    Proposes the routine changes that keep the replicated membership up to date, such as
+    promoting a learner that has caught up, or recording a member's client URL.  It
+    looks for them at each tick of the timer.
+
+    @ivar forget_moves: called once the store has durably recorded the new peer URLs
+        that an operator set with `kvdbctl readdress` while the cluster was stopped, so
+        that the file that lists them can be removed.
+    """
+
+    pump: Pump
+    membership: Membership
+    admission: Admission
+    reports: Reports
+    forget_moves: Callable[[], None]
+    _in_flight: set[tuple[str, int]] = field(factory=set)
+    _has_announced_plain_ids: bool = False
+
+    def ticked(self) -> None:
+        if self.pump.store.id_form.is_pending:
+            self._check_founders()
+        if self.pump.leading:
+            self.promote_learners()
+            self._register_instances()
+            self._record_upgrade()
+        if self.pump.leader != NO_NODE:
+            self._record_name_and_client_url()
+            self._record_moves()
+            self._settle_ids()
+
+    def promote_learners(self) -> None:
+        """
+        Propose to make a voter of each learner that has caught up with the leader.
+
+        Its instance id is recorded first.  So a member that counts its votes, however
+        far behind, also refuses an empty data directory that claims its id.
+        """
+        for node in sorted(self.pump.status().learners):
+            if self._match_if_caught_up(node) and not self._awaits_registration(node):
+                change = partial(
+                    self.membership.propose,
+                    ConfChangeType.ADD_NODE,
+                    node,
+                    self.membership.store.members[node].url,
+                    b"",
+                    partial(self.check_promotion, node),
+                )
+                self._start_task("promote", node, change)
+
+    def check_promotion(self, node: int) -> int:
+        """
+        Check that the learner `node` can become a voter, and return the index up to
+        which it holds the log.
+
+        @raise Unavailable: the learner is behind, or a majority of the new voters could
+            not be reached.
+        """
+        match = self._match_if_caught_up(node)
+        voters = self.membership.voters() | {node}
+        if not match or not can_commit(voters, self.membership.reached()):
+            raise Unavailable("it has fallen behind, or cannot be reached")
+        return match
+
+    def _match_if_caught_up(self, node: int) -> int:
+        """
+        The index up to which a learner holds the log if it has caught up, otherwise 0.
+        """
+        raft = self.pump.status()
+        progress = raft.progress.get(node)
+        if (
+            progress is not None
+            and progress.replicates
+            and progress.recent_active
+            and progress.match >= raft.last_index - CAUGHT_UP_ENTRIES
+        ):
+            return progress.match
+        return 0
+
+    def _awaits_registration(self, node: int) -> bool:
+        """Whether the instance id of `node` has been seen, but is not recorded yet."""
+        return (
+            self.membership.store.members[node].instance_id == NO_INSTANCE
+            and self.admission.instance_of(node) != NO_INSTANCE
+        )
+
+    def _register_instances(self) -> None:
+        for member in self.membership.store.members.values():
+            if self._awaits_registration(member.id):
+                instance = self.admission.instance_of(member.id)
+                command = RegisterInstance(member.id, instance)
+                self._start_task(
+                    "register", member.id, partial(self.pump.write, command)
+                )
+
+    def _record_upgrade(self) -> None:
+        membership = self.membership
+        is_recorded = membership.store.known_version >= NEWEST_STORED_VERSION
+        if self.pump.full or self.pump.gate.others_full:
+            # An earlier release may need less space, so keep a downgrade possible.
+            return
+        if not is_recorded and membership.capabilities.has(NEWEST_STORED_VERSION):
+            if not membership.store.id_rotation:
+                # This precedes the new format, at which a founder that has only just
+                # started would propose to rotate the ids that clients already know.
+                self._announce_plain_ids()
+            self._start_task(
+                "upgrade", self.pump.node_id, partial(self.pump.write, NEWEST)
+            )
+
+    def _check_founders(self) -> None:
+        """
+        Show etcd clients the plain member ids if one of the cluster's initial members
+        runs an earlier release.  A new cluster otherwise shows the ids with their bits
+        rotated so that JavaScript does not round them, which earlier releases cannot do
+        (`kvdb.store.membership.member_ids`).
+        """
+        version = STORE_FORMATS[ROTATION_FORMAT]
+        if self.membership.capabilities.has_met_earlier_than(version):
+            self.pump.store.id_form.expect_no_rotation()
+
+    def _settle_ids(self) -> None:
+        """
+        If the members might otherwise disagree, propose a command that decides how all
+        of them show member ids to etcd clients: unchanged, or with their bits rotated
+        so that JavaScript does not round them (`kvdb.store.membership.member_ids`).
+        """
+        store = self.pump.store
+        if store.format_version >= ROTATION_FORMAT:
+            if store.id_form.is_pending:
+                rotate = partial(self.pump.write, ROTATE_IDS)
+                self._start_task("rotate the ids on", self.pump.node_id, rotate)
+        elif (
+            store.format_version == FOUNDING_FORMAT
+            and not (store.id_rotation or self._has_announced_plain_ids)
+            and any(one.instance_id == NO_INSTANCE for one in store.members.values())
+        ):
+            # This member may have been restarted before all founders had met.  It
+            # cannot tell that from an upgrade, so the others must follow it.
+            self._announce_plain_ids()
+
+    def _announce_plain_ids(self) -> None:
+        def announced(_: object) -> None:
+            self._has_announced_plain_ids = True
+
+        self._start_task(
+            "keep the ids on",
+            self.pump.node_id,
+            lambda: self.pump.write(KEEP_IDS).addCallback(announced),
+        )
+
+    def _record_name_and_client_url(self) -> None:
+        """
+        Propose to record this member's name and client URL in the replicated
+        membership, if the values there differ.
+        """
+        node = self.pump.node_id
+        known = self.membership.store.members.get(node)
+        url = self.reports.client_url
+        if known is None or not url:
+            return
+        name = self.pump.settings.name or f"member-{node}"
+        is_recorded = (known.name, known.client_urls) == (name, (url,))
+        if not is_recorded and self._can_set_members():
+            command = SetMember(node, name=name, client_urls=(url,))
+            self._start_task("record", node, partial(self.pump.write, command))
+
+    def _record_moves(self) -> None:
+        """
+        Propose to record in the replicated membership the new peer URLs that an
+        operator set with `kvdbctl readdress` while the cluster was stopped.
+        """
+        membership = self.membership
+        if not membership.moves:
+            return
+        moved = [
+            member
+            for member in membership.store.members.values()
+            if membership.url_of(member) != member.url
+        ]
+        if not moved and membership.store.engine.flushed():
+            membership.moves.clear()
+            self.forget_moves()
+        if moved and self._can_set_members():
+            for one in moved:
+                if self.pump.leading or one.id == self.pump.node_id:
+                    url = membership.url_of(one)
+                    change = partial(membership.update, one.id, url)
+                    self._start_task("move", one.id, change)
+
+    def _can_set_members(self) -> bool:
+        return self.membership.capabilities.has(COMMAND_VERSIONS[SetMember])
+
+    def _start_task(
+        self, what: str, node: int, begin: Callable[[], Deferred[Any]]
+    ) -> None:
+        """
+        Start a membership task, such as a promotion, by calling `begin`, unless the
+        task named `what` is already in flight for the member `node`.  A failure is only
+        logged, since the next tick tries again.
+        """
+        if (what, node) in self._in_flight:
+            return
+        self._in_flight.add((what, node))
+
+        def ended(result: object) -> None:
+            self._in_flight.discard((what, node))
+            if isinstance(result, Failure):
+                log.info(
+                    "could not {what} member {node}, will retry: {reason}",
+                    what=what,
+                    node=node,
+                    reason=result.getErrorMessage(),
+                )
+
+        begin().addBoth(ended)

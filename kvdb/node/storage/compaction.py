@@ -1,0 +1,428 @@
+"""
+Compaction of the log and of history.
+
+The log may be cut up to the index that is durable in the store.  The engine is asked to
+flush, and polled until it has; then the log is cut up to the index that was applied
+when the flush began, less a tail for followers that are slightly behind.  The data is
+not copied, whatever its size, and writes wait for the flush only if the log reaches its
+bound (`kvdb.node.storage.log_bound`).  A leader keeps more for a member that is
+catching up: entries cut while a snapshot is being sent would require another snapshot,
+and so on for as long as there are writes.  Every member keeps the entries that
+continuous backup has not stored yet, up to a bound, because it may have to ship them as
+the next leader.
+
+History is cut by a command that the leader proposes, so that every member forgets the
+same revisions; the space is freed in slices.  Clients can propose it too; if
+`history_revisions` is 0, only they do.  `kvdb.node.storage.garbage` decides when the
+engine is asked to give that space back to the file system.
+
+On a full disk both give way to writes: the log keeps no tail, and the engine is asked
+for the space of what was removed.  The leader cuts all history once the disk has stayed
+full, or keys are deleted to free space, because their values stay in the history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+from attrs import define, field
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.node.health.disk_health import TREND_TICKS
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.settings import NO_HISTORY
+from kvdb.node.storage.garbage import GARBAGE, Garbage
+from kvdb.node.storage.history_age import revision_at
+from kvdb.node.timestamps import time_ms_of
+from kvdb.store.commands import Compact, Outcome
+from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
+from kvdb.store.history import MARK_BYTES
+
+log = Logger(namespace="kvdb.node")
+
+SLICE_EVENTS: Final = 500
+"""How many changes of keys are deleted from the store's history at each tick of the
+member's timer, after a compaction has made them obsolete."""
+
+SWEEP_AHEAD: Final = 4
+"""Under load, compacted history is deleted faster than new history is written, by the
+fraction 1 / `SWEEP_AHEAD`, so that the deletion catches up."""
+
+HISTORY_SLACK: Final = 10
+"""History is compacted once it exceeds its limit by the fraction 1 / `HISTORY_SLACK`,
+so that not every write causes a compaction."""
+
+AGE_CHECK_SECONDS: Final = 60.0
+"""The longest time between two compactions when history is limited by its age."""
+
+FULL_SECONDS: Final = 10.0
+"""How long a disk must stay full before the leader discards all past revisions of keys
+to free space.  Until then space may come back, or another member may become the
+leader."""
+
+LOW_SPACE_UNSHIPPED_BYTES: Final = 16 << 20
+"""The most bytes of entries that stay in the log for continuous backup while free space
+is low.  With none, a busy member would remove entries between two uploads, and each gap
+would abort the full backup that the previous one has started."""
+
+RECLAIM_SECONDS: Final = 60.0
+"""For this many seconds after a disk was last full, the storage engine is still asked
+to give the space of deleted data back to the file system.  Clients usually continue to
+delete keys after the disk has stopped being full."""
+
+READ_FAILURE_LOG_SECONDS: Final = 10.0
+"""The least time between two log messages about failed reads of the store."""
+
+
+@define(slots=True, eq=False)
+class Compaction(PumpObserver):
+    """
+    Removes old entries from the Raft log and old revisions from the history of keys, to
+    keep both within their limits.
+
+    @ivar connected: returns the ids of the members that this one is connected to.
+    @ivar shipped_index: returns the last entry that continuous backup has stored, or
+        None if that is off.
+    """
+
+    pump: Pump
+    connected: Callable[[], Collection[int]]
+    shipped_index: Callable[[], int | None] = lambda: None
+    _entries_since_flush: int = 0
+    _flushing: bool = False
+    _compacting: bool = False
+    _next_age_check: float = 0.0
+    _next_read_failure_log: float = 0.0
+    _reclaim_until: float = 0.0
+    _reclaim_in: int | None = None  # ticks
+    _had_space_at: float = field(init=False)
+    _garbage: Garbage = field(init=False)
+    _deleted_bytes: int = 0  # before the disk was full
+    _reclaimed_bytes: int = 0
+    _last_reclaim_state: tuple[bool, int] = (False, 0)
+
+    def __attrs_post_init__(self) -> None:
+        self._had_space_at = self.pump.clock.seconds()
+        self._garbage = Garbage(self.pump.store)
+
+    def applied(self, entries: int, commands: int) -> None:
+        self._entries_since_flush += entries
+        if not self._flushing and self._is_flush_due() and self.pump.disk.has_reserve():
+            self._begin_flush()
+        if commands:
+            store = self.pump.store
+            changes = commands + min(store.take_joined(), SLICE_EVENTS)
+            self._sweep(changes + changes // SWEEP_AHEAD)
+
+    def _sweep(self, events: int) -> None:
+        """
+        Delete from the store about `events` past changes of keys that a compaction has
+        made obsolete.
+        """
+        store = self.pump.store
+        # Reading a corrupt block here would stop a member that can still vote.
+        if not store.engine.damage.reason:
+            with suppress(EngineUnreadable):  # a later slice reads the same again
+                store.compact_slice(events)
+
+    def _is_flush_due(self) -> bool:
+        """
+        Whether enough entries or bytes were applied to start another flush of the
+        store.
+        """
+        store, settings = self.pump.store, self.pump.settings
+        if self._entries_since_flush >= settings.snapshot_count:
+            return True
+        grown = self.pump.log.bytes_between(store.durable_index, store.applied_index)
+        return grown >= settings.snapshot_bytes
+
+    def _keep_log_bounded(self) -> None:
+        """
+        If the Raft log is at its size limit, remove old entries from it, or start the
+        flush of the store that allows their removal.  This runs at each tick of the
+        timer, because a log at its limit holds back the writes that would otherwise
+        trigger it.
+        """
+        store, wal = self.pump.store, self.pump.log
+        if wal.file_bytes >= self.pump.settings.max_log_bytes:
+            # The log may hold what no member needs any more: after a restart, or once a
+            # member has caught up.
+            self._cut_behind(store.durable_index)
+            if (
+                store.applied_index == store.durable_index
+                and self.pump.log_bound.is_reached()
+            ):
+                # No flush can help.  One burst was written as a single long segment,
+                # and the tail would keep all of it.
+                self._cut_behind(store.durable_index, keeps_tail=False)
+        if (
+            not self._flushing
+            and store.applied_index > store.durable_index
+            and (self._is_flush_due() or self.pump.log_bound.is_reached())
+            and self.pump.disk.has_reserve()
+        ):
+            self._begin_flush()
+
+    def _begin_flush(self) -> None:
+        self._entries_since_flush = 0
+        self._flushing = True
+        self._garbage.note_flush()
+        self.pump.store.begin_flush()
+
+    def _free_space(self) -> None:
+        """
+        Free space on a full disk by removing as many old entries from the Raft log as
+        possible.
+        """
+        store, wal = self.pump.store, self.pump.log
+        settings, disk = self.pump.settings, self.pump.disk
+        if self._flushing:
+            return
+        durable = store.poll_flush()
+        self._cut_behind(durable)
+        if not disk.has_reserve():
+            # Not even the store's unflushed data fits: give up the log's reserved
+            # space.
+            wal.release_reserve()
+            return
+        is_long = (
+            wal.size_bytes > settings.segment_bytes and wal.first_index() > durable
+        )
+        # Wait until the history is deleted, so that the flush need not write it.
+        is_cut = not store.history_bytes()
+        is_due = disk.needs_flush() and is_cut and store.is_swept
+        if (
+            store.applied_index > durable
+            and (is_long or is_due)
+            and disk.is_safe_to_flush()
+        ):
+            self._begin_flush()
+
+    def _schedule_reclaim(self) -> None:
+        """
+        If free space is short, schedule a request to the storage engine to give the
+        space of deleted data back to the file system.
+        """
+        store, now = self.pump.store, self.pump.clock.seconds()
+        disk = self.pump.disk
+        is_full = disk.full or self.pump.gate.others_full
+        if is_full:
+            self._reclaim_until = now + RECLAIM_SECONDS
+        if not (is_full and self.pump.leading):
+            self._had_space_at = now
+        if disk.full is not None:
+            self._free_space()
+        is_urgent = now < self._reclaim_until
+        if not is_urgent:
+            self._deleted_bytes = store.deleted_bytes
+        state = is_urgent, store.compacted_revision
+        if state == self._last_reclaim_state or not store.is_swept:
+            return
+        discarded = store.discarded_bytes()
+        self._last_reclaim_state = state
+        least = max(store.size_bytes // GARBAGE, self.pump.settings.segment_bytes)
+        if is_urgent or (
+            discarded - self._reclaimed_bytes > least and disk.low_space()
+        ):
+            self._reclaimed_bytes = discarded
+            if self._reclaim_in is None:
+                self._reclaim_in = TREND_TICKS
+
+    def _collect_garbage(self) -> None:
+        """Flush the store, or schedule a reclaim, if its deleted data calls for it."""
+        garbage, disk = self._garbage, self.pump.disk
+        if self.pump.store.engine.damage.reason:
+            # A compaction that meets the corrupt block would stop the engine, and so a
+            # member that can still vote.
+            return
+        garbage.check(self.pump.clock.seconds())
+        if garbage.is_flush_due and not self._flushing and disk.is_safe_to_flush():
+            self._begin_flush()
+        if garbage.is_reclaim_due and self._reclaim_in is None:
+            self._reclaim_in = TREND_TICKS
+
+    def _run_scheduled_reclaim(self) -> None:
+        """
+        Ask the storage engine to give the space of deleted data back to the file
+        system, if such a request is scheduled and its delay has passed.
+
+        The engine flushes first, and a flush that runs out of space ends the process.
+        The delay is the time needed to measure how fast the disk is filling.
+        """
+        if self._reclaim_in:
+            self._reclaim_in -= 1
+        elif self._reclaim_in == 0 and self.pump.disk.is_safe_to_flush():
+            self._garbage.note_reclaim()
+            self._reclaim_in = None
+            self.pump.store.engine.reclaim()
+
+    def ticked(self) -> None:
+        """
+        Do the periodic work: shorten the Raft log if a flush of the store has finished,
+        delete some revisions that were already compacted, and on the leader propose a
+        compaction if the history of keys exceeds its limits.
+        """
+        if self._flushing:
+            self._cut_log()
+        self._keep_log_bounded()
+        self._sweep(SLICE_EVENTS)
+        self.pump.store.continue_count()
+        # The engine has recorded such an error, and the next tick tries again.
+        with suppress(EngineUnreadable, EngineDamaged):
+            self._schedule_reclaim()
+            self._collect_garbage()
+            self._run_scheduled_reclaim()
+            self._limit_history()
+        self._log_read_failure()
+
+    def _log_read_failure(self) -> None:
+        """Log the last failed read of the store, whichever work or request met it."""
+        damage, now = self.pump.store.engine.damage, self.pump.clock.seconds()
+        if damage.read_failure and now >= self._next_read_failure_log:
+            log.error("{why}", why=damage.read_failure)
+            damage.read_failure = ""
+            self._next_read_failure_log = now + READ_FAILURE_LOG_SECONDS
+
+    def _limit_history(self) -> None:
+        """On the leader, propose a compaction if the history exceeds its limits."""
+        store = self.pump.store
+        if self.pump.leading and not self._compacting and self.pump.writer.full is None:
+            target = self._history_target()
+            if target > store.compacted_revision:
+                self._compacting = True
+                self.pump.write(Compact(target)).addBoth(self._compacted)
+
+    def _history_target(self) -> int:
+        """
+        The revision up to which history should be compacted now.  The result is 0 if
+        the history is within its limits, or is compacted only on request.
+        """
+        store, settings = self.pump.store, self.pump.settings
+        bound, max_bytes = settings.history_revisions, settings.history_bytes
+        target = 0
+        if not (bound or settings.history_seconds):
+            return target
+        if bound == NO_HISTORY or self._must_drop_history():
+            return store.revision
+        kept = store.revision - store.compacted_revision
+        if settings.history_seconds:
+            target = self._expired_revision()
+        elif kept > bound + bound // HISTORY_SLACK:
+            target = store.revision - bound
+        if store.history_bytes() > max_bytes + max_bytes // HISTORY_SLACK:
+            target = max(target, store.history_within(max_bytes))
+        return target
+
+    def _expired_revision(self) -> int:
+        """
+        The oldest revision to keep when history is limited by its age, or 0 if it is
+        not yet time to check again.
+        """
+        now, kept = self.pump.clock.seconds(), self.pump.settings.history_seconds
+        if now < self._next_age_check or self.pump.store.engine.damage.reason:
+            return 0
+        self._next_age_check = now + min(kept / HISTORY_SLACK, AGE_CHECK_SECONDS)
+        try:
+            return revision_at(
+                self.pump.store, time_ms_of(self.pump.time_of_day() - kept)
+            )
+        except EngineDamaged:
+            return 0  # this member is about to hand over to one that can read it
+
+    def _must_drop_history(self) -> bool:
+        """
+        Whether the leader should discard all past revisions of keys because a disk is
+        full.
+        """
+        store, now = self.pump.store, self.pump.clock.seconds()
+        has_lasted = now - self._had_space_at >= FULL_SECONDS
+        is_emptied = store.deleted_bytes - self._deleted_bytes >= MARK_BYTES
+        is_due = has_lasted or is_emptied
+        return is_due and store.history_bytes() > 0 and self.pump.disk.has_reserve()
+
+    def _cut_log(self) -> None:
+        store = self.pump.store
+        durable = store.poll_flush()
+        if store.flushing:
+            return
+        self._flushing = False
+        self._cut_behind(durable)
+
+    def _cut_behind(self, durable: int, *, keeps_tail: bool = True) -> None:
+        """
+        Remove from the Raft log the entries up to the index `durable`, whose effects
+        the store has flushed to disk.
+
+        @param keeps_tail: whether to keep the last of those entries for followers that
+            are slightly behind.
+        """
+        wal = self.pump.log
+        if not wal.first_index() <= durable <= wal.last_index():
+            # A log that ends before that index is waiting for disk space, to restart
+            # after a snapshot.
+            return
+        target = self.pump.log_bound.cut_index(durable)
+        if self.pump.disk.full is not None or not keeps_tail:
+            target = durable
+        target = min(target, self._index_unneeded_by_followers(durable))
+        target = min(target, self._index_unneeded_by_backup(durable))
+        if target < wal.first_index():
+            return
+        wal.compact(target)
+        log.info(
+            "the log was cut: it begins at index {first}, {size} bytes remain",
+            first=wal.first_index(),
+            size=wal.size_bytes,
+        )
+
+    def _index_unneeded_by_followers(self, durable: int) -> int:
+        """
+        The index, at most `durable`, up to which entries can be removed from the log
+        without forcing a snapshot on a follower that is catching up.
+
+        Entries are kept for such a follower unless they are larger than a snapshot
+        would be.  A small snapshot may be out of date when it arrives, so up to
+        `NodeSettings.snapshot_bytes` of entries are kept even if the store is smaller
+        than that.
+        """
+        if not self.pump.leading:
+            return durable
+        store, wal = self.pump.store, self.pump.log
+        needed = durable
+        for node in self.connected():
+            progress = self.pump.status().progress.get(node)
+            if progress is not None:
+                # A follower that is being sent a snapshot or a probe needs the entries
+                # from `next` on.
+                has = progress.match if progress.replicates else progress.next - 1
+                needed = min(needed, has)
+        bound = max(store.size_bytes, self.pump.settings.snapshot_bytes)
+        copy = wal.first_within(durable, bound) - 1
+        return max(needed, copy)
+
+    def _index_unneeded_by_backup(self, durable: int) -> int:
+        """
+        The index, at most `durable`, up to which entries can be removed from the log
+        without causing a gap in the continuous backup.  A gap is accepted if the log
+        would exceed `NodeSettings.max_unshipped_bytes`, or if the disk is full.
+        """
+        shipped, disk = self.shipped_index(), self.pump.disk
+        if shipped is None or shipped >= durable:
+            return durable
+        if disk.full is not None:
+            return durable
+        bound = self.pump.settings.max_unshipped_bytes
+        if disk.low_space():
+            bound = min(bound, LOW_SPACE_UNSHIPPED_BYTES)
+        return max(shipped, self.pump.log.first_within(durable, bound) - 1)
+
+    def _compacted(self, result: Outcome | Failure) -> None:
+        self._compacting = False
+        if isinstance(result, Failure):
+            log.info(
+                "could not compact history, will retry: {reason}",
+                reason=result.getErrorMessage(),
+            )

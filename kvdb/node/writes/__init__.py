@@ -1,0 +1,4 @@
+"""
+Writes on their way through the log, from their admission until they are applied.  Begin
+with `proposals`.
+"""

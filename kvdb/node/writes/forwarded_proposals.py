@@ -1,0 +1,166 @@
+"""
+Proposals that other members have forwarded to this one, their leader.
+
+They wait for the end of the turn, as this member's own do, and longer while another
+membership change is in flight.
+
+Rules:
+
+* they are for the leader of one term, and dropped with that term: otherwise one could
+  be applied after its proposer has given up;
+* none is held longer than its proposer waits;
+* beyond a bound in bytes per proposer they are lost, as messages may be; a member that
+  keeps to its window (`kvdb.node.writes.proposals.MAX_PASSED_BYTES`) never reaches it;
+* a proposal that this release cannot decode is dropped: in the log it would stop every
+  member; so is one with more than a command may store (`kvdb.store.limits`).
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from attrs import define, field, frozen
+from twisted.logger import Logger
+
+from kvdb.node.writes.proposals import MAX_PASSED_BYTES
+from kvdb.raft.confchange import as_v2, decode_conf_change
+from kvdb.raft.config import ProposalDropped
+from kvdb.raft.messages import Entry, EntryType
+from kvdb.store.codecs.command_codec import (
+    UnknownCommand,
+    decode_command,
+    decode_member_change,
+    split_commands,
+)
+from kvdb.store.limits import excess_of
+
+log = Logger(namespace="kvdb.node")
+
+MAX_FORWARDED_BYTES: Final = 4 * MAX_PASSED_BYTES
+"""The most bytes of forwarded proposals that the leader holds for one follower, except
+that one entry of any size is accepted.  It is several times what a follower may have in
+flight (`MAX_PASSED_BYTES`), because a follower that reconnects, or whose clients time
+out, stops counting what it has already forwarded and sends more."""
+
+
+def is_acceptable(entry: Entry) -> bool:
+    """
+    Whether a proposal that a follower has forwarded to the leader can be decoded and is
+    within the size limits.  If not, the reason is logged.
+    """
+    try:
+        if entry.type is EntryType.NORMAL:
+            for encoded in split_commands(entry.data):
+                excess = excess_of(decode_command(encoded)[1], encoded)
+                if excess is not None:
+                    raise ValueError(excess)
+        else:
+            decode_member_change(as_v2(decode_conf_change(entry)).context)
+    except (UnknownCommand, ValueError) as error:
+        log.warn(
+            "dropped a proposal of another member, which may run another release:"
+            " {reason}",
+            reason=str(error),
+        )
+        return False
+    return True
+
+
+@frozen(slots=True)
+class _Held:
+    """
+    A proposal that a follower has forwarded, waiting on the leader to be proposed.
+
+    @ivar deadline: the time at which the follower stops waiting for the outcome.
+    @ivar sender: the follower's member id.
+    """
+
+    deadline: float
+    sender: int
+    entry: Entry
+
+
+@define(slots=True, eq=False)
+class ForwardedProposals:
+    """
+    The leader's queue of the proposals that followers have forwarded to it.
+
+    @ivar timeout: the seconds for which a follower waits for a proposal's outcome.
+    @ivar term: the term in which the queued proposals may be proposed.
+    @ivar size_bytes: the total size of the queued proposals.
+    """
+
+    timeout: float
+    term: int = 0
+    size_bytes: int = 0
+    _held: deque[_Held] = field(factory=deque)
+    _sizes: Counter[int] = field(factory=Counter)  # bytes held, by sender
+
+    def __len__(self) -> int:
+        return len(self._held)
+
+    def keep(self, term: int) -> None:
+        """Drop the queued proposals unless they were sent to the leader of `term`."""
+        if term != self.term:
+            self.clear()
+            self.term = term
+
+    def clear(self) -> None:
+        """Drop all forwarded proposals, without notifying their senders."""
+        self._held.clear()
+        self._sizes.clear()
+        self.size_bytes = 0
+
+    def hold(self, now: float, sender: int, entries: Sequence[Entry]) -> None:
+        """
+        Queue the proposals that the member `sender` has forwarded.  Invalid ones, and
+        those beyond `MAX_FORWARDED_BYTES`, are dropped.
+        """
+        for entry in entries:
+            if not is_acceptable(entry):
+                continue
+            of_sender = self._sizes[sender]
+            if of_sender and of_sender + entry.size > MAX_FORWARDED_BYTES:
+                return
+            # The encoded form has no valid index and term: drop it.
+            bare = Entry(0, 0, entry.type, entry.data)
+            self._put(_Held(now + self.timeout, sender, bare))
+
+    def _put(self, held: _Held) -> None:
+        self._held.append(held)
+        self._sizes[held.sender] += held.entry.size
+        self.size_bytes += held.entry.size
+
+    def expire(self, now: float) -> None:
+        """
+        Drop the forwarded proposals that have waited so long that the followers that
+        sent them have timed out.
+        """
+        while self._held and self._held[0].deadline <= now:
+            held = self._held.popleft()
+            self._sizes[held.sender] -= held.entry.size
+            self.size_bytes -= held.entry.size
+
+    def offer(self, propose: Callable[[Sequence[Entry]], None]) -> None:
+        """
+        Pass the queued proposals to `propose`: consecutive commands together, and each
+        membership change by itself.
+
+        @param propose: raises `ProposalDropped` if it accepts no more now; the
+            remaining proposals then stay queued.
+        """
+        waiting, self._held = self._held, deque()
+        self.clear()
+        while waiting:
+            batch = [waiting.popleft()]
+            if batch[0].entry.type is EntryType.NORMAL:
+                while waiting and waiting[0].entry.type is EntryType.NORMAL:
+                    batch.append(waiting.popleft())
+            try:
+                propose([held.entry for held in batch])
+            except ProposalDropped:
+                for held in (*batch, *waiting):
+                    self._put(held)
+                return

@@ -1,0 +1,131 @@
+"""
+Refuses writes when disks are full, and slows them down when the engine is behind.
+
+Both happen before a write is proposed.  Then its client can be sure that nothing was
+done; and no entry that has to wait for space stands in the log before the deletions
+that would free some.
+
+Rules:
+
+* commands that add data are refused if this member's disk is full, or if those with
+  space are no majority;
+* as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
+  writes are hardly delayed; when it is full, nothing is proposed, appended or applied.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from attrs import define
+
+from kvdb.database import NoSpace
+from kvdb.node.health.disk_health import DiskHealth
+from kvdb.node.storage.log_bound import LogBound
+from kvdb.store.commands import Command, Delete, EndLease, adds_data
+from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
+from kvdb.store.store import Store
+from kvdb.store.transaction import Transaction
+from kvdb.telemetry.rate_limited_log import RateLimitedLog
+
+SLOW_BYTES_PER_SECOND: Final = 32 << 20
+"""The rate to which proposals are limited once the storage engine's backlog of data to
+write to disk reaches the threshold `SLOW_BACKLOG`.  The rate falls to 0 as the backlog
+approaches its maximum, `FULL_BACKLOG`."""
+
+
+@define(slots=True, eq=False)
+class WriteGate:
+    """
+    Refuses writes while disks are full, and limits their rate while the storage engine
+    is behind with writing data to disk.
+
+    @ivar full_voters: returns the other voters whose disks are full, if no majority can
+        commit without them.
+    @ivar others_full: an error message that names those voters, updated at each tick of
+        the timer; empty if there are none.
+    @ivar allowance: the bytes that may be proposed until the next tick.  The last
+        proposals may exceed it, and the excess is deducted from the following
+        allowances.
+    @ivar is_stalled: whether the storage engine accepts no writes.
+    @ivar stalled_seconds: how long the engine has accepted no writes, or one flush has
+        kept the log at its size limit.
+    """
+
+    _store: Store
+    _disk: DiskHealth
+    _log_bound: LogBound
+    _warnings: RateLimitedLog
+    full_voters: Callable[[], Sequence[int]]
+    others_full: str = ""
+    allowance: float = math.inf
+    is_stalled: bool = False
+    stalled_seconds: float = 0.0
+    _waits_for_flush: bool = False
+    _durable_index: int = 0  # as of the last tick
+
+    def check(self, command: Command) -> None:
+        """
+        Check whether `command` may be proposed although a disk is full.  Commands that
+        add no data, such as deletions, are allowed as long as the free space still
+        suffices to flush the store.
+
+        @raise NoSpace: there is too little free space for the command.
+        """
+        full = self._disk.full or self.others_full
+        if full and not self._disk.has_reserve():
+            raise NoSpace(str(full), "Free some space, or ask another member.")
+        if full and adds_data(command):
+            hint = "Delete keys or free some space, or ask another member."
+            raise NoSpace(str(full), hint)
+        if (
+            isinstance(command, Delete | Transaction | EndLease)
+            and self._disk.needs_flush()
+        ):
+            # Deleted values are copied to the history, so more deletions could use up
+            # the space that the next flush needs.
+            raise NoSpace(str(full), "Retry; with --history 0, compact first.")
+
+    @property
+    def why_slow(self) -> str:
+        """
+        A sentence that explains why writes are being slowed down, or empty if they are
+        not.
+        """
+        if self.allowance == math.inf and not self._waits_for_flush:
+            return ""
+        return (
+            f"writes are slowed down: the store in {self._store.engines.directory} gets"
+            " them faster than its disk takes them"
+        )
+
+    def ticked(self, seconds: float) -> None:
+        """
+        Check whether full disks on other members prevent commits, and set how many
+        bytes may be proposed until the next tick of the timer, depending on how far the
+        storage engine is behind with writing to disk.
+
+        @param seconds: the length of a tick.
+        """
+        voters = ", ".join(map(str, self.full_voters()))
+        self.others_full = voters and f"no space on the disks of members {voters}"
+        backlog = self._store.engine.backlog
+        self.is_stalled = backlog >= FULL_BACKLOG
+        # A hung flush stops writes at the log's bound, before the backlog is full.
+        self._waits_for_flush = (
+            self._store.flushing
+            and self._store.durable_index == self._durable_index
+            and self._log_bound.is_reached()
+        )
+        self._durable_index = self._store.durable_index
+        is_waiting = self.is_stalled or self._waits_for_flush
+        self.stalled_seconds = self.stalled_seconds + seconds if is_waiting else 0
+        if backlog < SLOW_BACKLOG:
+            self.allowance = math.inf
+            return
+        part = max(0.0, FULL_BACKLOG - backlog) / (FULL_BACKLOG - SLOW_BACKLOG)
+        more = SLOW_BYTES_PER_SECOND * seconds * part**2
+        self.allowance = min(self.allowance, 0) + more
+        self._warnings.warn("backlog", self.why_slow)
