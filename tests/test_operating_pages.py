@@ -57,7 +57,8 @@ PERMISSIONS = {
     "`admin`": (Right.ADMIN, ""),
     "the role `root`": (None, ""),
     # These requests pass the endpoint's check with any role, and their handlers check
-    # the keys.  tests/rest/test_leases.py and tests/etcd/test_rights.py cover that.
+    # the keys.  tests/rest/handlers/test_leases.py and tests/etcd/test_rights.py cover
+    # that.
     "`read` on the keys that are compared or read, and `write` on those that are"
     " changed": (Right.ANY_ROLE, "both"),
     "`read` on every key of the lease": (Right.ANY_ROLE, None),

@@ -2,7 +2,7 @@
 Authentication: from a request's credentials to a principal.
 
 The rules come from the access file, or from the accounts in the store
-(`kvdb.etcd.accounts`); without either, every client may do everything.
+(`kvdb.rights.accounts`); without either, every client may do everything.
 
 A secret is checked with scrypt, in a thread, the first time it is used.  After that it
 is recognized by a keyed hash, so that later requests are cheap (etcd burns CPU on each:
@@ -220,7 +220,7 @@ class Guard:
         gRPC and only as an account, because it may be that of a proxy, which must not
         lend its user to all its clients.
     @ivar confirm: waits until the rules include every change committed before the
-        request, see `kvdb.etcd.accounts`; None if they always do.
+        request, see `kvdb.rights.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
     @ivar revocations: how often the accounts in the store have lost permissions.
     @ivar _changed: called when the rules, `confirm`, `token_key` or `revocations` have

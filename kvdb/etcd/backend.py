@@ -20,8 +20,8 @@ from kvdb.etcd.messages import ResponseHeader
 from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
 from kvdb.http.turns import Steps, Turns
-from kvdb.queries.lease_rights import may_use
 from kvdb.queries.range_query import SortMemory
+from kvdb.rights.lease_rights import may_use
 
 MAX_REQUEST_BYTES: Final = 3 << 19
 """

@@ -25,10 +25,10 @@ from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.common.key_range import KeyRange
 from kvdb.database import Selection
 from kvdb.etcd import errors, limit_errors
-from kvdb.etcd.accounts import require_accounts
 from kvdb.etcd.calls import Caller
 from kvdb.health import Ability, Health
-from kvdb.queries.watch_rights import selection_for
+from kvdb.rights.accounts import require_accounts
+from kvdb.rights.watch_rights import selection_for
 
 
 @define(slots=True, eq=False)

@@ -10,7 +10,8 @@ Rules, as in etcd's interceptors (server/etcdserver/api/v3rpc/interceptor.go):
 * A stream that has begun survives an ordinary election, and ends in an outage.
 
 A unary call that has begun is not interrupted here, because it may have proposed a
-write.  It ends within the request timeout; for waiting locks, see `kvdb.etcd.queue`.
+write.  It ends within the request timeout; for waiting locks, see
+`kvdb.etcd.services.queue`.
 """
 
 from __future__ import annotations

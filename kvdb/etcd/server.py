@@ -6,22 +6,22 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.guard import Guard
 from kvdb.database import Database
-from kvdb.etcd.auth import Auth
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES, Backend
 from kvdb.etcd.calls import Services
-from kvdb.etcd.cluster import Cluster
-from kvdb.etcd.elections import Elections
-from kvdb.etcd.health import Health
-from kvdb.etcd.kv import KV
-from kvdb.etcd.leases import Leases
-from kvdb.etcd.locks import Locks
-from kvdb.etcd.maintenance import Maintenance
 from kvdb.etcd.permissions import Permissions
-from kvdb.etcd.range_stream import RangeStream
 from kvdb.etcd.required_leader import RequiredLeader
-from kvdb.etcd.txn import Txn
+from kvdb.etcd.services.auth import Auth
+from kvdb.etcd.services.cluster import Cluster
+from kvdb.etcd.services.elections import Elections
+from kvdb.etcd.services.health import Health
+from kvdb.etcd.services.kv import KV
+from kvdb.etcd.services.leases import Leases
+from kvdb.etcd.services.locks import Locks
+from kvdb.etcd.services.maintenance import Maintenance
+from kvdb.etcd.services.range_stream import RangeStream
+from kvdb.etcd.services.watch import Watches
+from kvdb.etcd.transactions.txn import Txn
 from kvdb.etcd.version import VERSION
-from kvdb.etcd.watch import Watches
 from kvdb.http.turns import Turns
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.telemetry.limits import LimitHits

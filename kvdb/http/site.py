@@ -109,7 +109,10 @@ HTTP_METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 
 
 class Calls(Protocol):
-    """The statistics of gRPC calls that metrics report; `kvdb.etcd.rpc` keeps them."""
+    """
+    The statistics of gRPC calls that metrics report; `kvdb.etcd.transports.rpc` keeps
+    them.
+    """
 
     started: Counter[str]
     received_bytes: int

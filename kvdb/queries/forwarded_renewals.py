@@ -34,7 +34,6 @@ from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.database import Database, LeaderResponse, OutcomeUnknown, Unavailable
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries import renewals
-from kvdb.queries.lease_rights import may_use, may_use_all
 from kvdb.queries.renewal_codec import (
     MAX_CREDENTIAL_BYTES,
     CredentialKind,
@@ -48,6 +47,7 @@ from kvdb.queries.renewal_codec import (
     encode_response,
 )
 from kvdb.queries.renewals import RENEW_SECONDS, RENEWED_TOGETHER, Renewals
+from kvdb.rights.lease_rights import may_use, may_use_all
 from kvdb.telemetry.limits import Limit
 
 _DECLINED: Final = RenewalResult(Verdict.DECLINED)

@@ -23,7 +23,7 @@ from kvdb.activity.action import (
 )
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.etcd.actions import operation_of as operation_of_method
-from kvdb.etcd.gateway import method_at
+from kvdb.etcd.transports.gateway import method_at
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse

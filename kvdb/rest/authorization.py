@@ -7,7 +7,6 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need, Right
 from kvdb.access.rules import Principal
-from kvdb.etcd.accounts import require_accounts
 from kvdb.health import Ability, Health
 from kvdb.http.checks import READS
 from kvdb.http.request import ApiRequest
@@ -15,6 +14,7 @@ from kvdb.http.responses import Problem
 from kvdb.http.turns import Steps
 from kvdb.rest.endpoints import LOCAL, Endpoint
 from kvdb.rest.refusals import denied, unauthorized
+from kvdb.rights.accounts import require_accounts
 
 
 def credentials_in(request: ApiRequest) -> bytes | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvdb.etcd.framing import max_message_bytes
+from kvdb.etcd.transports.framing import max_message_bytes
 from kvdb.http.body_limit import BodyLimit, value_limit
 from kvdb.http.responses import Problem
 from kvdb.rest.context import RestSettings

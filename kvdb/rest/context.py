@@ -16,7 +16,7 @@ from kvdb.activity.activity import Activity
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
-from kvdb.etcd.gateway import Gateway
+from kvdb.etcd.transports.gateway import Gateway
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns

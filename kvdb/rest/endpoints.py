@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.access.rights import Right
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
-from kvdb.etcd.gateway import ETCD_PREFIXES
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES
 from kvdb.http.checks import (
     IDEMPOTENCY_KEY,
     IF_MATCH,
@@ -31,7 +31,9 @@ from kvdb.http.checks import (
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.rest import (
+from kvdb.rest import openapi
+from kvdb.rest.context import Context
+from kvdb.rest.handlers import (
     backup,
     compaction,
     history,
@@ -39,7 +41,6 @@ from kvdb.rest import (
     leases,
     listing,
     members,
-    openapi,
     probes,
     top,
     transactions,
@@ -47,9 +48,8 @@ from kvdb.rest import (
     watch,
     whoami,
 )
-from kvdb.rest.context import Context
-from kvdb.rest.leases import LEASES_PREFIX
-from kvdb.rest.members import MEMBERS_PREFIX
+from kvdb.rest.handlers.leases import LEASES_PREFIX
+from kvdb.rest.handlers.members import MEMBERS_PREFIX
 from kvdb.rest.parsing import (
     KEY_PREFIX,
     KV_PREFIX,

@@ -39,7 +39,7 @@ from kvdb.access.rules import Principal
 from kvdb.activity.action import GET, PUT, Action, Result
 from kvdb.activity.activity import Activity
 from kvdb.database import Completion, Database, DatabaseError, Unavailable
-from kvdb.etcd.gateway import ETCD_PREFIXES
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES
 from kvdb.http.checks import check_host
 from kvdb.http.connection import Counted, HTTPConnection, PlainRequest
 from kvdb.http.responses import (
@@ -54,9 +54,9 @@ from kvdb.http.responses import (
 )
 from kvdb.http.web_pages import Hosts
 from kvdb.rest.actions import result_of
-from kvdb.rest.keys import content_type, written
+from kvdb.rest.handlers.keys import content_type, written
+from kvdb.rest.handlers.probes import CHECKS_BY_PATH
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
-from kvdb.rest.probes import CHECKS_BY_PATH
 from kvdb.store.commands import Outcome, OutcomeStatus, Put
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import LimitHits

@@ -25,8 +25,8 @@ from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.site import Site
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
-from kvdb.rest import probes
 from kvdb.rest.context import Exposition
+from kvdb.rest.handlers import probes
 from kvdb.rest.routes import RawPathResource, api_request
 from kvdb.telemetry.limits import Limit, LimitHits
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from kvdb.etcd.gateway import ETCD_PREFIXES, PATHS
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES, PATHS
 from kvdb.http.checks import entity_tags
 from kvdb.http.responses import Problem
 from kvdb.store.commands import (

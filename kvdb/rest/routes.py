@@ -27,7 +27,7 @@ from kvdb.access.guard import Guard
 from kvdb.access.rights import Need
 from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.activity.action import UNKNOWN_OPERATION, Action
-from kvdb.etcd.gateway import ETCD_PREFIXES
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES
 from kvdb.http.checks import (
     READS,
     check_expect,
@@ -39,7 +39,7 @@ from kvdb.http.compression import Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.streaming import Sink, StreamingResponse
-from kvdb.rest import actions, leases
+from kvdb.rest import actions
 from kvdb.rest.authorization import (
     asks_for_stale_data,
     check_access,
@@ -56,10 +56,11 @@ from kvdb.rest.endpoints import (
     methods_of,
 )
 from kvdb.rest.fast_path import KEY_ROUTE
-from kvdb.rest.forwarded_renewal import renew_at_leader
+from kvdb.rest.handlers import leases
+from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
+from kvdb.rest.handlers.probes import is_etcd_probe
 from kvdb.rest.over_http2 import StreamChannel
 from kvdb.rest.parsing import is_reserved, target_path
-from kvdb.rest.probes import is_etcd_probe
 from kvdb.telemetry.limits import LimitHits
 
 

@@ -13,12 +13,11 @@ from kvdb.access.guard import Guard
 from kvdb.activity.activity import Activity
 from kvdb.activity.audit import AuditLog
 from kvdb.database import Database
-from kvdb.etcd.accounts import EnforcedAccounts
 from kvdb.etcd.actions import CallActions
-from kvdb.etcd.framing import max_message_bytes
-from kvdb.etcd.gateway import Gateway
-from kvdb.etcd.rpc import GrpcService
 from kvdb.etcd.server import make_services
+from kvdb.etcd.transports.framing import max_message_bytes
+from kvdb.etcd.transports.gateway import Gateway
+from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.bounded_request import BoundedRequest
 from kvdb.http.site import Site
 from kvdb.http.turns import Turns
@@ -33,6 +32,7 @@ from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.routes import API, RawPathResource, label_of
+from kvdb.rights.accounts import EnforcedAccounts
 from kvdb.telemetry.limits import LimitHits
 
 

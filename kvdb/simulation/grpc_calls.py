@@ -25,8 +25,8 @@ from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 
 from kvdb.etcd.errors import Code
-from kvdb.etcd.framing import MessageReader, frame
 from kvdb.etcd.messages import METHODS
+from kvdb.etcd.transports.framing import MessageReader, frame
 
 _HEADERS: Final = [
     (b":method", b"POST"),

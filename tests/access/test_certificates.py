@@ -15,15 +15,15 @@ from kvdb.client.errors import ClientError, Unauthorized, Unavailable
 from kvdb.client.exchange import HTTPRequest
 from kvdb.client.tls import TLS
 from kvdb.common.key_range import with_prefix
-from kvdb.etcd.framing import frame
-from kvdb.etcd.rpc import GrpcService
+from kvdb.etcd.transports.framing import frame
+from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import RestSettings
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.tls.reload import RealFiles
-from tests.etcd import test_rpc
 from tests.etcd.streams import MemoryStream
+from tests.etcd.transports import test_rpc
 from tests.server.test_security import Machine, security
 from tests.server.test_service import Nodes
 from tests.support.access_files import Beside, access, cheap

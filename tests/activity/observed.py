@@ -12,8 +12,8 @@ from twisted.internet.task import Clock
 from kvdb.access.guard import Guard
 from kvdb.activity.audit import AuditLog
 from kvdb.common.key_range import with_prefix
-from kvdb.etcd.gateway import PATHS
 from kvdb.etcd.messages import METHODS
+from kvdb.etcd.transports.gateway import PATHS
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.store.access.account_change import KeyRight

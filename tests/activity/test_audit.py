@@ -15,8 +15,8 @@ from kvdb.activity.audit import AuditLog
 from kvdb.common.key_range import KeyRange
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.etcd.actions import METHOD_OPERATIONS
-from kvdb.etcd.gateway import PATHS
 from kvdb.etcd.messages import METHODS
+from kvdb.etcd.transports.gateway import PATHS
 from kvdb.rest.actions import ENDPOINT_OPERATIONS, operation_of
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.store.commands import Outcome, OutcomeStatus

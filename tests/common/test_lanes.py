@@ -18,9 +18,9 @@ from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.database import Selection
 from kvdb.etcd.calls import Caller
-from kvdb.etcd.kv import KV
 from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
-from kvdb.etcd.txn import Txn
+from kvdb.etcd.services.kv import KV
+from kvdb.etcd.transactions.txn import Txn
 from kvdb.http.connection import HTTPConnection
 from kvdb.http2.engine import Engine
 from kvdb.node.leases.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry

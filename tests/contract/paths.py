@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from kvdb.etcd.gateway import PATHS as JSON_PATHS
+from kvdb.etcd.transports.gateway import PATHS as JSON_PATHS
 
 LEASE: Final = 7
 """The id of a lease that has the keys `/l/1` and `/m/1`."""
@@ -149,7 +149,7 @@ ETCD: Final = (
          {**ALL, "prev_kv": True}, UPDATES, "Transaction"),
     Path("compact", WRITE, "KV/Compact", {"revision": 2}, "admin", "Compact"),
 
-    # The shortcut of `kvdb.etcd.update`, which proposes a `Put`.
+    # The shortcut of `kvdb.etcd.transactions.update`, which proposes a `Put`.
     Path("update", WRITE, "KV/Txn", txn(EXISTS, [put()]), UPDATES, "Put"),
     Path("update with a lease", WRITE, "KV/Txn", txn(EXISTS, [put(lease=LEASE)]),
          f"{UPDATES} {USES_LEASE}", "Put"),

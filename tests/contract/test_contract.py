@@ -101,7 +101,7 @@ def test_every_endpoint_for_keys_and_leases_has_a_path():
         for row in ENDPOINTS
         if row.label not in WITHOUT_DATA
         # Changes of the membership share their addresses and their label with keys.
-        and row.handler.__module__ != "kvdb.rest.members"
+        and row.handler.__module__ != "kvdb.rest.handlers.members"
         and row not in covered
     ]
     assert missing == []

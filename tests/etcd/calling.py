@@ -12,9 +12,9 @@ from kvdb.database import Database
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller, Services, call_unary
 from kvdb.etcd.errors import EtcdError, error_of
-from kvdb.etcd.json_codec import json_of
 from kvdb.etcd.messages import METHODS
 from kvdb.etcd.permissions import Permissions
+from kvdb.etcd.transports.json_codec import json_of
 from kvdb.http.turns import Turns
 
 CALLER = Caller({})

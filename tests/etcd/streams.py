@@ -8,7 +8,7 @@ from typing import Any
 from attrs import define, field
 
 from kvdb.etcd.calls import Caller, Responses
-from kvdb.etcd.framing import MessageReader, frame
+from kvdb.etcd.transports.framing import MessageReader, frame
 from kvdb.http2.stream import Headers, StreamHandler
 
 TYPE = (b"content-type", b"application/grpc")

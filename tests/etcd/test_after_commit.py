@@ -11,11 +11,7 @@ from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.database import OutcomeUnknown, Stopping, Unavailable
-from kvdb.etcd import range_stream, txn_response
 from kvdb.etcd.calls import call_unary
-from kvdb.etcd.elections import Elections
-from kvdb.etcd.kv import KV
-from kvdb.etcd.locks import Locks
 from kvdb.etcd.messages import (
     CampaignRequest,
     DeleteRangeRequest,
@@ -26,8 +22,13 @@ from kvdb.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
-from kvdb.etcd.range_stream import RangeStream
-from kvdb.etcd.txn import Txn
+from kvdb.etcd.services import range_stream
+from kvdb.etcd.services.elections import Elections
+from kvdb.etcd.services.kv import KV
+from kvdb.etcd.services.locks import Locks
+from kvdb.etcd.services.range_stream import RangeStream
+from kvdb.etcd.transactions import txn_response
+from kvdb.etcd.transactions.txn import Txn
 from kvdb.queries import deletion, range_query
 from kvdb.store import store_reads
 from kvdb.store.commands import Compact, Delete, GrantLease, Put

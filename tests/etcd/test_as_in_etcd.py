@@ -14,7 +14,7 @@ from kvdb.etcd.messages import METHODS, RangeResponse
 from kvdb.store.commands import Compact, GrantLease, Put, SetAlarm
 from kvdb.store.membership.member_ids import ID_ROTATION
 from tests.etcd.calling import Stream, backend_of
-from tests.etcd.test_auth import Member
+from tests.etcd.services.test_auth import Member
 from tests.etcd.test_rights import BY_NAME
 from tests.support.accounts import enable_accounts
 from tests.support.earlier_release import as_left_by_earlier_release

@@ -23,7 +23,7 @@ from kvdb.etcd.messages import (
     SnapshotRequest,
     SnapshotResponse,
 )
-from kvdb.etcd.rpc import GrpcService
+from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.turns import Turns
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site

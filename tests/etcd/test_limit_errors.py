@@ -3,9 +3,9 @@
 import pytest
 
 from kvdb.etcd.errors import Code, EtcdError
-from kvdb.etcd.kv import check_outcome
 from kvdb.etcd.messages import RequestOp, TxnRequest
-from kvdb.etcd.txn_plan import keys_set_by, plan_of
+from kvdb.etcd.services.kv import check_outcome
+from kvdb.etcd.transactions.txn_plan import keys_set_by, plan_of
 from kvdb.rest.refusals import refused
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
 from kvdb.store.limits import APPLIED_LIMITS

@@ -6,8 +6,8 @@ from base64 import b64encode
 import pytest
 
 from kvdb.etcd.errors import Code
-from kvdb.etcd.framing import PREFIX, max_message_bytes
 from kvdb.etcd.messages import PutRequest, TxnRequest
+from kvdb.etcd.transports.framing import PREFIX, max_message_bytes
 from kvdb.rest.context import RestSettings
 from kvdb.store.limits import MAX_STORED_BYTES
 from kvdb.telemetry.limits import Limit

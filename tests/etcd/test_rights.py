@@ -21,7 +21,7 @@ from kvdb.store.access.account_change import (
 )
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
-from tests.etcd.test_auth import Member, basic, filled
+from tests.etcd.services.test_auth import Member, basic, filled
 from tests.support.accounts import enable_accounts
 
 OWN = with_prefix(b"/x")

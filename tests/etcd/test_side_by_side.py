@@ -36,7 +36,7 @@ from kvdb.etcd.messages import (
     TxnRequest,
 )
 from kvdb.etcd.server import make_services
-from kvdb.etcd.txn_plan import keys_set_by, plan_of
+from kvdb.etcd.transactions.txn_plan import keys_set_by, plan_of
 from kvdb.http.turns import Turns
 from tests.etcd.real_etcd import real_etcd
 from tests.support.local_database import LocalDatabase

@@ -25,13 +25,13 @@ from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.key_source import SourceKey
 from kvdb.client.errors import Refused
 from kvdb.etcd.backend import Backend
-from kvdb.etcd.maintenance import Maintenance
 from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
     RangeRequest,
     SnapshotRequest,
 )
 from kvdb.etcd.permissions import Permissions
+from kvdb.etcd.services.maintenance import Maintenance
 from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.transaction import PutKey, Transaction

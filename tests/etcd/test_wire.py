@@ -7,14 +7,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvdb.database import NoLeader
-from kvdb.etcd.kv import key_value
 from kvdb.etcd.messages import RangeResponse, TxnRequest, TxnResponse
-from kvdb.etcd.update import update_of
+from kvdb.etcd.services.kv import key_value
+from kvdb.etcd.transactions.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Delete, GrantLease, Put, SetAlarm
+from tests.etcd.services.test_auth import Member
 from tests.etcd.test_as_in_etcd import ALL, call
-from tests.etcd.test_auth import Member
 
 EDGES = st.sampled_from([(1 << bits) - less for bits in (7, 14, 21) for less in (0, 1)])
 NUMBERS = EDGES | st.integers(1, 2**63 - 1)
@@ -81,7 +81,7 @@ def test_an_update_is_a_transaction(commands, requests):
         made = [call(member, "Txn", request) for request in requests]
         return [(x.sent, str(x.error)) for x in made], member.database.store.digest()
 
-    with patch("kvdb.etcd.txn.update_of", return_value=None):
+    with patch("kvdb.etcd.transactions.txn.update_of", return_value=None):
         plain = run()
     assert run() == plain
 

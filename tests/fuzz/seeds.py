@@ -13,7 +13,7 @@ from typing import Final
 from h2.connection import H2Connection
 from twisted.internet.task import Clock
 
-from kvdb.etcd.framing import PREFIX, frame
+from kvdb.etcd.transports.framing import PREFIX, frame
 from kvdb.http.connection import PREFACE
 from kvdb.peer.codec import encode_message
 from kvdb.peer.framing import FrameType, encode_frame

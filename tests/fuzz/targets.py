@@ -30,7 +30,7 @@ from zope.interface import provider
 from kvdb.common.key_range import KeyRange
 from kvdb.database import Unavailable
 from kvdb.etcd.errors import EtcdError
-from kvdb.etcd.framing import PREFIX, MessageReader, frame
+from kvdb.etcd.transports.framing import PREFIX, MessageReader, frame
 from kvdb.http.bounded_request import BoundedRequest
 from kvdb.http.connection import MAX_PIPELINED_BYTES, PREFACE
 from kvdb.http.site import SERVER_IDLE_SECONDS, Site

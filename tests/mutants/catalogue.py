@@ -151,10 +151,10 @@ MUTANTS: Final = (
     # The store and its snapshots.
     Mutant(
         "a nested transaction overwrites whether its parent has changes",
-        "etcd/txn_plan.py",
+        "etcd/transactions/txn_plan.py",
         "plan.has_changes |= nested.has_changes",
         "plan.has_changes = nested.has_changes",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a snapshot leaves the old index open",
@@ -279,7 +279,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the entry of a transaction omits the revisions that it reads",
-        "etcd/txn_plan.py",
+        "etcd/transactions/txn_plan.py",
         "if read.revision:",
         "if False:",
         tests="tests/upstream/test_apply.py",
@@ -477,7 +477,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "reads are stale by default",
-        "rest/keys.py",
+        "rest/handlers/keys.py",
         "    if linearizable:\n",
         "    if linearizable and request.args:\n",
         seed=25,
@@ -862,7 +862,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a failed update is not tried again",
-        "etcd/txn.py",
+        "etcd/transactions/txn.py",
         "if now.results[0]:",
         "if False:",
         tests="tests/etcd/test_wire.py",
@@ -1064,7 +1064,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "DELETE of a numeric key removes a member",
-        "rest/members.py",
+        "rest/handlers/members.py",
         "store.get(request.path)",
         "store.get(request.path[1:])",
         tests="tests/rest/test_surface.py",
@@ -1189,10 +1189,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "access: the keys of a transaction are not checked",
-        "rest/transactions.py",
+        "rest/handlers/transactions.py",
         "request.require(need)",
         "pass",
-        tests="tests/rest/test_leases.py",
+        tests="tests/rest/handlers/test_leases.py",
     ),
     Mutant(
         "client: a lock is taken when one earlier contender has left",
@@ -1227,14 +1227,14 @@ MUTANTS: Final = (
         "rest/fast_path.py",
         "            self._check_rules(rules_id)\n",
         "",
-        tests="tests/etcd/test_auth.py",
+        tests="tests/etcd/services/test_auth.py",
     ),
     Mutant(
         "access: a member that has not caught up grants everything",
-        "etcd/accounts.py",
+        "rights/accounts.py",
         "        may_lag = is_closed or not self._has_caught_up\n",
         "        may_lag = is_closed\n",
-        tests="tests/etcd/test_auth.py",
+        tests="tests/etcd/services/test_auth.py",
     ),
     Mutant(
         "access: a token is valid after a change of the secret",
@@ -1372,10 +1372,10 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a stalled reader keeps a backup open forever",
-        "rest/backup.py",
+        "rest/handlers/backup.py",
         "self._clock.callLater(BACKUP_STALL_SECONDS, self._abort)",
         "None",
-        tests="tests/rest/test_backup.py",
+        tests="tests/rest/handlers/test_backup.py",
     ),
     Mutant(
         "entries are accepted without disk space for the store",
@@ -1412,14 +1412,14 @@ MUTANTS: Final = (
         "store/transactor.py",
         "    return not is_empty or _matches(compare, None)\n",
         "    return True\n",
-        tests="tests/rest/test_transactions.py",
+        tests="tests/rest/handlers/test_transactions.py",
     ),
     Mutant(
         "a key is deleted twice in one transaction",
         "store/transactor.py",
         "            if key in seen:\n                continue\n",
         "",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a lease ends although it was renewed",
@@ -1440,28 +1440,28 @@ MUTANTS: Final = (
         "queries/transaction_reads.py",
         "PutKey in kinds or any(counts)",
         "0",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a read in a transaction sees keys that it has deleted",
         "queries/changed_view.py",
         " if not self._is_deleted(key)",
         "",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a read in a transaction sees later changes of it",
         "queries/transaction_reads.py",
         "dict(self._put_records())",
         "self._put_records()",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a short range in a transaction sees later changes of it",
         "queries/transaction_reads.py",
         "sees_all = not self._changes_left and not self._is_preview",
         "sees_all = not self._is_preview",
-        tests="tests/etcd/test_txn.py",
+        tests="tests/etcd/transactions/test_txn.py",
     ),
     # Leases.
     Mutant(
@@ -1601,7 +1601,7 @@ MUTANTS: Final = (
         "store/history.py",
         "        return max(self.compacted - 1, self.swept)\n",
         "        return max(self.compacted, self.swept)\n",
-        tests="tests/node/test_watches.py tests/etcd/test_watch.py",
+        tests="tests/node/test_watches.py tests/etcd/services/test_watch.py",
     ),
     Mutant(
         "the events of one revision are separated",
@@ -1622,7 +1622,7 @@ MUTANTS: Final = (
         "queries/deletion.py",
         "            deleted += outcome.results[-1]\n",
         "            deleted = outcome.results[-1]\n",
-        tests="tests/queries tests/rest/test_listing.py",
+        tests="tests/queries tests/rest/handlers/test_listing.py",
     ),
     # Watches of ranges.
     Mutant(
@@ -1641,21 +1641,21 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a watch over gRPC begins one revision late",
-        "etcd/watch.py",
+        "etcd/services/watch.py",
         "        since = request.start_revision - 1 if request.start_revision > 0 else None\n",
         "        since = request.start_revision if request.start_revision > 0 else None\n",
         seed=2,
     ),
     Mutant(
         "progress is told while a watch of the stream is behind",
-        "etcd/watch.py",
+        "etcd/services/watch.py",
         "        if not self._queued_requests and all(\n",
         "        if not self._queued_requests and any(\n",
-        tests="tests/etcd/test_watch.py",
+        tests="tests/etcd/services/test_watch.py",
     ),
     Mutant(
         "the last fragment of a revision does not say so",
-        "etcd/watch.py",
+        "etcd/services/watch.py",
         "            response.fragment = False\n",
         "",
         seed=120,
@@ -1677,14 +1677,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a long record makes an empty page",
-        "rest/listing.py",
+        "rest/handlers/listing.py",
         "(page and size > MAX_PAGE_BYTES)",
         "size > MAX_PAGE_BYTES",
         tests="tests/queries/test_part_ends.py",
     ),
     Mutant(
         "a page of history skips its long change",
-        "rest/history.py",
+        "rest/handlers/history.py",
         "following = before",
         "following = change.revision",
         tests="tests/queries/test_part_ends.py",
@@ -1755,28 +1755,28 @@ MUTANTS: Final = (
     # Shortcuts.
     Mutant(
         "shortcut: the else of an update is read without permission",
-        "etcd/txn.py",
+        "etcd/transactions/txn.py",
         "backend.linearize(caller, plan_of(request).needs(), put.lease)",
         "backend.linearize(caller, plan_of(request).needs()[:2], put.lease)",
         tests="tests/contract -k update",
     ),
     Mutant(
         "shortcut: an update uses a lease without permission",
-        "etcd/txn.py",
+        "etcd/transactions/txn.py",
         "backend.linearize(caller, plan_of(request).needs(), put.lease)",
         "backend.linearize(caller, plan_of(request).needs())",
         tests="tests/contract -k update",
     ),
     Mutant(
         "shortcut: a serializable RangeStream reads without permission",
-        "etcd/range_stream.py",
+        "etcd/services/range_stream.py",
         "            return backend.allow_stale(caller, [reads(query.keys)])\n",
         "            return None\n",
         tests="tests/contract -k stream",
     ),
     Mutant(
         "shortcut: RangeStream has no read barrier",
-        "etcd/range_stream.py",
+        "etcd/services/range_stream.py",
         "        return backend.linearize(caller, [reads(query.keys)])\n",
         "        return backend.permissions.check(caller, [reads(query.keys)])\n",
         tests="tests/contract -k stream",
@@ -1812,17 +1812,17 @@ MUTANTS: Final = (
     # Locks.
     Mutant(
         "a lock waits for itself",
-        "etcd/queue.py",
+        "etcd/services/queue.py",
         "            before = yield self.newest(place.created - 1)\n",
         "            before = yield self.newest(place.created)\n",
-        tests="tests/etcd/test_coordination.py",
+        tests="tests/etcd/services/test_coordination.py",
     ),
     Mutant(
         "a lock is given to a client whose lease has ended",
-        "etcd/queue.py",
+        "etcd/services/queue.py",
         "        if record is None or record.create_revision != place.created:\n",
         "        if record is not None and record.create_revision != place.created:\n",
-        tests="tests/etcd/test_coordination.py",
+        tests="tests/etcd/services/test_coordination.py",
     ),
     Mutant(
         "a view is reopened although its readers' history was swept",

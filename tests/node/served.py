@@ -5,8 +5,8 @@ import json
 from types import SimpleNamespace
 
 from kvdb.etcd.calls import Caller
-from kvdb.etcd.health import Health
 from kvdb.etcd.messages import HealthCheckRequest, HealthCheckResponse
+from kvdb.etcd.services.health import Health
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.server.metrics import Metrics

@@ -18,7 +18,6 @@ from typing import Any
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.etcd.framing import frame
 from kvdb.etcd.messages import (
     Compare,
     PutRequest,
@@ -26,6 +25,7 @@ from kvdb.etcd.messages import (
     RequestOp,
     TxnRequest,
 )
+from kvdb.etcd.transports.framing import frame
 from kvdb.node.node import Node
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site

@@ -263,7 +263,7 @@ def log_events():
 
 def etcd_api():
     """The addresses of its methods; their messages are etcd's."""
-    from kvdb.etcd.gateway import PATHS
+    from kvdb.etcd.transports.gateway import PATHS
 
     yield from (f"etcd /v3/{path} is {method.name}" for path, method in PATHS.items())
 

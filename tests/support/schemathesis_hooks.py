@@ -13,7 +13,7 @@ from schemathesis.core.failures import AcceptedNegativeData, ServerError
 from schemathesis.openapi.checks import RejectedPositiveData
 
 from kvdb.etcd.errors import Code
-from kvdb.etcd.gateway import PATHS
+from kvdb.etcd.transports.gateway import PATHS
 from kvdb.rest.parsing import is_reserved
 
 PEER_URLS = os.environ["TEST_PEER_URLS"].split()

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvdb.common.api_limits import MAX_REVISION, MAX_TOP_DEPTH, MAX_TOP_ITEMS
-from kvdb.etcd.gateway import HTTP_STATUSES, PATHS
-from kvdb.rest import leases, listing, top
-from kvdb.rest.backup import BACKUP_TYPE
+from kvdb.etcd.transports.gateway import HTTP_STATUSES, PATHS
+from kvdb.rest.handlers import leases, listing, top
+from kvdb.rest.handlers.backup import BACKUP_TYPE
 from kvdb.rest.openapi.schemas import LEASE_ID, MEMBER_ID, PEER_URL, TTL
 from kvdb.rest.openapi.vocabulary import (
     JSON_MEDIA_TYPE,

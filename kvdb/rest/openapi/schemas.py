@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_REVISION, MAX_TTL
+from kvdb.rest.handlers.transaction_json import MAX_OPERATIONS
 from kvdb.rest.openapi.vocabulary import (
     Json,
     array,
@@ -24,7 +25,6 @@ from kvdb.rest.openapi.vocabulary import (
     string,
     text_or_base64,
 )
-from kvdb.rest.transaction_json import MAX_OPERATIONS
 from kvdb.store.membership.peer_urls import MAX_URL_BYTES
 from kvdb.store.transaction import Relation
 

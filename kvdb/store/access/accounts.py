@@ -144,8 +144,8 @@ class AccountTable:
     All users and roles, kept in memory and written through to the engine.
 
     A change replaces only the object of the affected user or role.
-    `kvdb.etcd.accounts` caches decoded users, and compares these objects by identity to
-    notice which ones have changed.
+    `kvdb.rights.accounts` caches decoded users, and compares these objects by identity
+    to notice which ones have changed.
 
     @ivar users: the users, by name.
     @ivar roles: the permissions of each role, sorted by key range, by role name.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvdb.etcd.kv import REFUSALS
+from kvdb.etcd.services.kv import REFUSALS
 from kvdb.raft.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState
 from kvdb.store.codecs.command_codec import Judged, UnknownCommand, encode_member_change
 from kvdb.store.commands import (

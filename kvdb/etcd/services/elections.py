@@ -1,0 +1,237 @@
+"""
+`v3electionpb.Election`: elections among clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from attrs import define, evolve, field
+from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.python.failure import Failure
+
+from kvdb.access.rights import Need, reads, writes
+from kvdb.common.key_range import one_key
+from kvdb.database import Change, DatabaseError, Watch
+from kvdb.etcd.backend import Backend, unsigned
+from kvdb.etcd.calls import Caller, Responses, Services
+from kvdb.etcd.errors import Code, EtcdError, empty_key, error_of
+from kvdb.etcd.messages import (
+    CampaignRequest,
+    CampaignResponse,
+    LeaderKey,
+    LeaderRequest,
+    LeaderResponse,
+    ProclaimRequest,
+    ProclaimResponse,
+    ResignRequest,
+    ResignResponse,
+)
+from kvdb.etcd.services.kv import check_outcome, key_value
+from kvdb.etcd.services.queue import Queue, created_at
+from kvdb.http.turns import Steps
+from kvdb.store.commands import Outcome
+from kvdb.store.transaction import PutKey, Transaction
+
+
+def _not_leader() -> EtcdError:
+    return EtcdError(Code.UNKNOWN, "election: not leader")
+
+
+def _check_leader(request: ProclaimRequest | ResignRequest) -> LeaderKey:
+    if not request.HasField("leader"):
+        raise EtcdError(Code.UNKNOWN, '"leader" field must be provided')
+    if not request.leader.key:
+        raise empty_key()
+    return request.leader
+
+
+def _needs(queue: Queue) -> list[Need]:
+    return [reads(queue.keys), writes(queue.keys)]
+
+
+@define(slots=True, eq=False)
+class Elections:
+    """etcd's service `Election`, with which clients elect a leader among themselves."""
+
+    backend: Backend
+
+    def services(self) -> Services:
+        """Return the handlers of the service `Election`, by the full method name."""
+        prefix = "v3electionpb.Election/"
+        return {
+            prefix + "Campaign": self.campaign,
+            prefix + "Proclaim": self.proclaim,
+            prefix + "Leader": self.leader,
+            prefix + "Observe": self.observe,
+            prefix + "Resign": self.resign,
+        }
+
+    @inlineCallbacks
+    def campaign(
+        self, request: CampaignRequest, caller: Caller
+    ) -> Steps[CampaignResponse]:
+        """Serve `Campaign`: enter the client in an election, and wait until it wins."""
+        queue = Queue(self.backend, request.name)
+        yield self.backend.linearize(caller, _needs(queue), request.lease)
+        place = yield queue.join(request.lease, request.value)
+        # If an earlier call with this lease has created the key, the client keeps its
+        # place in the queue, and only the value is replaced.
+        if place.value != request.value:
+            yield self._set_value(place.key, place.created, place.lease, request.value)
+        yield queue.wait(place, caller)
+        leader = LeaderKey(
+            name=request.name, key=place.key, rev=place.created, lease=place.lease
+        )
+        return CampaignResponse(
+            header=self.backend.header(place.revision), leader=leader
+        )
+
+    def _set_value(
+        self, key: bytes, created: int, lease: int, value: bytes
+    ) -> Deferred[Any]:
+        """
+        Set the value of a contender's `key`, if its create revision is still `created`.
+
+        @raise EtcdError: the key has been deleted, or deleted and created again.
+        """
+        # If the request names no lease, the key keeps the one it has.  Without a lease
+        # the key would never expire, and a dead client would lead for ever.
+        put = PutKey(key, value, unsigned(lease) or None)
+        command = Transaction((created_at(key, created),), (put,))
+        done: Deferred[Any] = self.backend.database.write(command)
+        return done.addCallback(_check_held)
+
+    @inlineCallbacks
+    def proclaim(
+        self, request: ProclaimRequest, caller: Caller
+    ) -> Steps[ProclaimResponse]:
+        """Serve `Proclaim`: change the value that an election's leader publishes."""
+        leader = _check_leader(request)
+        yield self.backend.linearize(
+            caller, [writes(one_key(leader.key))], leader.lease
+        )
+        outcome = yield self._set_value(
+            leader.key, leader.rev, leader.lease, request.value
+        )
+        return ProclaimResponse(header=self.backend.header(outcome.revision))
+
+    @inlineCallbacks
+    def leader(self, request: LeaderRequest, caller: Caller) -> Steps[LeaderResponse]:
+        """Serve `Leader`: return the key and value of an election's current leader."""
+        queue = Queue(self.backend, request.name)
+        yield self.backend.linearize(caller, [reads(queue.keys)])
+        found = yield queue.oldest()
+        if found is None:
+            raise EtcdError(Code.UNKNOWN, "election: no leader")
+        return LeaderResponse(header=self.backend.header(), kv=key_value(found))
+
+    @inlineCallbacks
+    def resign(self, request: ResignRequest, caller: Caller) -> Steps[ResignResponse]:
+        """Serve `Resign`: delete the leader's key, so that the next contender leads."""
+        leader = _check_leader(request)
+        yield self.backend.linearize(caller, [writes(one_key(leader.key))])
+        queue = Queue(self.backend, leader.name)
+        outcome = yield queue.leave(leader.key, leader.rev)
+        return ResignResponse(header=self.backend.header(outcome.revision))
+
+    def observe(self, responses: Responses, caller: Caller) -> Observer:
+        """
+        Serve `Observe`: stream an election's leader whenever it or its value changes.
+        """
+        return Observer(self.backend, responses, caller)
+
+
+def _check_held(outcome: Outcome) -> Outcome:
+    check_outcome(outcome)
+    if not outcome.results[0]:
+        raise _not_leader()
+    return outcome
+
+
+@define(slots=True, eq=False)
+class Observer:
+    """
+    Serves one call of etcd's `Observe`: receives the client's request, watches the keys
+    of the election, and streams its leader to the client.
+
+    A client that stops reading misses the leaders in between, and gets the current one
+    when it reads again.
+    """
+
+    _backend: Backend
+    _responses: Responses
+    _caller: Caller
+    _queue: Queue = field(init=False)
+    _watch: Watch | None = None
+    _sent_mod_revision: int = 0
+    _is_reading_leader: bool = False
+    _must_read_again: bool = False
+    _has_ended: bool = False
+
+    def received(self, message: LeaderRequest) -> None:
+        self._queue = Queue(self._backend, message.name)
+        ready = self._backend.linearize(self._caller, [reads(self._queue.keys)])
+        ready.addCallback(self._begin).addErrback(self._fail)
+
+    def _begin(self, _: object) -> None:
+        if not self._has_ended:
+            selection = self._backend.permissions.selection(
+                self._caller, self._queue.keys
+            )
+            # Like a watch, the call outlasts an outage.  If the client requires a
+            # leader, `kvdb.etcd.required_leader` ends the call.
+            selection = evolve(selection, ends_in_outage=False)
+            self._watch = self._backend.database.watch(selection, None, self)
+            self._read_leader()
+
+    def _read_leader(self) -> None:
+        """Read the election's leader, and send it unless the client already has it."""
+        # Changes are merged into one later read, so that neither reads nor unsent
+        # responses pile up.
+        if self._is_reading_leader or self._responses.is_full:
+            self._must_read_again = True
+            return
+        self._is_reading_leader, self._must_read_again = True, False
+        self._queue.oldest().addCallback(self._send_if_changed).addErrback(self._fail)
+
+    def _send_if_changed(self, found: Any) -> None:
+        self._is_reading_leader = False
+        if self._has_ended:
+            return
+        if found is not None:
+            kv = key_value(found)
+            if kv.mod_revision != self._sent_mod_revision:
+                self._sent_mod_revision = kv.mod_revision
+                self._responses.send(
+                    LeaderResponse(header=self._backend.header(), kv=kv)
+                )
+        if self._must_read_again:
+            self._read_leader()
+
+    def _fail(self, failure: Failure) -> None:
+        self._responses.fail(error_of(failure))
+
+    def half_closed(self) -> None: ...
+
+    def stopped(self) -> None:
+        self._has_ended = True
+        if self._watch is not None:
+            self._watch.cancel()
+
+    def pause(self) -> None: ...
+
+    def resume(self) -> None:
+        if self._must_read_again:
+            self._read_leader()
+
+    # WatchListener.
+
+    def changed(self, changes: Sequence[Change]) -> None:
+        self._read_leader()
+
+    def progress(self, revision: int) -> None: ...
+
+    def ended(self, error: DatabaseError) -> None:
+        self._fail(Failure(error))

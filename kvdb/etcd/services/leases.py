@@ -1,0 +1,273 @@
+"""etcd's service `Lease`: granting, renewing, inspecting and revoking leases."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import define, field
+from twisted.internet.defer import inlineCallbacks, maybeDeferred
+from twisted.python.failure import Failure
+
+from kvdb.access.rights import ANY_ROLE, reads
+from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.key_range import ALL_KEYS, one_key
+from kvdb.etcd import errors
+from kvdb.etcd.backend import LEASE_SLICE, Backend, signed, unsigned
+from kvdb.etcd.calls import Caller, Responses, Services
+from kvdb.etcd.errors import error_of
+from kvdb.etcd.messages import (
+    LeaseGrantRequest,
+    LeaseGrantResponse,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseLeasesRequest,
+    LeaseLeasesResponse,
+    LeaseRevokeRequest,
+    LeaseRevokeResponse,
+    LeaseStatus,
+    LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+)
+from kvdb.etcd.permissions import denial_for
+from kvdb.etcd.services.kv import check_outcome
+from kvdb.http.turns import Steps
+from kvdb.queries.deletion import end_lease
+from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.queries.renewal_codec import (
+    CredentialKind,
+    Credentials,
+    RenewalResult,
+    Verdict,
+)
+from kvdb.queries.renewals import Renewals
+from kvdb.store.commands import (
+    GrantLease,
+    OutcomeStatus,
+)
+
+MIN_TTL: Final = 2
+"""
+The shortest time to live of a lease, in seconds.  A shorter one is extended to this
+value, because a lease must survive the election of a leader.
+"""
+
+
+@define(slots=True, eq=False)
+class Leases:
+    """
+    etcd's service `Lease`, which grants, renews, lists and revokes leases.
+
+    @ivar forwarder: passes renewals to the leader; None to serve all of them here.
+    """
+
+    backend: Backend
+    forwarder: RenewalForwarder | None = None
+    _renewals: Renewals = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._renewals = Renewals(self.backend.database, self.backend.clock)
+
+    def services(self) -> Services:
+        """
+        Return the handlers of the service `Lease`, by the full name of the method.
+        """
+        prefix = "etcdserverpb.Lease/"
+        return {
+            prefix + "LeaseGrant": self.grant,
+            prefix + "LeaseRevoke": self.revoke,
+            prefix + "LeaseKeepAlive": self.keep_alive,
+            prefix + "LeaseTimeToLive": self.time_to_live,
+            prefix + "LeaseLeases": self.leases,
+        }
+
+    @inlineCallbacks
+    def grant(
+        self, request: LeaseGrantRequest, caller: Caller
+    ) -> Steps[LeaseGrantResponse]:
+        """
+        Serve `LeaseGrant`: create a lease, with the client's id if it has chosen one.
+        """
+        if request.TTL > MAX_TTL:
+            raise errors.lease_ttl_too_large()
+        if not self.backend.permissions.is_open:
+            yield self.backend.linearize(caller, [ANY_ROLE])
+        lease = unsigned(request.ID) or self.backend.database.new_lease_id()
+        ttl = max(request.TTL, MIN_TTL)
+        outcome = yield self.backend.database.write(GrantLease(lease, ttl))
+        check_outcome(outcome)
+        return LeaseGrantResponse(
+            header=self.backend.header(), ID=signed(lease), TTL=ttl
+        )
+
+    @inlineCallbacks
+    def revoke(
+        self, request: LeaseRevokeRequest, caller: Caller
+    ) -> Steps[LeaseRevokeResponse]:
+        """Serve `LeaseRevoke`: end a lease, and delete the keys attached to it."""
+        database = self.backend.database
+        lease = unsigned(request.ID)
+        if not self.backend.permissions.is_open:
+            yield self.backend.linearize(caller, [ANY_ROLE], lease)
+        outcome = yield end_lease(database, lease)
+        if outcome.status is OutcomeStatus.NOT_FOUND:
+            raise errors.lease_not_found()
+        return LeaseRevokeResponse(header=self.backend.header(outcome.revision))
+
+    def keep_alive(self, responses: Responses, caller: Caller) -> KeepAlive:
+        """Serve `LeaseKeepAlive`: start a stream on which the client renews leases."""
+        return KeepAlive(
+            self.backend, self._renewals, responses, caller, forwarder=self.forwarder
+        )
+
+    @inlineCallbacks
+    def time_to_live(
+        self, request: LeaseTimeToLiveRequest, caller: Caller
+    ) -> Steps[LeaseTimeToLiveResponse]:
+        """
+        Serve `LeaseTimeToLive`: return a lease's remaining seconds and, if requested,
+        its keys.
+        """
+        database = self.backend.database
+        yield self.backend.linearize(caller, [ANY_ROLE])
+        number = unsigned(request.ID)
+        lease = database.store.leases.by_id.get(number)
+        response = LeaseTimeToLiveResponse(
+            header=self.backend.header(), ID=request.ID, TTL=-1
+        )
+        # As in etcd, a missing lease is not an error: clients look for a TTL of -1.
+        if lease is None or lease.is_ending:
+            return response
+        response.TTL = int(database.seconds_left(number) or 0)
+        response.grantedTTL = lease.ttl
+        if request.keys:
+            keys = yield self.backend.keys_of_lease(number, caller)
+            response.keys.extend(keys)
+        return response
+
+    @inlineCallbacks
+    def leases(self, request: LeaseLeasesRequest, caller: Caller) -> Steps[bytes]:
+        """
+        Serve `LeaseLeases`: list the leases in the order in which they were granted.  A
+        user sees only leases that have no keys, and leases with a key that the user may
+        read.
+        """
+        yield self.backend.linearize(caller, [ANY_ROLE])
+        guard, turns = self.backend.permissions.guard, self.backend.turns
+        principal = UNRESTRICTED
+        if guard is not None:
+            principal = yield self.backend.permissions.identify(guard, caller)
+        sees_all = reads(ALL_KEYS).is_met_by(principal)
+        response = LeaseLeasesResponse(header=self.backend.header())
+        parts = [response.SerializeToString()]
+        numbers = list(self.backend.database.store.leases.by_id)
+        for start in range(0, len(numbers), LEASE_SLICE):
+            some = []
+            for number in numbers[start : start + LEASE_SLICE]:
+                if sees_all or self._is_visible_to(number, principal):
+                    some.append(number)
+                if turns.is_over():
+                    yield turns.turn()
+            leases = [LeaseStatus(ID=signed(number)) for number in some]
+            parts.append(LeaseLeasesResponse(leases=leases).SerializeToString())
+        return b"".join(parts)
+
+    def _is_visible_to(self, lease: int, principal: Principal) -> bool:
+        keys = self.backend.database.store.keys_of_lease(lease, b"", LEASE_SLICE)
+        return not keys or any(reads(one_key(key)).is_met_by(principal) for key in keys)
+
+
+def _credentials_of(caller: Caller, forwarder: RenewalForwarder) -> Credentials:
+    """The credentials of `caller`, as they are forwarded with its renewals."""
+    shown = caller.metadata.get("token") or caller.metadata.get("authorization")
+    # A space marks an HTTP scheme such as `Basic`.  etcd's clients send a bare token.
+    is_header = shown is not None and " " in shown.strip()
+    return forwarder.credentials(
+        token=None if is_header else shown,
+        header=shown.encode("latin-1") if shown and is_header else None,
+        certificate_name=caller.certificate_name,
+        address=caller.address,
+    )
+
+
+@define(slots=True, eq=False)
+class KeepAlive:
+    """
+    Serves one `LeaseKeepAlive` stream, on which a client renews leases.  Responses are
+    sent in the order in which the renewals complete.  A follower forwards the renewals
+    to its leader, and serves only those itself that the leader declines.
+    """
+
+    _backend: Backend
+    _renewals: Renewals
+    _responses: Responses
+    _caller: Caller
+    _renewals_in_flight: int = 0
+    _is_half_closed: bool = False
+    _forwarder: RenewalForwarder | None = field(default=None, kw_only=True)
+    _credentials: Credentials = field(init=False, factory=Credentials)
+
+    @property
+    def has_writes_in_flight(self) -> bool:
+        """Whether a renewal that was requested on this stream has no outcome yet."""
+        return bool(self._renewals_in_flight)
+
+    def received(self, message: LeaseKeepAliveRequest) -> None:
+        self._renewals_in_flight += 1
+        lease, forwarder = unsigned(message.ID), self._forwarder
+        if forwarder is not None and self._backend.database.can_call_leader():
+            # For each renewal, since the access file may change while the stream lasts.
+            self._credentials = _credentials_of(self._caller, forwarder)
+            if forwarder.accepts(self._credentials):
+                forwarder.renew(lease, self._credentials, self)
+                return
+        self._renew_here(lease)
+
+    def answered(self, lease_id: int, result: RenewalResult, user: str | None) -> None:
+        if user is not None and self._caller.action is not None:
+            self._caller.action.user = user
+        match result.verdict:
+            case Verdict.COMMITTED:
+                self.renewed(lease_id, result.ttl)
+            case Verdict.DECLINED:
+                maybeDeferred(self._renew_here, lease_id).addErrback(self.failed)
+            case Verdict.WRONG_CREDENTIALS:
+                if self._credentials.kind is CredentialKind.NAME:
+                    self._responses.fail(errors.permission_denied())
+                else:
+                    self._responses.fail(errors.invalid_auth_token())
+            case _:
+                self._responses.fail(denial_for(Principal(user)))
+
+    def _renew_here(self, lease: int) -> None:
+        if self._backend.permissions.is_open:
+            self._renewals.renew(lease, self)
+        else:
+            allowed = self._backend.linearize(self._caller, [ANY_ROLE], lease)
+            allowed.addCallback(lambda _: self._renewals.renew(lease, self))
+            allowed.addErrback(self.failed)
+
+    def renewed(self, lease_id: int, ttl: int) -> None:
+        header = self._backend.encoded_header(self._backend.database.store.revision)
+        response = LeaseKeepAliveResponse(ID=signed(lease_id), TTL=ttl)
+        self._responses.send(header + response.SerializeToString())
+        self._renewals_in_flight -= 1
+        self._finish_if_done()
+
+    def failed(self, failure: Failure) -> None:
+        self._responses.fail(error_of(failure))
+
+    def half_closed(self) -> None:
+        self._is_half_closed = True
+        self._finish_if_done()
+
+    def _finish_if_done(self) -> None:
+        # A client that has sent its last request still waits for the responses.
+        if self._is_half_closed and not self._renewals_in_flight:
+            self._responses.finish()
+
+    def stopped(self) -> None: ...
+
+    def pause(self) -> None: ...
+
+    def resume(self) -> None: ...

@@ -1,0 +1,54 @@
+"""
+`v3lockpb.Lock`: locks, for clients that do not implement them by themselves.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import define
+from twisted.internet.defer import inlineCallbacks
+
+from kvdb.access.rights import reads, writes
+from kvdb.common.key_range import one_key
+from kvdb.etcd.backend import Backend
+from kvdb.etcd.calls import Caller, Services
+from kvdb.etcd.errors import Code, EtcdError
+from kvdb.etcd.messages import LockRequest, LockResponse, UnlockRequest, UnlockResponse
+from kvdb.etcd.services.queue import Queue
+from kvdb.http.turns import Steps
+from kvdb.store.transaction import DeleteKeys, Transaction
+
+
+@define(slots=True, eq=False)
+class Locks:
+    """etcd's service `Lock`, which gives clients mutual exclusion on a name."""
+
+    backend: Backend
+
+    def services(self) -> Services:
+        """Return the handlers of the service `Lock`, by the full name of the method."""
+        return {"v3lockpb.Lock/Lock": self.lock, "v3lockpb.Lock/Unlock": self.unlock}
+
+    @inlineCallbacks
+    def lock(self, request: LockRequest, caller: Caller) -> Steps[Any]:
+        """
+        Serve `Lock`: wait until the client holds the lock.  The key in the response
+        exists as long as the lock is held, and its create revision is a fencing token.
+        """
+        queue = Queue(self.backend, request.name)
+        needs = [reads(queue.keys), writes(queue.keys)]
+        yield self.backend.linearize(caller, needs, request.lease)
+        place = yield queue.join(request.lease)
+        yield queue.wait(place, caller)
+        return LockResponse(header=self.backend.header(), key=place.key)
+
+    @inlineCallbacks
+    def unlock(self, request: UnlockRequest, caller: Caller) -> Steps[Any]:
+        """Serve `Unlock`: release a lock by deleting the key that `Lock` returned."""
+        if not request.key:
+            raise EtcdError(Code.UNKNOWN, "etcdserver: key is not provided")
+        keys = one_key(request.key)
+        yield self.backend.linearize(caller, [writes(keys)])
+        yield self.backend.database.write(Transaction(success=(DeleteKeys(keys),)))
+        return UnlockResponse(header=self.backend.header())

@@ -1,0 +1,105 @@
+"""
+`KV/RangeStream` of etcd 3.7: a range in chunks, which merge to the response of `Range`.
+
+Rules: all chunks are of one revision; only the last has `header`, `more` and `count`;
+only one chunk is in memory, whatever the size of the range.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from attrs import frozen
+
+from kvdb.access.rights import reads
+from kvdb.common.key_range import KeyRange
+from kvdb.etcd.calls import Caller, Responses, Services
+from kvdb.etcd.errors import Code, EtcdError
+from kvdb.etcd.messages import RangeRequest, RangeResponse, RangeStreamResponse
+from kvdb.etcd.paced import Messages, PacedCall
+from kvdb.etcd.services.kv import KV, check_range, query_of
+from kvdb.etcd.wire import first_field, kv_encoder
+from kvdb.store.errors import Unavailable
+from kvdb.store.ranges.range_view import RangeView
+
+CHUNK_KEYS: Final = 256
+"""The limit on the number of records in one response of `RangeStream`."""
+CHUNK_RECORD_BYTES: Final = 64 << 10
+"""
+The limit on the bytes of records in one response of `RangeStream`, not counting the
+response's last record.
+"""
+
+SLOW_SECONDS: Final = 5.0
+"""
+Seconds after which a `RangeStream` call counts as a slow reader.  Each such call keeps
+an old revision of the store readable, so the member limits how many slow readers may do
+that (see `RangeView.hold`).  The others continue for as long as their revision is not
+compacted.
+"""
+
+
+@frozen(slots=True)
+class RangeStream:
+    """etcd's method `KV/RangeStream`, which sends a range of keys in chunks."""
+
+    kv: KV
+
+    def services(self) -> Services:
+        """Return the handler of `RangeStream`, under the full name of the method."""
+        return {"etcdserverpb.KV/RangeStream": self.range_stream}
+
+    def range_stream(self, responses: Responses, caller: Caller) -> PacedCall:
+        """
+        Serve `RangeStream`: send a range's records as fast as the client reads them.
+        """
+        allow = partial(self._allow, caller)
+        return PacedCall(self.kv.backend, responses, allow, self._chunks)
+
+    def _allow(self, caller: Caller, request: RangeRequest) -> Any:
+        check_range(request)
+        query, backend = query_of(request), self.kv.backend
+        if query.is_sorted or query.has_filter:
+            what = "custom sort orders" if query.is_sorted else "revision filters"
+            raise EtcdError(Code.UNIMPLEMENTED, f"RangeStream does not support {what}")
+        if request.serializable:
+            return backend.allow_stale(caller, [reads(query.keys)])
+        return backend.linearize(caller, [reads(query.keys)])
+
+    def _chunks(self, request: RangeRequest) -> Messages:
+        query, backend = query_of(request), self.kv.backend
+        store, encode = backend.database.store, kv_encoder(request.keys_only)
+        last = RangeResponse(header=backend.header())
+        view = store.open_range(self.kv.check_revision(request.revision))
+        slow_at = backend.clock.seconds() + SLOW_SECONDS
+        try:
+            count = yield from view.count(query.keys)
+            left = 0 if query.count_only else min(count, query.limit or count)
+            last.count, last.more = count, not query.count_only and left < count
+            rest: KeyRange | None = query.keys
+            while left and rest is not None:
+                if not view.is_open:
+                    view = store.open_range(view.revision)
+                part = view.read(rest, min(left, CHUNK_KEYS), CHUNK_RECORD_BYTES)
+                left, rest = left - part.count, part.rest
+                chunk = b"".join(part.serialize(encode))
+                # Free the records before yielding: thousands of streams may be waiting
+                # for a turn, and each would keep its part in memory.
+                del part
+                is_slow = backend.clock.seconds() >= slow_at
+                if not left or (is_slow and not _try_to_hold(view)):
+                    view.close()
+                yield first_field(chunk) if chunk else None
+        finally:
+            view.close()
+        yield RangeStreamResponse(range_response=last)
+
+
+def _try_to_hold(view: RangeView) -> bool:
+    """Keep `view` open for a slow reader, and return False if there are too many."""
+    try:
+        view.hold()
+    except Unavailable:
+        return False
+    return True

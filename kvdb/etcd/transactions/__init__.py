@@ -1,0 +1,3 @@
+"""
+etcd's `KV.Txn`: its plan, the preview of its size, and its response.  Begin with `txn`.
+"""

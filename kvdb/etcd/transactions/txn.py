@@ -1,0 +1,157 @@
+"""
+`KV/Txn`: transactions.
+
+The command in the log has the compares and the changes; what the transaction reads is
+read afterwards, as of its place in the log::
+
+    TxnRequest --> Plan --command--> log --> Outcome: branches taken, deleted keys
+                    |                           |
+                    +--- steps -----------------+--> TxnResponse
+
+`kvdb.etcd.transactions.txn_plan` makes the plan, and
+`kvdb.etcd.transactions.txn_response` the response.
+
+Rules: a transaction that changes nothing is a read, and does not go through the log.
+One whose response is too large is refused before it is proposed
+(`kvdb.etcd.transactions.txn_preview`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from attrs import define, field
+from twisted.internet.defer import Deferred
+
+from kvdb.etcd import errors
+from kvdb.etcd.calls import Caller, Pending, Services
+from kvdb.etcd.messages import ResponseHeader, TxnRequest, TxnResponse
+from kvdb.etcd.services.kv import KV, check_outcome
+from kvdb.etcd.transactions.txn_plan import Plan, keys_set_by, plan_of
+from kvdb.etcd.transactions.txn_preview import always_fits, check_response_size
+from kvdb.etcd.transactions.txn_response import respond
+from kvdb.etcd.transactions.update import update_of
+from kvdb.rights.lease_rights import leases_of
+from kvdb.store.commands import Outcome
+from kvdb.store.transaction import Transaction
+
+
+@define(slots=True, eq=False)
+class Txn:
+    """
+    etcd's method `KV/Txn`, which executes transactions.
+
+    @ivar _success: the response to a successful conditional put, without its header.
+        It is reused for speed, since only the revision differs.
+    @ivar _put_header: the header of the put's response within `_success`.
+    """
+
+    kv: KV
+    _success: TxnResponse = field(init=False)
+    _put_header: ResponseHeader = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._success = TxnResponse(succeeded=True)
+        self._put_header = self._success.responses.add().response_put.header
+
+    def services(self) -> Services:
+        """Return the handler of `Txn`, under the full name of the method."""
+        return {"etcdserverpb.KV/Txn": self.txn}
+
+    def txn(self, request: TxnRequest, caller: Caller) -> Any:
+        """
+        Serve `Txn`: execute a transaction.  A transaction that only compares one key
+        and then sets it is executed as a conditional put, which is cheaper (see
+        `kvdb.etcd.transactions.update`).
+        """
+        put, backend = update_of(request), self.kv.backend
+        if put is None or request.ByteSize() > backend.max_request_bytes:
+            return self._execute(self._plan(request), caller)
+        backend.check_key(put.key)
+        if request.failure and request.failure[0].request_range.range_end:
+            backend.database.store.admit_range()
+        write = Pending(
+            partial(backend.database.write_for, put),
+            partial(self._respond_to_update, request),
+        )
+        if backend.permissions.is_open:
+            return write
+        allowed = backend.linearize(caller, plan_of(request).needs(), put.lease)
+        return allowed.addCallback(lambda _: write.as_deferred())
+
+    def _respond_to_update(self, request: TxnRequest, outcome: Outcome) -> Any:
+        backend = self.kv.backend
+        if not outcome.status:
+            self._put_header.revision = outcome.revision
+            rest = self._success.SerializeToString()
+            return backend.encoded_header(outcome.revision) + rest
+        check_outcome(outcome)
+        # The condition failed, so nothing was changed, but later commands may have been
+        # applied since.  The failure branch reads the present state, so the compare is
+        # evaluated again on that state.  If it holds by now, reporting a failure would
+        # contradict the read, so the whole transaction is proposed instead.
+        plan = plan_of(request)
+        now = backend.database.store.evaluate(Transaction(plan.command.compares))
+        if now.results[0]:
+            return self._write(plan).as_deferred()
+        return respond(backend, plan, now)
+
+    def _plan(self, request: TxnRequest) -> Plan:
+        """
+        Translate a request into a plan.
+
+        @raise EtcdError: the request is invalid, or exceeds a limit.
+        """
+        backend, plan = self.kv.backend, plan_of(request)
+        for branch in (plan.command.success, plan.command.failure):
+            if branch:
+                for key in keys_set_by(branch):
+                    backend.check_key(key)
+        if request.ByteSize() > backend.max_request_bytes:
+            raise errors.request_too_large()
+        return plan
+
+    def _execute(self, plan: Plan, caller: Caller) -> Any:
+        backend = self.kv.backend
+        if plan.reads_ranges:
+            backend.database.store.admit_range()
+        # A transaction that changes nothing is served like a read, without the log.
+        if not plan.has_changes:
+            read = partial(self._read, plan, caller)
+            return backend.read(caller, plan.needs, read, plan.is_serializable)
+        # A response that cannot exceed the limit needs no check of its size, which
+        # would cost a read barrier.
+        fits = always_fits(backend, plan)
+        if fits and backend.permissions.is_open:
+            return self._write(plan)
+        # The checks of the size and of permissions must see every earlier write.
+        if backend.permissions.is_open:
+            checked = backend.barrier()
+        else:
+            checked = backend.linearize(caller, plan.needs(), *leases_of(plan.command))
+        if not fits:
+            checked.addCallback(lambda _: check_response_size(backend, plan))
+        return checked.addCallback(lambda _: self._write(plan).as_deferred())
+
+    def _read(self, plan: Plan, caller: Caller, _: object) -> bytes | Deferred[bytes]:
+        lane, store = self.kv.backend.turns.reads, self.kv.backend.database.store
+        if lane.is_over() and not all(
+            one.keys.is_one_key and store.is_quick_to_read(one.keys.low)
+            for one in plan.command.compares
+        ):
+            backend = self.kv.backend
+            turn = backend.wait_to_read(caller, plan.needs(), plan.is_serializable)
+            return turn.addCallback(lambda _: self._read_now(plan))
+        return self._read_now(plan)
+
+    def _read_now(self, plan: Plan) -> bytes | Deferred[bytes]:
+        backend = self.kv.backend
+        return respond(backend, plan, backend.database.store.evaluate(plan.command))
+
+    def _write(self, plan: Plan) -> Pending:
+        backend = self.kv.backend
+        return Pending(
+            partial(backend.database.write_for, plan.command),
+            partial(respond, backend, plan),
+        )

@@ -1,0 +1,3 @@
+"""
+The two ways in which calls of etcd's API travel: gRPC (`rpc`) and JSON (`gateway`).
+"""

@@ -1,0 +1,541 @@
+"""
+The JSON gateway: etcd's API without gRPC, `POST /v3/kv/range` and so on.
+
+Requests and responses are the messages of gRPC in the mapping of
+`kvdb.etcd.transports.json_codec`.  Responses of streams are objects `{"result": ...}`,
+one on each line.  All requests of a stream are in the body of the HTTP request, one
+after another.
+
+Rules: the status of a stream that fails before its first response is that of the error.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from http import HTTPStatus
+from typing import Any, Final
+
+from attrs import Factory, define, field
+from google.protobuf.message import Message
+from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.activity.action import Action
+from kvdb.common.json_fields import JSON_DECODER
+from kvdb.etcd.actions import CallActions, failed
+from kvdb.etcd.calls import (
+    Caller,
+    LongResponse,
+    Requests,
+    Services,
+    Streaming,
+    UnaryResponse,
+    call_unary,
+)
+from kvdb.etcd.errors import Code, EtcdError, error_of
+from kvdb.etcd.messages import METHODS, Method
+from kvdb.etcd.transports.json_codec import json_of, message_of, slices_of
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import JSON_TYPE, Problem, Response
+from kvdb.http.streaming import Sink, Source, StreamingResponse
+from kvdb.http.turns import Steps, Turns
+from kvdb.telemetry.limits import Limit, LimitHits
+
+log = Logger(namespace="kvdb.etcd")
+
+ETCD_PREFIXES: Final = (b"/v3/", b"/v3beta/", b"/v3alpha/")
+"""
+The path prefixes of etcd's JSON API.  Clients of early releases of etcd use `/v3beta/`
+and `/v3alpha/`.
+"""
+
+MAX_OBJECTS: Final = 10_000
+"""The limit on JSON objects in a request body; each takes microseconds to convert."""
+
+MAX_VALUES: Final = 100_000
+"""The limit on array elements and object fields in a JSON request body."""
+
+UNSENT_BYTES: Final = 64 << 10
+"""
+Bytes that a streaming call may buffer before its HTTP response has begun.  The message
+that reaches this limit is still buffered, and then the call's handler is paused.
+"""
+
+WHOLE_JSON_BYTES: Final = 16 << 10
+"""
+The size in bytes up to which a response message is converted to JSON all at once; a
+larger one is spread over several iterations of the event loop.
+"""
+
+JSON_SLICE: Final = 500
+"""
+Elements of a repeated field that are converted to JSON in one iteration of the event
+loop, when a response is larger than `WHOLE_JSON_BYTES`.
+"""
+
+_CALLS: Final = {
+    "etcdserverpb.KV": {
+        "kv/range": "Range",
+        "kv/put": "Put",
+        "kv/deleterange": "DeleteRange",
+        "kv/txn": "Txn",
+        "kv/compaction": "Compact",
+    },
+    "etcdserverpb.Watch": {"watch": "Watch"},
+    "etcdserverpb.Lease": {
+        "lease/grant": "LeaseGrant",
+        "lease/revoke": "LeaseRevoke",
+        "kv/lease/revoke": "LeaseRevoke",
+        "lease/keepalive": "LeaseKeepAlive",
+        "lease/timetolive": "LeaseTimeToLive",
+        "kv/lease/timetolive": "LeaseTimeToLive",
+        "lease/leases": "LeaseLeases",
+        "kv/lease/leases": "LeaseLeases",
+    },
+    "etcdserverpb.Cluster": {
+        "cluster/member/add": "MemberAdd",
+        "cluster/member/remove": "MemberRemove",
+        "cluster/member/update": "MemberUpdate",
+        "cluster/member/list": "MemberList",
+        "cluster/member/promote": "MemberPromote",
+    },
+    "etcdserverpb.Maintenance": {
+        "maintenance/alarm": "Alarm",
+        "maintenance/status": "Status",
+        "maintenance/defragment": "Defragment",
+        "maintenance/hash": "Hash",
+        "maintenance/hashkv": "HashKV",
+        "maintenance/snapshot": "Snapshot",
+        "maintenance/transfer-leadership": "MoveLeader",
+        "maintenance/downgrade": "Downgrade",
+    },
+    "etcdserverpb.Auth": {
+        "auth/enable": "AuthEnable",
+        "auth/disable": "AuthDisable",
+        "auth/status": "AuthStatus",
+        "auth/authenticate": "Authenticate",
+        "auth/user/add": "UserAdd",
+        "auth/user/get": "UserGet",
+        "auth/user/list": "UserList",
+        "auth/user/delete": "UserDelete",
+        "auth/user/changepw": "UserChangePassword",
+        "auth/user/grant": "UserGrantRole",
+        "auth/user/revoke": "UserRevokeRole",
+        "auth/role/add": "RoleAdd",
+        "auth/role/get": "RoleGet",
+        "auth/role/list": "RoleList",
+        "auth/role/delete": "RoleDelete",
+        "auth/role/grant": "RoleGrantPermission",
+        "auth/role/revoke": "RoleRevokePermission",
+    },
+    "v3lockpb.Lock": {"lock/lock": "Lock", "lock/unlock": "Unlock"},
+    "v3electionpb.Election": {
+        "election/campaign": "Campaign",
+        "election/proclaim": "Proclaim",
+        "election/leader": "Leader",
+        "election/observe": "Observe",
+        "election/resign": "Resign",
+    },
+}
+PATHS: Final[Mapping[str, Method]] = {
+    path: METHODS[f"{service}/{name}"]
+    for service, calls in _CALLS.items()
+    for path, name in calls.items()
+}
+"""The gRPC method for each path of the JSON API, without the `/v3/` prefix."""
+
+HTTP_STATUSES: Final[Mapping[Code, int]] = {
+    Code.CANCELLED: 408,
+    Code.UNKNOWN: 500,
+    Code.INVALID_ARGUMENT: 400,
+    Code.DEADLINE_EXCEEDED: 504,
+    Code.NOT_FOUND: 404,
+    Code.ALREADY_EXISTS: 409,
+    Code.PERMISSION_DENIED: 403,
+    Code.RESOURCE_EXHAUSTED: 429,
+    Code.FAILED_PRECONDITION: 400,
+    Code.ABORTED: 409,
+    Code.OUT_OF_RANGE: 400,
+    Code.UNIMPLEMENTED: 501,
+    Code.INTERNAL: 500,
+    Code.UNAVAILABLE: 503,
+    Code.DATA_LOSS: 500,
+    Code.UNAUTHENTICATED: 401,
+}
+"""The HTTP status for each gRPC status code, as etcd 3.5's gateway maps them."""
+
+_HEADERS: Final = {b"content-type": JSON_TYPE}
+_NOT_FOUND: Final = {"code": Code.NOT_FOUND, "message": "Not Found"}
+_SPACE: Final = re.compile(r"\s*")
+
+
+@define(slots=True, eq=False)
+class Gateway:
+    """
+    Serves etcd's API as JSON over HTTP, at all paths below `ETCD_PREFIXES`.
+
+    @ivar actions: reports calls to the audit log and `top`; None to report none.
+    """
+
+    services: Services
+    clock: IReactorTime
+    turns: Turns
+    limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
+    actions: CallActions | None = None
+
+    def post(self, request: ApiRequest) -> Deferred[Response | StreamingResponse]:
+        """
+        Serve a POST request by calling the method of etcd's API that its path names.
+        """
+        method = method_at(request.path)
+        if method is None:
+            raise Problem(404, "address not found", more=_NOT_FOUND)
+        done: Deferred[Any] = request.read().addCallback(self._call, method, request)
+        return done.addErrback(_error_response, self.limit_hits, request.action)
+
+    def _call(self, body: bytes, method: Method, request: ApiRequest) -> Any:
+        service: Any = self.services.get(method.name)
+        if service is None:
+            raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
+        metadata, action = _metadata(request.headers), request.action
+        caller = Caller(
+            metadata, request.address, request.certificate_name, None, action
+        )
+        if action is not None and "token" in metadata:
+            action.credentials = metadata["token"].encode("latin-1")
+        try:
+            requests = [message_of(method.request, one) for one in values_of(body)]
+        except (ValueError, RecursionError) as error:
+            limit = Limit.JSON_OBJECTS if isinstance(error, TooManyValues) else None
+            raise EtcdError(
+                Code.INVALID_ARGUMENT, f"invalid JSON: {error}", limit=limit
+            ) from error
+        if not method.client_streaming:
+            requests = [_single_request(requests, method)]
+            if action is not None and self.actions is not None:
+                self.actions.describe(action, requests[0])
+        if method.client_streaming or method.server_streaming:
+            stream = JsonStream(method, self.clock, self.limit_hits, action)
+            return stream.start(service, requests, caller)
+        response: Deferred[Any] = call_unary(service, requests[0], caller)
+        if action is not None:
+            response.addCallback(self._report, action, method, requests[0])
+        return response.addCallback(self._respond, method)
+
+    def _report(
+        self, response: UnaryResponse, action: Action, method: Method, request: Any
+    ) -> UnaryResponse:
+        if self.actions is not None:
+            self.actions.succeeded(action, method, request, response)
+        return response
+
+    def _respond(
+        self, response: UnaryResponse, method: Method
+    ) -> Response | StreamingResponse | Deferred[Response]:
+        if isinstance(response, LongResponse):
+            body = LongBody(self.turns, method, response)
+            return StreamingResponse(_HEADERS, self.clock, body.begin, response.close)
+        message = _as_message(response, method)
+        # Converting a large message in one turn would block the reactor.
+        if message.ByteSize() > WHOLE_JSON_BYTES:
+            return self._respond_in_slices(message)
+        return Response(200, encode(json_of(message)), _HEADERS)
+
+    @inlineCallbacks
+    def _respond_in_slices(self, message: Message) -> Steps[Response]:
+        whole = JsonObject()
+        parts = []
+        for fields in slices_of(message, JSON_SLICE):
+            parts.append(whole.add(fields))
+            yield self.turns.turn()
+        return Response(200, b"".join([*parts, whole.end()]), _HEADERS)
+
+
+def method_at(path: bytes) -> Method | None:
+    """Return the method that a path below `ETCD_PREFIXES` names, if there is one."""
+    return PATHS.get(path.decode("latin-1").split("/", 2)[2])
+
+
+def _metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
+    """Convert HTTP headers to gRPC metadata: `Grpc-Metadata-Token` becomes `token`."""
+    return {name.removeprefix("grpc-metadata-"): headers[name] for name in headers}
+
+
+class TooManyValues(ValueError):
+    """A JSON request body exceeds `MAX_OBJECTS` objects or `MAX_VALUES` values."""
+
+
+def values_of(body: bytes) -> Iterator[Any]:
+    """
+    Parse the JSON values that follow each other in a request body.
+
+    @raise ValueError: `body` is not JSON, repeats a name within an object, or has too
+        many values.
+    """
+    # Counting characters overestimates, but refuses a costly body before the parser can
+    # block the reactor with it.
+    if body.count(b"{") > MAX_OBJECTS:
+        raise TooManyValues(f"there are more than {MAX_OBJECTS} objects")
+    if body.count(b",") > MAX_VALUES:
+        raise TooManyValues(f"there are more than {MAX_VALUES} values")
+    text = body.decode().strip()
+    at = 0
+    while at < len(text):
+        value, at = JSON_DECODER.raw_decode(text, at)
+        yield value
+        space = _SPACE.match(text, at)
+        assert space is not None, "it may be empty"
+        at = space.end()
+
+
+def encode(value: object) -> bytes:
+    """Serialize `value` as compact JSON in UTF-8."""
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+@define(slots=True, eq=False)
+class JsonObject:
+    """
+    Serializes one JSON object in parts, so that a long response can be spread over
+    several iterations of the event loop.  Consecutive parts with the same array field
+    are joined into one array.
+    """
+
+    _separator: bytes = b"{"  # stands before the next field
+    _open_array: str = ""  # the field whose elements may continue
+
+    def add(self, fields: Mapping[str, Any]) -> bytes:
+        """Return the text that adds `fields` to the JSON object."""
+        parts = []
+        for name, value in fields.items():
+            head = b'"%s":' % name.encode()
+            if not isinstance(value, list):
+                parts += [self._separator, head, encode(value)]
+                self._separator, self._open_array = b",", ""
+            elif name == self._open_array:
+                parts += [b",", encode(value)[1:-1]]
+            else:
+                parts += [self._separator, head, encode(value)[:-1]]
+                self._separator, self._open_array = b"],", name
+        return b"".join(parts)
+
+    def end(self) -> bytes:
+        """
+        Return the text that closes the JSON object, and its last array if still open.
+        """
+        return self._separator.removesuffix(b",") + b"}"
+
+
+def _single_request(requests: list[Any], method: Method) -> Any:
+    """Return the one request of a call; an empty body means a request of defaults."""
+    if len(requests) > 1:
+        text = f"{method.name} takes one request, not {len(requests)}"
+        raise EtcdError(Code.INVALID_ARGUMENT, text)
+    return requests[0] if requests else method.request()
+
+
+def _as_message(response: Message | bytes, method: Method) -> Message:
+    if isinstance(response, bytes):
+        return method.response.FromString(response)
+    return response
+
+
+def _error_response(
+    failure: Failure, limit_hits: LimitHits, action: Action | None
+) -> Any:
+    # The body could not be read.  The HTTP layer reports that in its own format.
+    if failure.check(Problem):
+        return failure
+    error = error_of(failure)
+    limit_hits.hit(error.limit)
+    if action is not None:
+        failed(action, error)
+    # As in etcd 3.5, the text appears under two names, and clients may read either.
+    value = {"error": error.text, "message": error.text, "code": error.code}
+    return Response(HTTP_STATUSES[error.code], encode(value), _HEADERS)
+
+
+@define(slots=True, eq=False)
+class JsonStream:
+    """
+    A streaming call over the JSON gateway.  It receives the response messages from the
+    method's handler, and writes them as JSON to the body of the HTTP response.
+
+    @ivar first: fires with the HTTP response once the service has responded or failed.
+    """
+
+    _method: Method
+    _clock: IReactorTime
+    _limit_hits: LimitHits
+    _action: Action | None = None
+    first: Deferred[Response | StreamingResponse] = field(init=False)
+    _requests: Requests | None = None
+    _sink: Sink | None = None
+    _unsent: bytearray = field(factory=bytearray)
+    _full: bool = False
+    _ended: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self.first = Deferred(lambda _: self.stop())
+
+    def start(
+        self, service: Streaming, requests: list[Any], caller: Caller
+    ) -> Deferred[Response | StreamingResponse]:
+        """
+        Start `service`, pass it all `requests`, and return a Deferred of the HTTP
+        response.
+        """
+        try:
+            handler = self._requests = service(self, caller)
+            for request in requests:
+                if not self._ended:
+                    handler.received(request)
+            if not self._ended:
+                handler.half_closed()
+        except Exception:
+            self.fail(error_of(Failure()))
+        return self.first
+
+    def begin(self, sink: Sink) -> Source:
+        """Start the HTTP body with the responses that the service has sent so far."""
+        self._sink = sink
+        unsent, self._unsent = bytes(self._unsent), bytearray()
+        sink.write(unsent)
+        if self._ended:
+            sink.finish()
+        elif self._full:
+            self.resume()
+        return self
+
+    # Responses.
+
+    @property
+    def is_full(self) -> bool:
+        return self._full
+
+    def send(self, message: Message | bytes) -> None:
+        if not self._ended:
+            result = json_of(_as_message(message, self._method))
+            self._write(encode({"result": result}) + b"\n")
+
+    def finish(self) -> None:
+        if self._ended:
+            return
+        if not self.first.called:
+            self.first.callback(Response(200, b"", _HEADERS))
+        self.stop()
+        if self._sink is not None:
+            self._sink.finish()
+
+    def fail(self, error: EtcdError) -> None:
+        if self._ended:
+            return
+        self._limit_hits.hit(error.limit)
+        if self._action is not None:
+            failed(self._action, error)
+        status = HTTP_STATUSES[error.code]
+        value = {
+            "code": error.code,
+            "grpc_code": error.code,
+            "http_code": status,
+            "message": error.text,
+            "http_status": HTTPStatus(status).phrase,
+        }
+        line = encode({"error": value})
+        # Once the HTTP status is decided, the error can only be a line of the body.
+        if self.first.called:
+            self._write(line)
+        else:
+            self.first.callback(Response(status, line, _HEADERS))
+        self.finish()
+
+    def _write(self, line: bytes) -> None:
+        if self._sink is not None:
+            self._sink.write(line)
+            return
+        self._unsent += line
+        if not self.first.called:
+            self.first.callback(
+                StreamingResponse(_HEADERS, self._clock, self.begin, self.stop)
+            )
+        if len(self._unsent) >= UNSENT_BYTES and not self._full:
+            self.pause()
+
+    # Source.
+
+    def pause(self) -> None:
+        self._full = True
+        if self._requests is not None:
+            self._requests.pause()
+
+    def resume(self) -> None:
+        self._full = False
+        if self._requests is not None:
+            self._requests.resume()
+
+    def stop(self) -> None:
+        if not self._ended:
+            self._ended = True
+            if self._requests is not None:
+                self._requests.stopped()
+
+
+@define(slots=True, eq=False)
+class LongBody:
+    """
+    Produces the JSON body of an HTTP response from a `LongResponse` (one too long to
+    hold in memory), converting one piece in each iteration of the event loop.
+    """
+
+    _turns: Turns
+    _method: Method
+    _response: LongResponse
+    _sink: Sink | None = None
+    _full: bool = False
+    _object: JsonObject = field(factory=JsonObject)
+
+    def begin(self, sink: Sink) -> Source:
+        """
+        Start to write the long response to `sink`, as soon as an iteration of the event
+        loop has time for it.
+        """
+        self._sink = sink
+        self._turns.wait(self)
+        return self
+
+    def next_turn(self) -> None:
+        """Send the next piece of the long response as JSON, or finish the body."""
+        sink = self._sink
+        if self._full:
+            return  # `resume` continues
+        assert sink is not None, "sent before it began"
+        try:
+            piece = next(self._response.pieces, None)
+            if piece is not None:
+                fields = json_of(_as_message(piece, self._method))
+                text = self._object.add(fields)
+        except Exception:
+            log.failure("a long response was aborted")
+            sink.abort()
+            return
+        if piece is None:
+            sink.write(self._object.end())
+            sink.finish()
+            return
+        sink.write(text)
+        self._turns.wait(self)
+
+    def pause(self) -> None:
+        self._full = True
+
+    def resume(self) -> None:
+        self._full = False
+        self._turns.wait(self)
+
+    def stop(self) -> None:
+        self._turns.forget(self)
+        self._response.close()

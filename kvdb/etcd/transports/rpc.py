@@ -1,0 +1,732 @@
+"""
+gRPC: calls of services over the streams of HTTP/2 (grpc/doc/PROTOCOL-HTTP2.md).
+
+::
+
+    HTTP/2 stream -> GrpcService.begin -> UnaryCall or StreamingCall -> service
+                                             <- respond, send, end <-
+
+Rules:
+
+* Each call ends once, and is counted then, by its method and status.
+* For speed, a unary response is written with one call to its stream, and its header
+  blocks are constants.
+* A call says how much of a message is missing (`Stream.expect`), so that the stream can
+  bound what clients make the server hold.
+* The Deferred of a call that was cancelled, or whose deadline has passed, is cancelled.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from attrs import define, field, frozen
+from google.protobuf.message import DecodeError, Message
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvdb.activity.action import Action, Result
+from kvdb.etcd.actions import CallActions, failed, operation_of
+from kvdb.etcd.calls import (
+    UNREAD_SECONDS,
+    Caller,
+    LongResponse,
+    Pending,
+    Requests,
+    Services,
+    UnaryResponse,
+)
+from kvdb.etcd.errors import (
+    Code,
+    EtcdError,
+    cancelled,
+    deadline_exceeded,
+    error_of,
+    stopped,
+    too_much_unsent,
+)
+from kvdb.etcd.messages import METHODS, Method
+from kvdb.etcd.transports.framing import (
+    MAX_MESSAGE_BYTES,
+    PREFIX,
+    MessageReader,
+    encode_text,
+    frame,
+    timeout_of,
+)
+from kvdb.http.turns import Turns
+from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
+from kvdb.telemetry.histogram import Histogram
+from kvdb.telemetry.limits import Limit, LimitHits
+
+log = Logger(namespace="kvdb.etcd")
+
+DEADLINE_POLL_SECONDS: Final = 0.1
+"""
+Seconds between checks of the calls' deadlines.  The check can be coarse, because
+clients end calls at their deadlines themselves.
+"""
+
+UNKNOWN_METHOD: Final = "unknown"
+"""The method name under which metrics count calls of methods that do not exist."""
+
+WAITING_METHODS: Final = frozenset(
+    {"v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"}
+)
+"""Unary methods that wait for other clients.  Their durations are not reported, because
+etcd's alert on slow requests covers every unary method."""
+
+WHOLE_BYTES: Final = 1 << 20
+"""
+The size in bytes up to which a gRPC response is written at once.  A longer one is
+written as the client reads, because several of them would exceed the limit on a
+connection's unsent data.
+"""
+
+RESPONSE_PIECE_BYTES: Final = 64 << 10
+"""
+The size of the pieces in which a gRPC response larger than `WHOLE_BYTES` is written,
+one in each iteration of the event loop.
+"""
+
+MAX_HELD_RESPONSE_BYTES: Final = 128 << 20
+"""
+The limit on the memory of all gRPC responses that wait to be written in pieces.
+
+Beyond the limit, a response is written at once and counts as its connection's unsent
+data.  If the connection already has too much unsent data, the call fails instead.
+"""
+
+_CONTENT_TYPE: Final = b"application/grpc"
+_HEADERS: Final[Headers] = [
+    (b":status", b"200"),
+    (b"content-type", _CONTENT_TYPE),
+    (b"grpc-accept-encoding", b"identity,gzip"),
+]
+_NONE_EXPECTED, _AWAITING_REST, _REST_ARRIVED = "nothing", "missing", "complete"
+"""
+The states of a request message that arrives in pieces: none is arriving, its rest is
+awaited, or it is complete.  The call reserves memory for the missing bytes with
+`Stream.expect`, and releases it once the message is used.
+"""
+
+_OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
+
+
+@lru_cache(maxsize=256)
+def _status_trailers(code: int, text: str) -> Headers:
+    return [(b"grpc-status", b"%d" % code), (b"grpc-message", encode_text(text))]
+
+
+class Metadata(Mapping[str, str]):
+    """The headers of a gRPC call as a mapping of strings, decoded only when read."""
+
+    __slots__ = ("_raw",)
+
+    def __init__(self, raw: Mapping[bytes, bytes]) -> None:
+        self._raw = raw
+
+    def __getitem__(self, name: str) -> str:
+        return self._raw[name.encode()].decode("latin-1")
+
+    def __iter__(self) -> Iterator[str]:
+        return (name.decode("latin-1") for name in self._raw)
+
+    def __len__(self) -> int:
+        return len(self._raw)
+
+
+@frozen(slots=True, eq=False)
+class _Service:
+    """A gRPC method, with its handler and the histogram of its calls' durations."""
+
+    method: Method
+    call: Any
+    durations: Histogram = field(factory=Histogram)
+
+
+class GrpcService:
+    """
+    Serves gRPC calls on HTTP/2 streams.  The HTTP/2 server calls `begin` for each new
+    call.
+
+    @ivar counts: the number of calls that have ended, by method and status.
+    @ivar started: the number of calls that have started, by method.
+    @ivar received_bytes, sent_bytes: the total sizes of request and response messages.
+    @param turns: shares the event loop's time between the calls that send long
+        responses.
+    @param limit_hits: counts the calls that a limit ends; by default, a new counter.
+    @param max_message_bytes: the longest accepted message, after decompression.
+    @param certificates_are_optional: see `Guard`.  An optional certificate does
+        not log in a call from a web page, for which a browser presents it by itself.
+    @ivar actions: reports calls to the audit log and `top`; None to report none.
+    """
+
+    def __init__(
+        self,
+        services: Services,
+        clock: IReactorTime,
+        turns: Turns,
+        limit_hits: LimitHits | None = None,
+        max_message_bytes: int = MAX_MESSAGE_BYTES,
+        *,
+        certificates_are_optional: bool = False,
+        actions: CallActions | None = None,
+    ) -> None:
+        self.actions = actions
+        self._max_message_bytes = max_message_bytes
+        self._certificates_are_optional = certificates_are_optional
+        self.limit_hits = limit_hits or LimitHits(clock)
+        self.clock = clock
+        self.turns = turns
+        self.counts: Counter[tuple[str, Code]] = Counter()
+        self._services = {
+            b"/" + name.encode(): _Service(METHODS[name], call)
+            for name, call in services.items()
+        }
+        self.started: Counter[str] = Counter()
+        self.received_bytes = self.sent_bytes = 0
+        self._held_bytes = 0
+        self._timed_calls: dict[_Call, None] = {}
+        self._expiring: IDelayedCall | None = None
+
+    def begin(self, stream: Stream) -> StreamHandler:
+        """
+        Start the gRPC call on a new HTTP/2 stream, and return the stream's handler.
+        """
+        head = dict(stream.headers)
+        kind = head.get(b"content-type", b"")
+        # gRPC reports errors with the HTTP status 200, which a client that does not
+        # speak gRPC would take for success.  So the protocol asks for 415 here.
+        if kind != _CONTENT_TYPE and not kind.startswith(
+            (_CONTENT_TYPE + b"+", _CONTENT_TYPE + b";")
+        ):
+            stream.end([(b":status", b"415")])
+            return _ENDED
+        if head.get(b":method") != b"POST":
+            stream.end([(b":status", b"405"), (b"allow", b"POST")])
+            return _ENDED
+        service = self._services.get(head[b":path"])
+        name = UNKNOWN_METHOD if service is None else service.method.name
+        self.started[name] += 1
+        is_ignored = self._certificates_are_optional and b"origin" in head
+        user = None if is_ignored else stream.certificate_name
+        action = None
+        # A stream may last until someone begins to observe.
+        if self.actions is not None and (
+            self.actions.activity.is_observed
+            or (service is not None and service.method.client_streaming)
+        ):
+            action = Action(
+                self.actions.activity.finished,
+                "grpc",
+                operation_of(name),
+                stream.address,
+                credentials=head.get(b"token") or head.get(b"authorization"),
+                certificate_name=user,
+            )
+        try:
+            if service is None:
+                path = head[b":path"].decode("utf-8", "replace")
+                raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {path[:200]}")
+            encoding = head.get(b"grpc-encoding", b"identity")
+            if encoding not in (b"identity", b"gzip"):
+                raise EtcdError(Code.UNIMPLEMENTED, "grpc-encoding must be gzip")
+            timeout = head.get(b"grpc-timeout")
+            now = self.clock.seconds()
+            deadline = None if timeout is None else now + timeout_of(timeout)
+        except EtcdError as error:
+            stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
+            self.counts[name, error.code] += 1
+            if action is not None:
+                failed(action, error)
+            return _ENDED
+        caller = Caller(Metadata(head), stream.address, user, deadline, action)
+        reader = MessageReader(encoding, self._max_message_bytes)
+        method = service.method
+        if method.client_streaming or method.server_streaming:
+            streaming = StreamingCall(self, stream, service, caller, reader, now)
+            streaming.begin()
+            return streaming
+        return UnaryCall(self, stream, service, caller, reader, now)
+
+    def hold(self, body: bytes) -> LongResponse | None:
+        """
+        Wrap a serialized response so that it is written as the client reads.  Return
+        None if holding it would exceed `MAX_HELD_RESPONSE_BYTES`.
+        """
+        length = len(body)
+        if self._held_bytes + length > MAX_HELD_RESPONSE_BYTES:
+            return None
+        self._held_bytes += length
+
+        def release() -> None:
+            self._held_bytes -= length
+
+        starts = range(0, length, RESPONSE_PIECE_BYTES)
+        pieces = (body[start : start + RESPONSE_PIECE_BYTES] for start in starts)
+        return LongResponse(length, pieces, release)
+
+    def durations(self) -> Iterator[tuple[str, Histogram]]:
+        """
+        Yield the name and the histogram of durations of each unary method that has been
+        called, except for the `WAITING_METHODS`.
+        """
+        for service in self._services.values():
+            if service.durations.total and service.method.name not in WAITING_METHODS:
+                yield service.method.name, service.durations
+
+    def add_timed(self, call: _Call) -> None:
+        """
+        Register `call` to be cancelled when its deadline passes, or when its client has
+        read nothing of a long response for `UNREAD_SECONDS`.
+        """
+        self._timed_calls[call] = None
+        if self._expiring is None:
+            self._expiring = self.clock.callLater(DEADLINE_POLL_SECONDS, self._expire)
+
+    def forget_timed(self, call: _Call) -> None:
+        """Stop checking the deadline of `call`, which has ended."""
+        # The timer keeps running, because cancelling it for each call would cost more.
+        self._timed_calls.pop(call, None)
+
+    def _expire(self) -> None:
+        self._expiring = None
+        now = self.clock.seconds()
+        late = [call for call in self._timed_calls if call.is_late(now)]
+        for call in late:
+            call.cancel(deadline_exceeded())
+        if self._timed_calls:
+            self._expiring = self.clock.callLater(DEADLINE_POLL_SECONDS, self._expire)
+
+
+class _Ended:
+    """The handler of a stream whose call was refused; it ignores what still arrives."""
+
+    def received(self, data: bytes) -> None: ...
+
+    def half_closed(self) -> None: ...
+
+    def gone(self) -> None: ...
+
+    def writable(self) -> None: ...
+
+    def stopping(self) -> None: ...
+
+
+_ENDED: Final = _Ended()
+
+
+@define(slots=True, eq=False)
+class _Call:
+    """
+    The base class of unary and streaming gRPC calls: parses requests, ends the call.
+
+    @ivar _started_at: when the call started, in seconds of the clock.
+    """
+
+    _grpc: GrpcService
+    _stream: Stream
+    _service: _Service
+    _caller: Caller
+    _reader: MessageReader
+    _started_at: float
+    _ended: bool = field(default=False, init=False)
+    _responded: bool = field(default=False, init=False)
+    _partial_message: object = field(default=_NONE_EXPECTED, init=False)
+    _request: Any = field(default=None, init=False)  # kept only for the action
+
+    def _next_request(self) -> Any:
+        """Parse the call's next request; return None if it has not fully arrived."""
+        reader = self._reader
+        data = reader.next()
+        if data is None:
+            missing = reader.missing_bytes
+            if missing and self._partial_message is not _AWAITING_REST:
+                self._partial_message = _AWAITING_REST
+                self._stream.expect(missing)
+            elif not missing and self._partial_message is _REST_ARRIVED:
+                self._partial_message = _NONE_EXPECTED
+                self._stream.expect(0)
+            return None
+        if self._partial_message is _AWAITING_REST:
+            # The message's memory stays counted until the service has used it.
+            self._partial_message = _REST_ARRIVED
+        return self._parse(data)
+
+    def _parse(self, data: bytes) -> Any:
+        self._grpc.received_bytes += len(data)
+        try:
+            request = self._service.method.request.FromString(data)
+        except DecodeError:
+            name = self._service.method.request.DESCRIPTOR.full_name
+            raise EtcdError(Code.INTERNAL, f"the message is no {name}") from None
+        action = self._caller.action
+        if action is not None:
+            self._describe(action, request, len(data))
+        return request
+
+    def _describe(self, action: Action, request: Any, size: int) -> None:
+        actions = self._grpc.actions
+        assert actions is not None, "an action without an observer"
+        if not self._service.method.client_streaming:
+            self._request, action.size = request, size
+            actions.describe(action, request)
+        elif actions.activity.is_observed:
+            part = action.part(())
+            part.size = size
+            part.finish(Result.OK, Code.OK.name)
+
+    def is_late(self, now: float) -> bool:
+        """Whether the call's deadline has passed at the time `now`."""
+        deadline = self._caller.deadline
+        return deadline is not None and now >= deadline
+
+    def fail(self, error: EtcdError) -> None:
+        """
+        End the call with the status of `error`, unless the call has already ended.
+        """
+        if not self._ended:
+            status = _status_trailers(error.code, error.text)
+            # If no response was sent, gRPC puts headers and status into one block.
+            self._stream.end(status if self._responded else [*_HEADERS, *status])
+            self._grpc.limit_hits.hit(error.limit)
+            if self._caller.action is not None:
+                failed(self._caller.action, error, self._responded)
+            self._end(error.code)
+
+    def _end(self, code: Code) -> None:
+        self._ended = True
+        self._grpc.counts[self._service.method.name, code] += 1
+        if self._caller.deadline is not None:
+            self._grpc.forget_timed(self)
+
+    def cancel(self, error: EtcdError) -> None:
+        """
+        End the call with `error`, and cancel the work that the service does for it.
+        """
+        raise NotImplementedError
+
+
+@define(slots=True, eq=False)
+class UnaryCall(_Call):
+    """
+    A gRPC call with one request and one response.
+
+    @ivar _respond: builds the response from the result of the database operation for
+        which the call waits (see `Pending`).
+    @ivar _full_since: when the client stopped reading a long response.
+    """
+
+    _has_called_service: bool = False
+    _respond: Any = None
+    _waiting: Deferred[Any] | None = None
+    _long_response: LongResponse | None = None
+    _unsent_bytes: int = 0
+    _full_since: float | None = None
+
+    # StreamHandler.
+
+    def received(self, data: bytes) -> None:
+        if self._has_called_service or self._ended:
+            return
+        try:
+            message = self._reader.whole(data)
+            if message is None:
+                self._reader.feed(data)
+                request = self._next_request()
+                if request is None:
+                    return
+            else:
+                request = self._parse(message)
+            self._has_called_service = True
+            response = self._service.call(request, self._caller)
+        except Exception:
+            self.fail(error_of(Failure()))
+            return
+        self._dispatch(response)
+        if not self._ended and self._caller.deadline is not None:
+            self._grpc.add_timed(self)
+
+    def _dispatch(self, response: UnaryResponse | Pending | Deferred[Any]) -> None:
+        # Serialized responses are tested first, with the cheapest check, for speed.
+        if type(response) is bytes:
+            self._send(response)
+        elif isinstance(response, Pending):
+            self._respond = response.respond
+            response.ask(self)
+        elif isinstance(response, (Message, bytes, LongResponse)):
+            self._send(response)
+        else:
+            self._waiting = response
+            response.addCallbacks(self._send, self._failed)
+
+    def half_closed(self) -> None:
+        if not self._has_called_service:
+            self.fail(EtcdError(Code.INTERNAL, "the request has no complete message"))
+
+    def gone(self) -> None:
+        self.cancel(cancelled())
+
+    def writable(self) -> None:
+        self._full_since = None
+        if self._long_response is not None:
+            self._grpc.turns.wait(self)
+
+    # Completion, for `Pending`.
+
+    def callback(self, result: Any) -> None:
+        if self._ended:
+            return
+        try:
+            response = self._respond(result)
+        except Exception:
+            self.fail(error_of(Failure()))
+            return
+        self._dispatch(response)
+
+    def errback(self, fail: BaseException) -> None:
+        if not self._ended:
+            self.fail(error_of(Failure(fail)))
+
+    def stopping(self) -> None: ...
+
+    # The response.
+
+    def _send(self, response: UnaryResponse) -> None:
+        self._waiting = None
+        action = self._caller.action
+        if action is not None and self._grpc.actions is not None:
+            method = self._service.method
+            self._grpc.actions.succeeded(action, method, self._request, response)
+        if isinstance(response, LongResponse):
+            self._respond_long(response)
+        elif not self._ended:
+            stream = self._stream
+            try:
+                body = (
+                    response
+                    if isinstance(response, bytes)
+                    else response.SerializeToString()
+                )
+            except Exception:
+                self.fail(error_of(Failure()))
+                return
+            size = len(body)
+            if size > WHOLE_BYTES:
+                long = self._grpc.hold(body)
+                if long is not None:
+                    self._respond_long(long)
+                    return
+                if stream.is_full:
+                    self.fail(too_much_unsent())
+                    return
+            self._responded = True
+            self._grpc.sent_bytes += size
+            stream.respond_whole(_HEADERS, frame(body), _OK_TRAILERS)
+            self._end(Code.OK)
+
+    def _failed(self, failure: Failure) -> None:
+        self._waiting = None
+        if not self._ended:
+            self.fail(error_of(failure))
+
+    def _end(self, code: Code) -> None:
+        # Calling `super()` would cost as much CPU time as the rest of this method.
+        _Call._end(self, code)
+        self._service.durations.observe(self._grpc.clock.seconds() - self._started_at)
+
+    def is_late(self, now: float) -> bool:
+        return _Call.is_late(self, now) or self._is_unread(now)
+
+    def _is_unread(self, now: float) -> bool:
+        since = self._full_since
+        return since is not None and now - since >= UNREAD_SECONDS
+
+    def cancel(self, error: EtcdError) -> None:
+        if self._long_response is not None:
+            if self._is_unread(self._grpc.clock.seconds()):
+                self._grpc.limit_hits.hit(Limit.UNREAD_TIME)
+            # The message's length has been announced, so a status cannot follow until
+            # all of it is sent.  Only a reset can end the stream now.
+            self._abort(CANCEL, error.code)
+            return
+        self.fail(error)
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            waiting.cancel()
+
+    def _respond_long(self, response: LongResponse) -> None:
+        if self._ended:
+            response.close()
+            return
+        self._long_response, self._unsent_bytes = response, response.length
+        self._responded = True
+        self._stream.respond(_HEADERS)
+        self._stream.send(PREFIX.pack(0, response.length))
+        self._grpc.turns.wait(self)
+
+    def next_turn(self) -> None:
+        """
+        Send the next piece of a long response, or wait if the client does not read.
+        """
+        if self._long_response is None:
+            return
+        if self._stream.is_full:  # `writable` continues
+            self._full_since = self._grpc.clock.seconds()
+            self._grpc.add_timed(self)
+            return
+        try:
+            piece = next(self._long_response.pieces, None)
+        except Exception:
+            log.failure("a long response was aborted")
+            self._abort(INTERNAL_ERROR, Code.INTERNAL)
+            return
+        if piece is None:
+            assert self._unsent_bytes == 0, (
+                "a long response has another length than announced"
+            )
+            self._stream.end(_OK_TRAILERS)
+            self._end(Code.OK)
+            self._close_long()
+            return
+        self._unsent_bytes -= len(piece)
+        self._grpc.sent_bytes += len(piece)
+        self._stream.send(piece)
+        self._grpc.turns.wait(self)
+
+    def _abort(self, reason: int, code: Code) -> None:
+        """Reset the stream, because a partly sent response cannot be completed."""
+        self._stream.reset(reason)
+        self._end(code)
+        self._close_long()
+
+    def _close_long(self) -> None:
+        if self._long_response is not None:
+            self._long_response.close()
+            self._long_response = None
+            self._grpc.turns.forget(self)
+            self._grpc.forget_timed(self)
+
+
+@define(slots=True, eq=False)
+class StreamingCall(_Call):
+    """
+    A gRPC call with several requests or responses.  The method's handler sends its
+    responses through this object.
+    """
+
+    _requests: Requests | None = None
+    _paused: bool = False
+    _request_count: int = 0
+
+    def begin(self) -> None:
+        """Start the method's handler, which returns the receiver of the requests."""
+        if self._caller.deadline is not None:
+            self._grpc.add_timed(self)
+        try:
+            requests: Requests = self._service.call(self, self._caller)
+        except Exception:
+            self.fail(error_of(Failure()))
+            return
+        self._requests = requests
+        if self._ended:
+            requests.stopped()
+        else:
+            self._pause_if_full()
+
+    # StreamHandler.
+
+    def received(self, data: bytes) -> None:
+        if self._ended:
+            return
+        self._reader.feed(data)
+        requests = self._requests
+        assert requests is not None, "received before it began"
+        try:
+            while not self._ended and (request := self._next_request()) is not None:
+                self._request_count += 1
+                if (
+                    self._request_count > 1
+                    and not self._service.method.client_streaming
+                ):
+                    raise EtcdError(Code.INTERNAL, "the method takes one request")
+                requests.received(request)
+        except Exception:
+            self.fail(error_of(Failure()))
+
+    def half_closed(self) -> None:
+        if self._ended:
+            return
+        try:
+            if not self._reader.is_empty or not (
+                self._request_count or self._service.method.client_streaming
+            ):
+                raise EtcdError(Code.INTERNAL, "the request has no complete message")
+            assert self._requests is not None, "half-closed before it began"
+            self._requests.half_closed()
+        except Exception:
+            self.fail(error_of(Failure()))
+
+    def gone(self) -> None:
+        self.cancel(cancelled())
+
+    def writable(self) -> None:
+        # The service is resumed even if it was never paused: it may have read `is_full`
+        # and stopped sending by itself, and would otherwise wait for ever.
+        if not self._ended and not self._stream.is_full:
+            self._paused = False
+            assert self._requests is not None, "full before it began"
+            self._requests.resume()
+
+    def stopping(self) -> None:
+        # A stream may never end by itself, and would delay the member's stop.  After
+        # this error, the client continues with another member.
+        self.fail(stopped())
+
+    # Responses.
+
+    @property
+    def is_full(self) -> bool:
+        return self._stream.is_full
+
+    def send(self, message: Message | bytes) -> None:
+        if self._ended:
+            return
+        body = message if isinstance(message, bytes) else message.SerializeToString()
+        if not self._responded:
+            self._responded = True
+            self._stream.respond(_HEADERS)
+        self._grpc.sent_bytes += len(body)
+        if self._caller.action is not None and self._request is not None:
+            self._caller.action.size += len(body)
+        self._stream.send(frame(body))
+        self._pause_if_full()
+
+    def finish(self) -> None:
+        if not self._ended:
+            self._stream.end(
+                _OK_TRAILERS if self._responded else [*_HEADERS, *_OK_TRAILERS]
+            )
+            if self._caller.action is not None:
+                self._caller.action.finish(Result.OK, Code.OK.name)
+            self._end(Code.OK)
+
+    def _pause_if_full(self) -> None:
+        requests = self._requests
+        if requests is not None and not self._paused and self._stream.is_full:
+            self._paused = True
+            requests.pause()
+
+    def _end(self, code: Code) -> None:
+        _Call._end(self, code)
+        if self._requests is not None:
+            self._requests.stopped()
+
+    def cancel(self, error: EtcdError) -> None:
+        self.fail(error)

@@ -1,0 +1,221 @@
+"""
+Leases: keys that are deleted unless their client renews the lease in time.
+
+Rules:
+
+* The id of a lease is random unless the client chooses it.  To see or use a lease
+  requires permissions for its keys (`kvdb.rights.lease_rights`).
+* A request with an Idempotency-Key creates one lease, however often it is sent: the id
+  is derived from that key.
+* Pages are bounded, and the work for one depends only on its length.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any, Final
+
+from twisted.internet.defer import inlineCallbacks
+
+from kvdb.access.rights import reads
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import one_key
+from kvdb.http.checks import check_query
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Problem, Response, json_response
+from kvdb.http.turns import Steps
+from kvdb.queries.deletion import end_lease
+from kvdb.rest.context import Context
+from kvdb.rest.json_bodies import json_object
+from kvdb.rest.parsing import (
+    format_lease_id,
+    idempotency_key_of,
+    lease_id_of,
+    number_of,
+    parameter_of,
+)
+from kvdb.rest.refusals import denied, refused
+from kvdb.rights.lease_rights import may_use, may_use_all
+from kvdb.store.commands import (
+    GrantLease,
+    Outcome,
+    OutcomeStatus,
+    Reason,
+    RenewLease,
+)
+from kvdb.store.leases import Lease
+
+LEASES_PREFIX: Final = b"/_/leases/"
+
+LEASE_RIGHT: Final = '"write" on all keys of the lease'
+"""The permission that the use of a lease requires, as error messages name it."""
+
+MAX_ITEMS: Final = 1000
+"""The most leases, or keys of one lease, that one page of a response lists."""
+
+DEFAULT_ITEMS: Final = 100
+
+
+@inlineCallbacks
+def grant(
+    context: Context, ttl: int, token: bytes, lease_id: int | None = None
+) -> Steps[tuple[int, bool]]:
+    """
+    Create a lease with a time to live of `ttl` seconds.
+
+    @param token: the request's idempotency key; may be empty.
+    @param lease_id: the id that the client chose; None for a new id.
+    @return: the id, and whether the lease is new.  It is not new if an earlier attempt
+        with the same idempotency key has created it.
+    @raise Problem: a lease with that id exists, or there are too many leases.
+    """
+    granted_id = lease_id or _id_for(context, token)
+    outcome: Outcome = yield context.database.write(GrantLease(granted_id, ttl))
+    if outcome.status is OutcomeStatus.DONE:
+        return granted_id, True
+    if outcome.reason is Reason.LEASE_EXISTS and token and lease_id is None:
+        return granted_id, False
+    raise refused(outcome)
+
+
+def _id_for(context: Context, token: bytes) -> int:
+    if not token:
+        return context.database.new_lease_id()
+    # Positive as a signed number, as clients of etcd expect.
+    return int.from_bytes(hashlib.sha256(token).digest()[:8], "big") >> 1 or 1
+
+
+@inlineCallbacks
+def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
+    """Serve `GET /_/leases`: return a page of leases, ordered by id."""
+    check_query(request.args, ("start", "limit"))
+    [text] = request.args.get(b"start", [b"1"])
+    start = lease_id_of(text)
+    limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
+    yield context.database.read_barrier()
+    yield context.turns.turn()
+    found = context.database.store.leases.page(start, limit + 1)
+    following = format_lease_id(found[limit].id) if len(found) > limit else None
+    leases = [_fields(context, lease) for lease in found[:limit]]
+    return json_response(200, {"leases": leases, "next": following})
+
+
+def _fields(context: Context, lease: Lease) -> dict[str, Any]:
+    """Return the JSON fields of a lease: its id, its TTL and the seconds left."""
+    left = 0.0 if lease.is_ending else context.database.seconds_left(lease.id) or 0.0
+    return {
+        "id": format_lease_id(lease.id),
+        "ttl": lease.ttl,
+        "seconds_left": round(left, 3),
+    }
+
+
+@inlineCallbacks
+def create(context: Context, request: ApiRequest) -> Steps[Response]:
+    """
+    Serve `POST /_/leases`: create a lease from `{"ttl": SECONDS}`, with an optional
+    `id` that the client chooses.
+    """
+    check_query(request.args, ())
+    token = idempotency_key_of(request.header("idempotency-key"))
+    fields = json_object((yield request.read()))
+    ttl, chosen = fields.get("ttl"), fields.get("id")
+    is_valid = type(ttl) is int and isinstance(chosen, str | None)
+    if not is_valid or not fields.keys() <= {"ttl", "id"}:
+        raise Problem(
+            400,
+            'the body must be {"ttl": SECONDS}, or {"ttl": SECONDS, "id": "HEX"}',
+        )
+    assert isinstance(ttl, int), "it was checked"
+    if not 1 <= ttl <= MAX_TTL:
+        raise Problem(400, f"ttl must be a number from 1 to {MAX_TTL}")
+    wanted = None
+    if chosen is not None:
+        wanted = lease_id_of(chosen.encode("utf-8", "replace"))
+    lease_id, _ = yield grant(context, ttl, token, wanted)
+    return json_response(201, {"id": format_lease_id(lease_id), "ttl": ttl})
+
+
+@inlineCallbacks
+def show(context: Context, request: ApiRequest) -> Steps[Response]:
+    """Serve `GET /_/leases/ID`: return the lease and a page of its keys."""
+    check_query(request.args, ("start", "limit"))
+    lease_id = _id_in(request)
+    # One more than a key: the key after the longest one is that plus a byte.
+    start = (
+        parameter_of(request.args, "start", context.settings.max_key_bytes + 1) or b""
+    )
+    limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
+    yield context.database.read_barrier()
+    yield context.turns.turn()
+    lease = context.database.store.leases.by_id.get(lease_id)
+    if lease is None:
+        raise _not_found()
+    fields = _fields(context, lease)
+    keys = context.database.store.keys_of_lease(lease_id, start, limit + 1)
+    for key in keys:
+        request.require(reads(one_key(key)))
+    fields["keys"] = [text_field("key", key) for key in keys[:limit]]
+    following = keys[limit] if len(keys) > limit else None
+    fields |= {"next": None} if following is None else text_field("next", following)
+    return json_response(200, fields)
+
+
+@inlineCallbacks
+def renew(context: Context, request: ApiRequest) -> Steps[Response]:
+    """Serve `POST /_/leases/ID`: renew the lease, which restarts its time to live."""
+    check_query(request.args, ())
+    lease_id = _id_in(request)
+    yield check_leases(context, request, lease_id)
+    outcome: Outcome = yield context.database.write(RenewLease(lease_id))
+    lease = context.database.store.leases.by_id.get(lease_id)
+    if outcome.status is not OutcomeStatus.DONE or lease is None:
+        raise _not_found()
+    return renewed(lease_id, lease.ttl)
+
+
+def renewed(lease_id: int, ttl: int) -> Response:
+    """
+    Return the response to a renewal after which the lease lasts `ttl` seconds.
+
+    @raise Problem: `ttl` is 0, which says that there is no such lease.
+    """
+    if not ttl:
+        raise _not_found()
+    return json_response(200, {"id": format_lease_id(lease_id), "ttl": ttl})
+
+
+@inlineCallbacks
+def end(context: Context, request: ApiRequest) -> Steps[Response]:
+    """Serve `DELETE /_/leases/ID`: end the lease, and delete its keys."""
+    check_query(request.args, ())
+    lease_id = _id_in(request)
+    yield check_leases(context, request, lease_id)
+    outcome: Outcome = yield end_lease(context.database, lease_id)
+    if outcome.status is OutcomeStatus.NOT_FOUND:
+        raise _not_found()
+    if request.action is not None:
+        request.action.revision = outcome.revision or None
+    return Response(204)
+
+
+@inlineCallbacks
+def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[None]:
+    """
+    Fail with an HTTP error, 401 or 403, unless the client may write all keys that are
+    attached to the leases with the ids `leases`.
+    """
+    principal = request.principal_now() or request.principal
+    if leases and not may_use_all(principal):
+        yield context.database.read_barrier()
+        if not (yield may_use(context.database, context.turns, principal, *leases)):
+            raise denied(principal, LEASE_RIGHT)
+
+
+def _id_in(request: ApiRequest) -> int:
+    return lease_id_of(request.path.removeprefix(LEASES_PREFIX))
+
+
+def _not_found() -> Problem:
+    return Problem(404, "lease not found: it has ended, or was never granted")

@@ -1,0 +1,135 @@
+"""
+The handler for transactions.  A transaction has compares and two branches: `then` is
+applied if all compares hold, and `else` otherwise.
+
+Rules:
+
+* The changes are one command of the log; the gets are not in it
+  (`kvdb.queries.transaction_reads`).
+* A transaction that only reads is a linearizable read.
+* Nothing is done if the client lacks the permission for a key in either branch.
+* The values in a response are bounded.  A get beyond the bound, or of a state that was
+  compacted since, is marked as omitted: it cannot fail after the changes are applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from twisted.internet.defer import inlineCallbacks
+
+from kvdb.activity.action import READ_TRANSACTION, Action, Keys
+from kvdb.common.json_fields import text_field
+from kvdb.http.checks import check_query
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Response, json_response
+from kvdb.http.turns import Steps
+from kvdb.queries.after_commit import after_commit
+from kvdb.queries.transaction_reads import TransactionReads
+from kvdb.rest.context import Context
+from kvdb.rest.handlers.leases import check_leases
+from kvdb.rest.handlers.transaction_json import (
+    GetKey,
+    Step,
+    WantedTransaction,
+    parse_transaction,
+)
+from kvdb.rest.json_bodies import json_object, record_fields
+from kvdb.rest.parsing import idempotency_key_of
+from kvdb.rest.refusals import refused
+from kvdb.rights.lease_rights import leases_of
+from kvdb.store.commands import OutcomeStatus
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
+
+ADDRESS: Final = b"/_/txn"
+
+MAX_READ_BYTES: Final = 4 << 20
+"""Bytes of values in a transaction's response, after which its further `get` operations
+return `"omitted": true` instead of a value."""
+
+
+@inlineCallbacks
+def post(context: Context, request: ApiRequest) -> Steps[Response]:
+    """
+    Serve `POST /_/txn`: check permissions, run the transaction, return its results.
+    """
+    check_query(request.args, ())
+    token = idempotency_key_of(request.header("idempotency-key"))
+    document = json_object((yield request.read()))
+    wanted = parse_transaction(
+        document, context.settings.max_key_bytes, context.settings.max_value_bytes
+    )
+    action = request.action
+    if action is not None:
+        _describe(action, wanted)
+    for need in wanted.needs:
+        request.require(need)
+    command = Transaction(
+        wanted.compares, _changes(wanted.success), _changes(wanted.failure), token
+    )
+    if wanted.is_read:
+        yield context.database.read_barrier()
+        yield context.turns.turn()
+        outcome = context.database.store.evaluate(command)
+    else:
+        yield check_leases(context, request, *leases_of(command))
+        outcome = yield context.database.write(command)
+    if outcome.status is not OutcomeStatus.DONE:
+        raise refused(outcome)
+    steps = wanted.success if outcome.results[0] else wanted.failure
+    if action is not None and not wanted.is_read:
+        action.details["succeeded"] = bool(outcome.results[0])
+        if changed := _changed_keys(steps):
+            action.keys, action.revision = changed, outcome.revision
+    reads = TransactionReads(context.database.store, command, outcome)
+    with after_commit(reads.has_changed):
+        results = yield _results(context, steps, reads)
+    fields = {
+        "revision": outcome.revision,
+        "succeeded": bool(outcome.results[0]),
+        "results": results,
+    }
+    return json_response(200, fields)
+
+
+@inlineCallbacks
+def _results(
+    context: Context, steps: Sequence[Step], reads: TransactionReads
+) -> Steps[list[Any]]:
+    """Fire with the JSON result of each operation in the branch that was applied."""
+    results: list[Any] = []
+    size, store = 0, context.database.store
+    for step in steps:
+        if isinstance(step, PutKey):
+            reads.put(step)
+            results.append({"revision": reads.revision})
+        elif isinstance(step, DeleteKeys):
+            results.append({"deleted": reads.delete(step.keys)})
+        else:
+            yield context.turns.turn()
+            if size > MAX_READ_BYTES or reads.before < store.compacted_revision:
+                results.append({**text_field("key", step.key), "omitted": True})
+                continue
+            record = reads.get(step.key)
+            size += len(record.value) if record else 0
+            results.append(record and record_fields(step.key, record))
+    return results
+
+
+def _changes(steps: Sequence[Step]) -> list[PutKey | DeleteKeys]:
+    return [step for step in steps if not isinstance(step, GetKey)]
+
+
+def _describe(action: Action, wanted: WantedTransaction) -> None:
+    """Note the keys that a transaction may change, or else those that it reads."""
+    if wanted.is_read:
+        action.operation = READ_TRANSACTION
+        action.keys = [need.keys for need in wanted.needs]
+    else:
+        action.keys = _changed_keys([*wanted.success, *wanted.failure])
+
+
+def _changed_keys(steps: Sequence[Step]) -> Keys:
+    keys = (one.key if isinstance(one, PutKey) else one.keys for one in _changes(steps))
+    return list(dict.fromkeys(keys))

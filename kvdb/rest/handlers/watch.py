@@ -1,0 +1,204 @@
+"""
+Watches: changes of keys as Server-Sent Events (the HTML standard, section 9.2).
+
+Only the last event of a revision has an `id`, which is the revision.  A client that
+reconnects with the last `id` it received (`Last-Event-ID`) misses nothing; if it had
+received only a part of a revision, it gets that part again.
+
+Rules: events are written as a whole; an event is encoded once for all watches that get
+it; if the server ends a stream, its last event gives the reason.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+from collections.abc import Sequence
+from typing import Any, Final
+
+from attrs import define, field
+from twisted.internet.defer import inlineCallbacks
+
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
+from kvdb.common.key_range import one_key, with_prefix
+from kvdb.database import Change, DatabaseError, Watch
+from kvdb.http.checks import check_query
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Problem, problem_of
+from kvdb.http.streaming import Sink, Source, StreamingResponse
+from kvdb.http.turns import Steps
+from kvdb.rest.context import Context
+from kvdb.rest.parsing import (
+    MAX_DIGITS,
+    flag_of,
+    number_of,
+    parameter_of,
+)
+from kvdb.rights.watch_rights import selection_for
+
+_HEADERS: Final = {
+    b"content-type": b"text/event-stream",
+    b"cache-control": b"no-store",
+    # For nginx, which buffers streams otherwise.
+    b"x-accel-buffering": b"no",
+}
+
+
+def encode_event(name: str, revision: int | None, data: dict[str, Any]) -> bytes:
+    """
+    Encode one Server-Sent Event with JSON data, and `revision` (if any) as its id.
+    """
+    place = "" if revision is None else f"id: {revision}\n"
+    text = json.dumps(data, ensure_ascii=False)
+    return f"event: {name}\n{place}data: {text}\n\n".encode()
+
+
+class Values(enum.Enum):
+    """
+    Which values of a changed key the events of a watch include: none, the new value, or
+    both the old and the new.
+    """
+
+    NONE = enum.auto()
+    NEW = enum.auto()
+    BOTH = enum.auto()
+    """Events include the key's value both before and after the change."""
+
+
+def encode_changes(changes: Sequence[Change], values: Values = Values.NEW) -> bytes:
+    """Encode the changes of one revision as events."""
+    last = len(changes) - 1
+    return b"".join(
+        _encode_change(change, values, number == last)
+        for number, change in enumerate(changes)
+    )
+
+
+def _encode_change(change: Change, values: Values, is_last: bool) -> bytes:
+    record = change.record
+    data: dict[str, Any] = text_field("key", change.key)
+    if record is not None and values is not Values.NONE:
+        data |= text_field("value", record.value)
+    data["revision"] = change.revision
+    if record is not None:
+        data["create_revision"] = record.create_revision
+        data["version"] = record.version
+    data["previous_revision"] = change.previous
+    if values is Values.BOTH:
+        replaced = change.replaced
+        data |= (
+            {"previous_value": None}
+            if replaced is None
+            else text_field("previous_value", replaced.value)
+        )
+    data["time"] = change.time_ms / 1000
+    name = "delete" if record is None else "put"
+    return encode_event(name, change.revision if is_last else None, data)
+
+
+@inlineCallbacks
+def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
+    """Serve `GET /_/watch`: stream the changes of a key or prefix as events."""
+    check_query(request.args, ("key", "prefix", "since", "previous", "keys_only"))
+    key = parameter_of(request.args, "key", context.settings.max_key_bytes)
+    prefix = parameter_of(request.args, "prefix", context.settings.max_key_bytes)
+    if key is not None and prefix is not None:
+        raise Problem(400, "key and prefix cannot be combined")
+    if key == b"":
+        raise Problem(400, "the key is empty")
+    values = _values_of(request)
+    keys = one_key(key) if key is not None else with_prefix(prefix or b"")
+    selection = selection_for(
+        request.principal_now, keys, values is Values.BOTH, request.address
+    )
+    since = _since_of(request)
+    yield context.database.read_barrier()
+    newest = context.database.store.revision
+    if since is not None and since > newest:
+        raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
+    reader = Reader(context, values)
+    reader.watch = context.database.watch(selection, since, reader)
+    return StreamingResponse(_HEADERS, context.clock, reader.begin, reader.watch.cancel)
+
+
+def encoded(context: Context, changes: Sequence[Change], values: Values) -> bytes:
+    """
+    Encode `changes` as Server-Sent Events.  The last result is cached, so that changes
+    which many watches receive are encoded only once.
+    """
+    last = context.last_events.get(values)
+    if last is None or last[0] is not changes:
+        last = context.last_events[values] = changes, encode_changes(changes, values)
+    return last[1]
+
+
+def _values_of(request: ApiRequest) -> Values:
+    previous = flag_of(request.args, "previous")
+    if not flag_of(request.args, "keys_only"):
+        return Values.BOTH if previous else Values.NEW
+    if previous:
+        raise Problem(400, "previous and keys_only cannot be combined")
+    return Values.NONE
+
+
+def _since_of(request: ApiRequest) -> int | None:
+    """
+    Return the revision after which a watch begins, or None if the request names none.
+    A client that reconnects repeats its first query, so the `Last-Event-ID` header
+    takes precedence over `since`.
+    """
+    last = request.header("last-event-id")
+    if last is None or not last.strip():
+        return number_of(request.args, "since", 0, MAX_REVISION)
+    text = last.strip()
+    if not (text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS):
+        raise Problem(400, "Last-Event-ID must be a revision, as in the ids of events")
+    return int(text)
+
+
+@define(slots=True, eq=False)
+class Reader:
+    """Writes the changes of one watch to its client as Server-Sent Events."""
+
+    _context: Context
+    _values: Values
+    watch: Watch = field(init=False)
+    _sink: Sink | None = None
+
+    def begin(self, sink: Sink) -> Source:
+        """
+        Start the response with a `ready` event, which tells the client the revision
+        after which the watch reports changes.
+        """
+        self._sink = sink
+        revision = self.watch.position
+        sink.write(encode_event("ready", revision, {"revision": revision}))
+        return self
+
+    # WatchListener.
+
+    def changed(self, changes: Sequence[Change]) -> None:
+        if self._sink is not None:
+            self._sink.write(encoded(self._context, changes, self._values))
+
+    def progress(self, revision: int) -> None:
+        if self._sink is not None:
+            self._sink.write(encode_event("progress", revision, {"revision": revision}))
+
+    def ended(self, error: DatabaseError) -> None:
+        if self._sink is not None:
+            problem = json.loads(problem_of(error).response().body)
+            self._sink.write(encode_event("end", None, problem))
+            self._sink.finish()
+
+    # Source.
+
+    def pause(self) -> None:
+        self.watch.pause()
+
+    def resume(self) -> None:
+        self.watch.resume()
+
+    def stop(self) -> None:
+        self.watch.cancel()
