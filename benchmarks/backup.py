@@ -36,7 +36,7 @@ from benchmarks.process import (
 )
 from benchmarks.systems.kvdb import TWISTD
 from kvdb.node.backup.online import Backups
-from kvdb.offline.archive import verify
+from kvdb.offline.backups.archive import verify
 from kvdb.offline.directory import real_disk
 from kvdb.offline.files import real_filesystem
 from kvdb.offline.fsck import fsck

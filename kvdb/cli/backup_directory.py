@@ -56,7 +56,7 @@ def verify(part: Path, stale: bool = False) -> Verified:
     """
     # Imported on demand, like the offline commands.
     from kvdb.backup.file_format import BadBackup, LaterBackup
-    from kvdb.offline import archive
+    from kvdb.offline.backups import archive
     from kvdb.store.store import StoreFormatError
 
     try:
@@ -80,7 +80,7 @@ def _time_if_whole(path: Path) -> int:
     @raise BadBackup: it is damaged or truncated.
     """
     from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
-    from kvdb.offline.archive import ARCHIVE_READ_BYTES
+    from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES
 
     end = EndCheck()
     with path.open("rb") as file:

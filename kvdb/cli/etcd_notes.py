@@ -9,7 +9,7 @@ from kvdb.access.bcrypt_hashes import MAX_BCRYPT_COST
 from kvdb.common.api_limits import MAX_VALUE_BYTES
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
 from kvdb.node.settings import NodeSettings
-from kvdb.offline.etcd_restore import CORRUPT, EtcdContents
+from kvdb.offline.etcd.restore import CORRUPT, EtcdContents
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 

@@ -27,11 +27,11 @@ from kvdb.cli.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.options import FILE_NAME
-from kvdb.offline.continuous_restore import restore_point
-from kvdb.offline.continuous_verify import verify_periods
+from kvdb.offline.backups.continuous_restore import restore_point
+from kvdb.offline.backups.continuous_verify import verify_periods
+from kvdb.offline.backups.point_in_time import open_catalog
+from kvdb.offline.backups.replay import ObjectReader
 from kvdb.offline.directory import real_disk
-from kvdb.offline.point_in_time import open_catalog
-from kvdb.offline.replay import ObjectReader
 from kvdb.offline.restore import NewCluster
 
 

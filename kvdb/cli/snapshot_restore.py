@@ -27,10 +27,10 @@ from kvdb.cli.offline_command import (
 )
 from kvdb.cli.options import FILE_NAME
 from kvdb.cli.snapshot_continuous import restore_url, verify_url
-from kvdb.offline import archive
+from kvdb.offline.backups import archive
 from kvdb.offline.directory import other_owner, real_disk
-from kvdb.offline.etcd_files import Source, open_source
-from kvdb.offline.etcd_restore import EtcdContents, restore_etcd, verify_etcd
+from kvdb.offline.etcd.files import Source, open_source
+from kvdb.offline.etcd.restore import EtcdContents, restore_etcd, verify_etcd
 from kvdb.offline.restore import NewCluster
 from kvdb.offline.restore import restore as make
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP

@@ -10,9 +10,9 @@ from kvdb.backup.names import Full
 from kvdb.backup.owner import Owner
 from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.backup.writer import Writer
-from kvdb.offline.archive import ARCHIVE_READ_BYTES, verify
+from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
 from kvdb.offline.directory import Progress
-from kvdb.offline.etcd_files import Source
+from kvdb.offline.etcd.files import Source
 
 
 def upload(

@@ -15,7 +15,7 @@ from attrs import asdict
 
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange
-from kvdb.offline.archive import ContentDigest
+from kvdb.offline.backups.archive import ContentDigest
 from kvdb.offline.committed import apply_until, committed_index
 from kvdb.offline.directory import locked, read_log, read_store
 from kvdb.raft.confchange import as_v2, decode_conf_change

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from kvdb.offline.check_log import LogCheck
-from kvdb.offline.check_store import StoreCheck
+from kvdb.offline.checks.check_log import LogCheck
+from kvdb.offline.checks.check_store import StoreCheck
+from kvdb.offline.checks.findings import LATER, Findings
 from kvdb.offline.directory import Progress, locked, read_log
-from kvdb.offline.findings import LATER, Findings
 from kvdb.wal.log import WalFormatError
 from kvdb.wal.segment import CorruptLog
 

@@ -22,7 +22,7 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.node.storage.replica import continues, may_be_ahead
-from kvdb.offline.archive import ContentDigest
+from kvdb.offline.backups.archive import ContentDigest
 from kvdb.offline.committed import READ_BYTES, apply_until, committed_index
 from kvdb.offline.directory import (
     LockedDirectory,

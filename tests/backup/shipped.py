@@ -5,8 +5,8 @@ from attrs import evolve
 from kvdb.backup.owner import Owner
 from kvdb.backup.writer import Writer
 from kvdb.node.backup.online import Backups
+from kvdb.offline.backups.point_in_time import rebuilt
 from kvdb.offline.committed import apply_entry
-from kvdb.offline.point_in_time import rebuilt
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import Put

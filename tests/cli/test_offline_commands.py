@@ -261,7 +261,7 @@ def test_fsck(member: Path) -> None:
 def test_fsck_reports_truncated_findings(
     member: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvdb.offline.findings.MAX_FINDINGS", 0)
+    monkeypatch.setattr("kvdb.offline.checks.findings.MAX_FINDINGS", 0)
     (member / "log" / "file").write_text("")
     assert "and 1 more" in run("fsck", member).stdout.splitlines()
 

@@ -1365,7 +1365,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "fsck stops at the first bad record",
-        "offline/check_log.py",
+        "offline/checks/check_log.py",
         "                found = find_batch(buffer, offset + 1)\n",
         "                found = None\n",
         tests="tests/offline/test_fsck.py",

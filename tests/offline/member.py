@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from kvdb.backup.file_format import BackupReader
 from kvdb.node.backup.online import Backups
 from kvdb.node.storage.replica import open_replica
-from kvdb.offline.archive import ContentDigest
+from kvdb.offline.backups.archive import ContentDigest
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
 from kvdb.raft.messages import Entry, HardState

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.offline.check_store import first_bad_record
+from kvdb.offline.checks.check_store import first_bad_record
+from kvdb.offline.checks.findings import MAX_FINDINGS, Finding, Findings
 from kvdb.offline.directory import read_engine
 from kvdb.offline.files import real_filesystem
-from kvdb.offline.findings import MAX_FINDINGS, Finding, Findings
 from kvdb.offline.fsck import Checked, fsck
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.access.accounts import (

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from kvdb.backup.file_format import BackupHeader, BadBackup, backup_pieces
 from kvdb.offline import directory as directories
-from kvdb.offline.archive import verify
+from kvdb.offline.backups.archive import verify
 from kvdb.offline.directory import (
     UNFINISHED,
     OfflineDisk,

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from kvdb.backup.file_format import BackupReader
 from kvdb.common.key_range import KeyRange, one_key
-from kvdb.offline.archive import verify
+from kvdb.offline.backups.archive import verify
 from kvdb.offline.directory import real_disk
 from kvdb.offline.restore import NewCluster, restore
 from kvdb.peer.codec import decode_messages, encode_frames

@@ -8,8 +8,8 @@ from kvdb.backup.catalog import Catalog
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.common.key_range import with_prefix
-from kvdb.offline.continuous_verify import verify_periods
-from kvdb.offline.replay import ObjectReader
+from kvdb.offline.backups.continuous_verify import verify_periods
+from kvdb.offline.backups.replay import ObjectReader
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import (
     Compact,

@@ -23,8 +23,8 @@ from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import read_owner
 from kvdb.backup.segment import entry_time_ms
 from kvdb.backup.storage.interface import Storage
+from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
 from kvdb.offline.directory import Progress
-from kvdb.offline.replay import BadObject, ObjectReader, Replay
 from kvdb.store.engine.base import Engines
 from kvdb.store.store import Store
 

@@ -43,13 +43,13 @@ from kvdb.bolt.records import (
     decode_etcd_lease,
 )
 from kvdb.common.api_limits import MAX_REVISION, MAX_TTL
-from kvdb.offline.archive import ContentDigest, is_key
+from kvdb.offline.backups.archive import ContentDigest, is_key
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
-from kvdb.offline.etcd_accounts import read_accounts
-from kvdb.offline.etcd_files import Source, check_file, find_log, seekable_file
-from kvdb.offline.etcd_keys import REPLAYED_CHANGES, KeyReplay, write_bounded
-from kvdb.offline.etcd_lag import LagCheck
-from kvdb.offline.etcd_wal import BadEtcdLog, requests_after
+from kvdb.offline.etcd.accounts import read_accounts
+from kvdb.offline.etcd.files import Source, check_file, find_log, seekable_file
+from kvdb.offline.etcd.keys import REPLAYED_CHANGES, KeyReplay, write_bounded
+from kvdb.offline.etcd.lag import LagCheck
+from kvdb.offline.etcd.wal import BadEtcdLog, requests_after
 from kvdb.offline.restore import NewCluster, moved_on
 from kvdb.store.access.accounts import AccountTable
 from kvdb.store.codecs.record_codec import RECORD

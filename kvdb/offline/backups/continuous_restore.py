@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from attrs import frozen
 
 from kvdb.backup.storage.interface import Storage
-from kvdb.offline.archive import ContentDigest
+from kvdb.offline.backups.archive import ContentDigest
+from kvdb.offline.backups.point_in_time import rebuilt
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
-from kvdb.offline.point_in_time import rebuilt
 from kvdb.offline.recover import in_batches
 from kvdb.offline.restore import NewCluster, moved_on, write_pairs
 from kvdb.store.engine.base import Engine
@@ -35,7 +35,7 @@ class RestoredPoint:
     @ivar restored_revision: the revision of the old cluster that was restored.
     @ivar digest: the SHA-256 of all keys with their values and revisions.
     @ivar was_locked: see `kvdb.offline.restore.Restored`.
-    @ivar backup_end_ms: see `kvdb.offline.point_in_time.Rebuilt`.
+    @ivar backup_end_ms: see `kvdb.offline.backups.point_in_time.Rebuilt`.
     """
 
     cluster_id: int

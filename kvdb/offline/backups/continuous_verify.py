@@ -11,10 +11,10 @@ from attrs import define, field
 
 from kvdb.backup.catalog import Catalog, Period
 from kvdb.backup.names import Full, Segment
-from kvdb.offline.archive import ContentDigest
-from kvdb.offline.point_in_time import in_order
+from kvdb.offline.backups.archive import ContentDigest
+from kvdb.offline.backups.point_in_time import in_order
+from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
 from kvdb.offline.recover import in_batches
-from kvdb.offline.replay import BadObject, ObjectReader, Replay
 from kvdb.raft.messages import Entry
 from kvdb.store.engine.base import Engines
 from kvdb.store.pair_kinds import RECORDS

@@ -17,7 +17,7 @@ from kvdb.backup.file_format import (
     encode_header,
 )
 from kvdb.bolt.writer import BoltWriter
-from kvdb.offline.archive import verify
+from kvdb.offline.backups.archive import verify
 from kvdb.offline.directory import real_disk
 from kvdb.offline.restore import NewCluster, restore
 from kvdb.raft.messages import ConfState

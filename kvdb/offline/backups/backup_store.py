@@ -9,10 +9,10 @@ from contextlib import closing, contextmanager
 
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.storage.destination import is_continuous, open_storage
-from kvdb.offline.archive import read_through
+from kvdb.offline.backups.archive import read_through
+from kvdb.offline.backups.point_in_time import rebuilt
+from kvdb.offline.backups.replay import write_all
 from kvdb.offline.directory import OneEngine, Progress, real_disk
-from kvdb.offline.point_in_time import rebuilt
-from kvdb.offline.replay import write_all
 from kvdb.store.store import Store
 
 

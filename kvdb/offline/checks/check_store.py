@@ -20,11 +20,11 @@ from attrs import define, field, frozen
 from google_crc32c import value as crc32c
 
 from kvdb.node.storage.replica import continues, may_be_ahead
-from kvdb.offline.archive import ContentDigest
-from kvdb.offline.check_log import Read
+from kvdb.offline.backups.archive import ContentDigest
+from kvdb.offline.checks.check_log import Read
+from kvdb.offline.checks.findings import LATER, REPLACE, START, Findings
 from kvdb.offline.directory import OneEngine, read_engine
 from kvdb.offline.files import ReadOnlyFileSystem, is_directory
-from kvdb.offline.findings import LATER, REPLACE, START, Findings
 from kvdb.store.engine.base import EngineError, Pair
 from kvdb.store.engine.rocks import RocksReader, current_engine
 from kvdb.store.pair_checks import Beside, WrongPair

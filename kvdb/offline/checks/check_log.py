@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import define, field
 
+from kvdb.offline.checks.findings import LATER, START, Findings
 from kvdb.offline.files import ReadOnlyFileSystem
-from kvdb.offline.findings import LATER, START, Findings
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.codecs.command_codec import (

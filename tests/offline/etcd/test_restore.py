@@ -27,8 +27,8 @@ from kvdb.common.key_range import one_key
 from kvdb.etcd.messages import DeleteRangeRequest, PutRequest, TxnRequest
 from kvdb.node.storage.history_age import revision_at
 from kvdb.node.unreplicated import apply_now
-from kvdb.offline import etcd_keys
 from kvdb.offline.directory import real_disk
+from kvdb.offline.etcd import keys as etcd_keys
 from kvdb.store.access.account_change import KeyGrant, KeyRight
 from kvdb.store.commands import Compact, Put
 from kvdb.store.engine import rocks

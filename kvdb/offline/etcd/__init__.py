@@ -1,0 +1,4 @@
+"""
+Reads etcd's snapshots and data directories, and creates members from them.  Begin with
+`restore`.
+"""
