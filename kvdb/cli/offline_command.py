@@ -49,7 +49,7 @@ from kvdb.cli.progress import label_column
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory
-from kvdb.server.options import parse_cluster
+from kvdb.server.config.options import parse_cluster
 from kvdb.store.codecs.command_codec import UnknownCommand
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 from kvdb.store.engine.base import EngineError

@@ -48,7 +48,7 @@ def _run(values: PlainOptions, report: Callable[..., None]) -> int:
 
     from kvdb.embed.in_process import MemberService
     from kvdb.embed.options import parse_options
-    from kvdb.server import logs
+    from kvdb.server.logs import events as logs
     from kvdb.server.preflight import allow_open_files
     from kvdb.server.process import set_up_process
 

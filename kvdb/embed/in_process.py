@@ -22,12 +22,12 @@ from kvdb.embed.ports import reserve_port
 from kvdb.embed.reports import Exit, Listening, StartError
 from kvdb.embed.trust import client_settings
 from kvdb.peer.addresses import url_of
-from kvdb.server.listen_urls import advertised_url
-from kvdb.server.log_queue import LogQueue
-from kvdb.server.logs import Log
+from kvdb.server.config.listen_urls import advertised_url
+from kvdb.server.config.settings import Settings
+from kvdb.server.logs.events import Log
+from kvdb.server.logs.queue import LogQueue
 from kvdb.server.preflight import StartupError, check, connection_capacity
 from kvdb.server.service import Kvdb
-from kvdb.server.settings import Settings
 from kvdb.store.membership.peer_urls import read_url
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from twisted.python.usage import UsageError
 
 from kvdb.embed.reports import StartError
 from kvdb.embed.values import PlainOptions
-from kvdb.server.option_sources import OptionSources
-from kvdb.server.options import Options
+from kvdb.server.config.option_sources import OptionSources
+from kvdb.server.config.options import Options
 
 _FLAGS = frozenset(str(row[0]).replace("-", "_") for row in Options.optFlags)
 _KEYWORDS = _FLAGS | {str(row[0]).replace("-", "_") for row in Options.optParameters}

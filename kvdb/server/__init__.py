@@ -1,1 +1,21 @@
-"""The server process of a member: options, services, logs and metrics."""
+"""
+The process of a member.  Begin with `service`.
+
+::
+
+    entry, foreground     the program `kvdb`
+    service               the tree of services, which creates and connects all parts
+    storage_services      opens the log and the store
+    join_service          learns a joining member's id
+    audit_service         writes the audit log
+    backup_threads        runs the calls to a continuous backup's storage
+    security              TLS and the access file
+    listeners, unix_socket  the ports and sockets for clients
+    preflight             checks before the start
+    host, process, reactor  the machine, the process, and the reactor of a member
+    systemd               notifications for systemd
+    config/               the options, and the files and variables that give them
+    etcd_command/         `kvdb etcd`, which accepts etcd's flags
+    logs/                 the format and the destinations of the log
+    metrics/              the metrics for Prometheus and the dashboard
+"""

@@ -22,8 +22,8 @@ from twisted.application.service import Service
 
 from kvdb.activity.audit import AuditLog, lost_lines_record
 from kvdb.server.host import Host
-from kvdb.server.log_destinations import Stream
-from kvdb.server.log_queue import LogQueue
+from kvdb.server.logs.destinations import Stream
+from kvdb.server.logs.queue import LogQueue
 from kvdb.server.preflight import StartupError
 
 MAX_QUEUED_AUDIT_BYTES: Final = 16 << 20

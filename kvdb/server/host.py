@@ -22,9 +22,9 @@ from twisted.internet.interfaces import IProtocolFactory
 from twisted.logger import ILogObserver, Logger, LogLevel
 
 from kvdb.http.port import BACKLOG, ImmediateWritePort
-from kvdb.server import logs
-from kvdb.server.log_destinations import Stream
-from kvdb.server.log_queue import LogQueue
+from kvdb.server.logs import events as logs
+from kvdb.server.logs.destinations import Stream
+from kvdb.server.logs.queue import LogQueue
 from kvdb.server.systemd import READY, STOPPING, notify, status_line
 from kvdb.store.engine.base import Engines
 from kvdb.store.engine.rocks import RocksEngines

@@ -16,10 +16,10 @@ from kvdb.peer.addresses import parse_peer_url, tcp_dial
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.joining import IdFinder
 from kvdb.raft.messages import NO_NODE
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.preflight import StartupError, cannot_listen
 from kvdb.server.security import Security
-from kvdb.server.settings import Settings
 from kvdb.server.storage_services import LogService
 
 log = Logger(namespace="kvdb.server")

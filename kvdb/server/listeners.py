@@ -17,10 +17,10 @@ from twisted.logger import Logger
 
 from kvdb.http.web_pages import Hosts
 from kvdb.peer.addresses import parse_peer_url
+from kvdb.server.config.listen_urls import Listener
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
-from kvdb.server.listen_urls import Listener
 from kvdb.server.preflight import listen_error
-from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import UnixSocketPort
 from kvdb.store.membership.peer_urls import read_url
 

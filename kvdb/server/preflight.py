@@ -19,11 +19,11 @@ from attrs import evolve
 
 from kvdb.client.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
-from kvdb.server.listen_urls import Listener
-from kvdb.server.logs import is_device
-from kvdb.server.own_id import why_no_id
+from kvdb.server.config.listen_urls import Listener
+from kvdb.server.config.own_id import why_no_id
+from kvdb.server.config.settings import Settings
+from kvdb.server.logs.events import is_device
 from kvdb.server.security import load_access, load_initial_accounts, load_tls
-from kvdb.server.settings import Settings
 from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
 from kvdb.wal.data_directory import RealDirectories, why_unusable

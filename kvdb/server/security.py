@@ -37,9 +37,9 @@ from kvdb.peer.handshake import (
     RefusalCode,
     encode_refusal,
 )
+from kvdb.server.config.listen_urls import Listener, is_loopback, is_unspecified
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
-from kvdb.server.listen_urls import Listener, is_loopback, is_unspecified
-from kvdb.server.settings import Settings
 from kvdb.store.membership.peer_urls import read_url
 from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog

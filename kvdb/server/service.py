@@ -50,17 +50,19 @@ from kvdb.peer.peers import Peers
 from kvdb.rest.context import RestSettings
 from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
-from kvdb.server import logs
 from kvdb.server.audit_service import AuditService
-from kvdb.server.backup_destination import open_destination
-from kvdb.server.cluster_option import cluster_warnings, peer_url_warnings
+from kvdb.server.backup_threads import open_destination
+from kvdb.server.config.cluster_option import cluster_warnings, peer_url_warnings
+from kvdb.server.config.listen_urls import Listener, advertised_url
+from kvdb.server.config.options import Options
+from kvdb.server.config.settings import Settings, with_option_names
 from kvdb.server.host import Host, RealHost
 from kvdb.server.join_service import JoinService
-from kvdb.server.listen_urls import Listener, advertised_url
 from kvdb.server.listeners import Listeners
-from kvdb.server.log_queue import LogQueue
-from kvdb.server.metrics import Metrics
-from kvdb.server.options import Options
+from kvdb.server.logs import events as logs
+from kvdb.server.logs.queue import LogQueue
+from kvdb.server.metrics.exposition import Metrics
+from kvdb.server.metrics.recent_rates import RecentRates
 from kvdb.server.preflight import (
     StartupError,
     allow_open_files,
@@ -69,9 +71,7 @@ from kvdb.server.preflight import (
     check,
 )
 from kvdb.server.process import COLLECT_AFTER, SWITCH_SECONDS, set_up_process
-from kvdb.server.recent_rates import RecentRates
 from kvdb.server.security import Security
-from kvdb.server.settings import Settings, with_option_names
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.server.systemd import (
     READY,

@@ -23,10 +23,10 @@ from twisted.logger import Logger
 
 from kvdb.node.storage.replica import Replica, open_replica
 from kvdb.raft.messages import NO_NODE
+from kvdb.server.config.own_id import listed_id, why_no_id
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
-from kvdb.server.own_id import listed_id, why_no_id
 from kvdb.server.preflight import StartupError
-from kvdb.server.settings import Settings
 from kvdb.store.commands import Member
 from kvdb.store.engine.rocks import current_engine
 from kvdb.store.store import Store

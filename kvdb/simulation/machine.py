@@ -23,8 +23,8 @@ from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
+from kvdb.server.config.settings import Settings
 from kvdb.server.service import Kvdb
-from kvdb.server.settings import Settings
 from kvdb.simulation.engine import TimedEngines
 from kvdb.simulation.filesystem import Crashed, SimulatedFileSystem
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor

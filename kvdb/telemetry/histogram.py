@@ -1,8 +1,8 @@
 """
 Histograms of durations, cheap enough for the hot path.
 
-They are like Prometheus histograms without a registry: `kvdb.server.metrics` reads them
-when metrics are requested.
+They are like Prometheus histograms without a registry: `kvdb.server.metrics.exposition`
+reads them when metrics are requested.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ from kvdb.cli.local_members import find_members
 from kvdb.cli.options import profile_in_use, profile_path
 from kvdb.client.errors import Unauthorized, Unavailable
 from kvdb.client.profile import DEFAULT_ENDPOINTS, ProfileError
-from kvdb.server.listen_urls import advertised_url
-from kvdb.server.options import Options
+from kvdb.server.config.listen_urls import advertised_url
+from kvdb.server.config.options import Options
 from tests.client.test_transport import identity
 from tests.support import ROOT
 from tests.support.processes import PATIENCE

@@ -12,7 +12,7 @@ from kvdb.client.errors import Refused
 from kvdb.client.model import Member
 from kvdb.health import Condition
 from tests.cli.test_commands import Shell, _of_no_shell  # noqa: F401
-from tests.server.test_options import settings
+from tests.server.config.test_options import settings
 
 THIRD = "http://member3.test:12379"
 

@@ -16,7 +16,7 @@ from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.options import FILE_NAME, read_secret
 from kvdb.client.errors import Refused
 from kvdb.client.tls import TLS
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
 from kvdb.tls.files import load
 from kvdb.tls.reload import RealFiles
 from tests.support.certificates import Authority

@@ -15,7 +15,7 @@ from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
 from kvdb.deploy.system import System
 from kvdb.deploy.templates import UNIT_FILES, backup_directory, unit_text
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
 from tests.support import ROOT
 
 

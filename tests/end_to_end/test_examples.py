@@ -17,7 +17,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvdb.etcd.messages import RangeRequest
-from kvdb.server.options import FORMER_NAMES, Options
+from kvdb.server.config.options import FORMER_NAMES, Options
 from tests.support import ROOT
 from tests.support.grpc_methods import method
 from tests.support.processes import PATIENCE, Process, ask, local_cluster, until

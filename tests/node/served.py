@@ -9,7 +9,7 @@ from kvdb.etcd.messages import HealthCheckRequest, HealthCheckResponse
 from kvdb.etcd.services.health import Health
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
-from kvdb.server.metrics import Metrics
+from kvdb.server.metrics.exposition import Metrics
 from tests.support.local_database import Conversation
 
 NO_PEERS = SimpleNamespace(

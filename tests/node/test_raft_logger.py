@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from kvdb.node import raft_logger
 from kvdb.node.raft_logger import NodeRaftLogger
 from kvdb.raft.tracker import Configuration, describe_members
-from kvdb.server.logs import observer_to
+from kvdb.server.logs.events import observer_to
 
 
 class Counted:

@@ -125,7 +125,7 @@ COMMANDS = (
 
 def options(directory):
     """Of the server: typed, in the environment, and in the configuration file."""
-    from kvdb.server.options import Options
+    from kvdb.server.config.options import Options
 
     for name, short, *rest in [*Options.optParameters, *Options.optFlags]:
         is_flag = len(rest) == 1
@@ -246,7 +246,7 @@ def _signature(function, path):
 
 def log_events():
     """Namespaces, and the fields of their events.  Messages are for people."""
-    from kvdb.server.logs import json_line
+    from kvdb.server.logs.events import json_line
 
     yield from (f"log {field}" for field in json.loads(json_line({})))
     for path in Path(kvdb.__file__).parent.rglob("*.py"):

@@ -13,8 +13,8 @@ import kvdb.client
 from kvdb.access.rules import parse_access
 from kvdb.client import adapters, arguments, exchange, locks, model, tls, transport
 from kvdb.client.testing import FakeCluster
-from kvdb.server.logs import observer_to
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
+from kvdb.server.logs.events import observer_to
 from tests.node.cluster import Cluster
 from tests.support.local_database import Server
 

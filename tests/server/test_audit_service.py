@@ -12,10 +12,11 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.activity.action import PUT, Action, Result
-from kvdb.server import audit_service, log_queue
+from kvdb.server import audit_service
 from kvdb.server.audit_service import AUDIT_WARNING_SECONDS, AuditFile, AuditService
 from kvdb.server.host import RealHost
-from kvdb.server.log_destinations import Stream
+from kvdb.server.logs import queue as log_queue
+from kvdb.server.logs.destinations import Stream
 from kvdb.server.preflight import StartupError
 from tests.server.test_service import Nodes, with_nodes
 

@@ -10,6 +10,8 @@ import subprocess
 
 import pytest
 
+from kvdb.server.config.options import Options
+from kvdb.server.config.settings import with_option_names
 from kvdb.server.etcd_command import main
 from kvdb.server.etcd_command.flags import (
     ETCD_FLAGS,
@@ -22,8 +24,6 @@ from kvdb.server.etcd_command.flags import (
 from kvdb.server.etcd_command.service import TranslatedOptions
 from kvdb.server.etcd_command.sources import parse_command_line, read_configuration
 from kvdb.server.etcd_command.translation import translate
-from kvdb.server.options import Options
-from kvdb.server.settings import with_option_names
 from tests.support import ROOT
 
 THREE = "a=http://h3:2380", "b=http://h1:2380", "c=http://h2:2380"

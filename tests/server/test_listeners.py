@@ -12,10 +12,10 @@ from attrs import evolve
 from twisted.internet import reactor
 from twisted.python.usage import UsageError
 
-from kvdb.server.listen_urls import advertised_url, client_listeners
+from kvdb.server.config.listen_urls import advertised_url, client_listeners
 from kvdb.server.preflight import StartupError, check
 from kvdb.wal.filesystem import OneThread
-from tests.server.test_options import settings
+from tests.server.config.test_options import settings
 from tests.server.test_security import Machine, put, security
 from tests.server.test_service import Nodes
 from tests.support.certificates import Authority

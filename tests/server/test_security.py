@@ -25,8 +25,8 @@ from twisted.logger import (
 from twisted.python.usage import UsageError
 from zope.interface import provider
 
+from kvdb.server.config.listen_urls import is_loopback, is_unspecified
 from kvdb.server.host import RealHost
-from kvdb.server.listen_urls import is_loopback, is_unspecified
 from kvdb.server.preflight import StartupError, allow_open_files, check
 from kvdb.server.security import (
     EXPIRY_SECONDS,
@@ -35,7 +35,7 @@ from kvdb.server.security import (
 )
 from kvdb.server.service import Kvdb
 from kvdb.tls.settings import TLSFiles
-from tests.server.test_options import settings
+from tests.server.config.test_options import settings
 from tests.server.test_service import Nodes, with_nodes
 from tests.support.certificates import DAY, NOW, Authority
 from tests.support.processes import free_ports

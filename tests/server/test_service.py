@@ -18,8 +18,8 @@ from twisted.logger import Logger
 from twisted.web.client import HTTPConnectionPool
 from twisted.web.http_headers import Headers
 
+from kvdb.server.config.options import Options
 from kvdb.server.host import RealHost
-from kvdb.server.options import Options
 from kvdb.server.service import Kvdb, cluster_warnings, makeService
 from tests.support.processes import PATIENCE, free_ports
 from tests.support.timeouts import timed
@@ -495,7 +495,7 @@ def test_timers_use_the_monotonic_clock(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{free_ports(1)[0]}"
     script = f"""
 import time
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
 from kvdb.server.service import makeService
 options = Options()
 options.parseOptions(["--data-dir={tmp_path}", "--cluster={url}", "--port=0"])
@@ -515,7 +515,7 @@ import os, signal, sys
 from twisted.internet import reactor
 from twisted.internet.task import deferLater
 from twisted.python import log
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
 from kvdb.server.service import makeService
 log.startLogging(sys.stdout, setStdout=False)
 options = Options()

@@ -15,8 +15,8 @@ from kvdb.node.settings import NodeSettings
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
 from kvdb.raft.messages import HardState
+from kvdb.server.config.settings import Settings
 from kvdb.server.preflight import StartupError
-from kvdb.server.settings import Settings
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.store.commands import Put
 from kvdb.store.engine.rocks import RocksEngines

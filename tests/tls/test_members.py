@@ -16,9 +16,9 @@ from kvdb.peer.addresses import tcp_dial
 from kvdb.peer.handshake import MemberIdentity, Refusal, RefusalCode
 from kvdb.peer.peers import Peers
 from kvdb.raft.messages import Message, MessageType, Snapshot
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import RealHost
 from kvdb.server.security import Security
-from kvdb.server.settings import Settings
 from kvdb.tls.settings import TLSFiles
 from tests.peer.network import heartbeat
 from tests.peer.test_sockets import STEADY, Node, until

@@ -18,10 +18,10 @@ from typing import Final
 from attrs import evolve
 
 from kvdb.peer.addresses import is_secured, url_of
+from kvdb.server.config.listen_urls import Listener, is_unspecified, parse_listen_url
+from kvdb.server.config.option_parsers import parse_cluster
 from kvdb.server.etcd_command.flags import FlagError
 from kvdb.server.etcd_command.sources import Given
-from kvdb.server.listen_urls import Listener, is_unspecified, parse_listen_url
-from kvdb.server.option_parsers import parse_cluster
 from kvdb.server.preflight import all_addresses
 from kvdb.store.membership.peer_urls import read_url, url_problem
 

@@ -17,13 +17,13 @@ from twisted.logger import Logger
 from twisted.python.usage import UsageError
 
 from kvdb.server import foreground, systemd
+from kvdb.server.config.options import Options
+from kvdb.server.config.settings import Settings, with_option_names
 from kvdb.server.etcd_command.peer_flags import scheme_problem
 from kvdb.server.etcd_command.translation import Translation
-from kvdb.server.options import Options
 from kvdb.server.preflight import StartupError
 from kvdb.server.reactor import global_reactor
 from kvdb.server.service import Kvdb, NodeService, makeService
-from kvdb.server.settings import Settings, with_option_names
 
 log = Logger(namespace="kvdb.server")
 

@@ -15,6 +15,9 @@ from attrs import frozen
 from twisted.python.usage import UsageError
 
 from kvdb.common.saved_text import typed_path
+from kvdb.server.config.listen_urls import is_unspecified
+from kvdb.server.config.option_sources import OptionSources, variable_name
+from kvdb.server.config.options import Options
 from kvdb.server.etcd_command.flags import (
     ETCD_FLAGS,
     FlagError,
@@ -26,9 +29,6 @@ from kvdb.server.etcd_command.flags import (
 )
 from kvdb.server.etcd_command.peer_flags import PeerFlags, listeners_in
 from kvdb.server.etcd_command.sources import Configuration, Given
-from kvdb.server.listen_urls import is_unspecified
-from kvdb.server.option_sources import OptionSources, variable_name
-from kvdb.server.options import Options
 from kvdb.store.limits import MAX_STORED_BYTES
 from kvdb.store.membership.peer_urls import read_url
 from kvdb.wal.data_directory import RealDirectories, has_log

@@ -19,7 +19,7 @@ from typing import Any, Final
 from twisted.python import usage
 
 from kvdb.common.saved_text import lookalike_hint, unquoted
-from kvdb.server.config_file import LISTS, ConfigError, read_config
+from kvdb.server.config.config_file import LISTS, ConfigError, read_config
 
 _YES: Final = ("1", "true", "yes", "on")
 """The values of an environment variable that turn a flag on."""

@@ -9,8 +9,8 @@ from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.node.settings import NodeSettings
-from kvdb.server.options import Options, ignored_variables, parse_cluster
-from kvdb.server.settings import Settings
+from kvdb.server.config.options import Options, ignored_variables, parse_cluster
+from kvdb.server.config.settings import Settings
 
 THREE = "http://127.0.0.1:1,http://127.0.0.1:2,http://127.0.0.1:3"
 

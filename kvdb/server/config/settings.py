@@ -1,4 +1,4 @@
-"""The settings of a member, as validated by `kvdb.server.options`."""
+"""The settings of a member, as validated by `kvdb.server.config.options`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
-from kvdb.server.listen_urls import Listener
+from kvdb.server.config.listen_urls import Listener
 from kvdb.tls.settings import TLSFiles
 
 

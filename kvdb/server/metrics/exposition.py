@@ -1,6 +1,6 @@
 """
 A member's metrics in the format of Prometheus.  Each scrape reads the rows of
-`kvdb.server.metric_table` and, if enabled, of `kvdb.server.etcd_metrics`.
+`kvdb.server.metrics.table` and, if enabled, of `kvdb.server.metrics.etcd_metrics`.
 
 Rule: each member has its own registry, as tests run many members in one process.
 """
@@ -27,9 +27,9 @@ from prometheus_client.registry import Collector
 from kvdb.http.site import Site
 from kvdb.node.node import Node
 from kvdb.peer.peers import Peers
-from kvdb.server.etcd_metrics import ETCD_METRICS
-from kvdb.server.log_queue import LogQueue
-from kvdb.server.metric_table import COUNTER, HISTOGRAM, METRICS, Row, Scrape
+from kvdb.server.logs.queue import LogQueue
+from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
+from kvdb.server.metrics.table import COUNTER, HISTOGRAM, METRICS, Row, Scrape
 from kvdb.telemetry.histogram import BOUNDS
 
 

@@ -8,8 +8,8 @@ import subprocess
 import grpc
 import pytest
 
-from kvdb.server.etcd_metrics import ETCD_METRICS
-from kvdb.server.metric_table import COUNTER, METRICS
+from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
+from kvdb.server.metrics.table import COUNTER, METRICS
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, until
 

@@ -27,9 +27,9 @@ from twisted.python.failure import Failure
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.server import logs
-from kvdb.server.log_destinations import syslog_observer
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
+from kvdb.server.logs import events as logs
+from kvdb.server.logs.destinations import syslog_observer
 from tests.support.processes import (
     PATIENCE,
     TWISTD,

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.server import log_queue
-from kvdb.server.log_destinations import Stream
-from kvdb.server.log_queue import MAX_QUEUED_LOG_BYTES, LogQueue
+from kvdb.server.logs import queue as log_queue
+from kvdb.server.logs.destinations import Stream
+from kvdb.server.logs.queue import MAX_QUEUED_LOG_BYTES, LogQueue
 from tests.support.processes import PATIENCE, until
 
 

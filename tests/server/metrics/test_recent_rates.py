@@ -8,7 +8,12 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.server.recent_rates import MAX_POINTS, POINT_SECONDS, SERIES, RecentRates
+from kvdb.server.metrics.recent_rates import (
+    MAX_POINTS,
+    POINT_SECONDS,
+    SERIES,
+    RecentRates,
+)
 from kvdb.telemetry.histogram import Histogram
 
 

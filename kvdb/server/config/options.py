@@ -30,9 +30,8 @@ from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NodeSettings
 from kvdb.peer.addresses import is_secured
 from kvdb.raft.messages import NO_NODE
-from kvdb.server import listen_urls, own_id
-from kvdb.server.logs import FORMATS, FORMER_NAMESPACES, LEVELS
-from kvdb.server.option_parsers import (
+from kvdb.server.config import listen_urls, own_id
+from kvdb.server.config.option_parsers import (
     MAX_MEMBER_NAME,
     amount_parser,
     choice_parser,
@@ -49,13 +48,18 @@ from kvdb.server.option_parsers import (
     parse_seconds,
     split_list,
 )
-from kvdb.server.option_sources import OptionSources, ignored_variables, variable_name
+from kvdb.server.config.option_sources import (
+    OptionSources,
+    ignored_variables,
+    variable_name,
+)
+from kvdb.server.config.settings import Settings
+from kvdb.server.logs.events import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.preflight import (
     MAX_CONNECTIONS_LIMIT,
     StartupError,
     check_runner,
 )
-from kvdb.server.settings import Settings
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 from kvdb.store.membership.peer_urls import read_url
 from kvdb.tls.settings import TLSFiles

@@ -1,7 +1,8 @@
 """
 The places that a log can go to: a stream, a rotated file, or syslog.
 
-Their writes block, so only the thread of a `kvdb.server.log_queue.LogQueue` calls them.
+Their writes block, so only the thread of a `kvdb.server.logs.queue.LogQueue` calls
+them.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from kvdb.server.settings import Settings
+from kvdb.server.config.settings import Settings
 from kvdb.store.membership.peer_urls import read_url, url_problem
 
 

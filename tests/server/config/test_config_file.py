@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.server.config_file import MAX_CONFIG_BYTES, ConfigError, read_config
-from kvdb.server.options import Options
+from kvdb.server.config.config_file import MAX_CONFIG_BYTES, ConfigError, read_config
+from kvdb.server.config.options import Options
 from tests.end_to_end.test_command_line import run
 from tests.support.processes import ask, free_ports, local_cluster
 

@@ -11,8 +11,9 @@ Rules:
   `message`, then its own fields if they are strings, numbers or booleans, and `error`
   and `traceback` of a failure.
 * No content of an event can raise an exception here: it could not be logged.
-* Events are formatted at once, and written by a thread: see `kvdb.server.log_queue`.
-* No event of kvdb contains a key or a value; tests/server/test_logs.py checks that.
+* Events are formatted at once, and written by a thread: see `kvdb.server.logs.queue`.
+* No event of kvdb contains a key or a value; tests/server/logs/test_events.py checks
+  that.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ from twisted.python.components import Componentized
 from twisted.python.usage import Options
 from zope.interface import provider
 
-from kvdb.server.log_destinations import RotatedFile, Stream, Syslog, syslog_observer
-from kvdb.server.log_queue import Destination, LogQueue
+from kvdb.server.logs.destinations import RotatedFile, Stream, Syslog, syslog_observer
+from kvdb.server.logs.queue import Destination, LogQueue
 
 TEXT: Final = "text"
 JSON: Final = "json"

@@ -4,7 +4,7 @@ import pytest
 from twisted.python.usage import UsageError
 
 from kvdb.node.settings import NO_HISTORY
-from kvdb.server.options import Options
+from kvdb.server.config.options import Options
 
 
 def settings_of(*words):

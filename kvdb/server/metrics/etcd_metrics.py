@@ -15,7 +15,7 @@ from attrs import evolve
 from kvdb.etcd.backend import shown_id
 from kvdb.etcd.messages import METHODS
 from kvdb.peer.peers import PeerStatus
-from kvdb.server.metric_table import COUNTER, GAUGE, HISTOGRAM, METRICS, Row, Scrape
+from kvdb.server.metrics.table import COUNTER, GAUGE, HISTOGRAM, METRICS, Row, Scrape
 
 _OWN: Final = {row.name.removeprefix("kvdb_"): row for row in METRICS}
 _GRPC: Final = ("grpc_type", "grpc_service", "grpc_method")
