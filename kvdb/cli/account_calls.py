@@ -16,7 +16,6 @@ from typing import Any, Final
 import click
 
 from kvdb.cli.session import Session
-from kvdb.client.calls import Attempts
 from kvdb.client.errors import (
     ClientError,
     Forbidden,
@@ -25,7 +24,8 @@ from kvdb.client.errors import (
     Unauthorized,
     UnexpectedResponse,
 )
-from kvdb.client.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.network.calls import Attempts
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.json_fields import parse_json
 
 ROOT_NAME: Final = "root"

@@ -22,9 +22,9 @@ from twisted.python.failure import Failure
 from kvdb.cli.console import DONE, UNAVAILABLE
 from kvdb.cli.options import Amount, Command, Count, key_argument
 from kvdb.cli.session import Job, Session
-from kvdb.client.calls import MAX_REQUESTS
 from kvdb.client.client import Client
 from kvdb.client.errors import ClientError, NotFound, OutcomeUnknown
+from kvdb.client.network.calls import MAX_REQUESTS
 
 STEP: Final = 1.02
 """The ratio between the bounds of a histogram bucket: latencies are accurate to 2 %."""

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from kvdb.cli.blocking_http import Connection
 from kvdb.cli.command_client import CommandClient
-from kvdb.client.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 
 T = TypeVar("T")
 
@@ -48,7 +48,9 @@ class Clock:
 
 
 class _Slots:
-    """The blocking transport's implementation of `kvdb.client.exchange.Slots`."""
+    """
+    The blocking transport's implementation of `kvdb.client.network.exchange.Slots`.
+    """
 
     def __init__(self, count: int) -> None:
         self._free = threading.Semaphore(count)
@@ -61,7 +63,9 @@ class _Slots:
 
 
 class BlockingTransport:
-    """A `kvdb.client.exchange.Transport` that keeps a connection to each endpoint."""
+    """
+    A `kvdb.client.network.exchange.Transport` that keeps a connection to each endpoint.
+    """
 
     def __init__(self, headers: dict[str, str]) -> None:
         self._headers = headers

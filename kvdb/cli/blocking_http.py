@@ -4,8 +4,8 @@ HTTP/1.1 over blocking sockets, for commands that run without a reactor.
 `http.client` would add a quarter to such a command, as it imports `email` and `ssl`,
 and its timeout is for each read, not for a response.
 
-Rules: this module uses the error messages of `kvdb.client.transport`, and likewise
-retries nothing and follows no redirect.  It does not support TLS.
+Rules: this module uses the error messages of `kvdb.client.network.transport`, and
+likewise retries nothing and follows no redirect.  It does not support TLS.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from kvdb.client.exchange import (
+from kvdb.client.network.exchange import (
     CONNECT_SECONDS,
     IDLE_SECONDS,
     MAX_RECEIVED_BYTES,
@@ -31,7 +31,7 @@ from kvdb.client.exchange import (
     NoResponse,
     TooLong,
 )
-from kvdb.client.lookups import Lookups, TooManyLookups
+from kvdb.client.network.lookups import Lookups, TooManyLookups
 
 SOCKET_READ_BYTES: Final = 256 << 10
 

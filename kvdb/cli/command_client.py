@@ -14,10 +14,10 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from kvdb.client import lazy_model as model
-from kvdb.client.calls import Attempts, Calls
 from kvdb.client.client import Client
 from kvdb.client.errors import Unavailable
-from kvdb.client.exchange import REASONS, HTTPRequest, HTTPResponse
+from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.exchange import REASONS, HTTPRequest, HTTPResponse
 
 COMMAND_SECONDS: Final = 5.0
 """The timeout of a command's calls, in seconds, if `--timeout` is not given."""

@@ -32,13 +32,13 @@ from kvdb.client.errors import (
     Unavailable,
     UnexpectedResponse,
 )
-from kvdb.client.exchange import (
+from kvdb.client.network.exchange import (
     HTTPRequest,
     HTTPResponse,
     NoResponse,
     TooLong,
 )
-from kvdb.client.transport import HTTPTransport
+from kvdb.client.network.transport import HTTPTransport
 from kvdb.common.json_fields import parse_json
 from kvdb.common.key_range import with_prefix
 

@@ -13,7 +13,6 @@ from base64 import b64decode, b64encode
 from typing import Any
 
 from kvdb.client import model
-from kvdb.client.calls import Attempts
 from kvdb.client.client import Client
 from kvdb.client.errors import (
     BadRequest,
@@ -21,7 +20,8 @@ from kvdb.client.errors import (
     Conflict,
     UnexpectedResponse,
 )
-from kvdb.client.exchange import HTTPRequest
+from kvdb.client.network.calls import Attempts
+from kvdb.client.network.exchange import HTTPRequest
 
 
 class _ReadAttempts(Attempts):

@@ -7,10 +7,10 @@ from http import HTTPStatus
 from typing import Any
 
 from kvdb.client import model
-from kvdb.client.addresses import query
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import ClientError, Refused, UnexpectedResponse
-from kvdb.client.exchange import HTTPRequest
+from kvdb.client.network.addresses import query
+from kvdb.client.network.exchange import HTTPRequest
 
 
 async def changes_of(

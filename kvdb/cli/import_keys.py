@@ -44,10 +44,10 @@ from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
 from kvdb.cli.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.session import Job, Session
 from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
-from kvdb.client.addresses import endpoint_url
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
+from kvdb.client.network.addresses import endpoint_url
+from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
-from kvdb.client.transport import HTTPTransport
 from kvdb.store.commands import REVISION_STEP
 
 MAX_LISTED_KEYS: Final = 1000

@@ -25,8 +25,8 @@ from kvdb.cli.key_source import SourceKey
 from kvdb.client import txn
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
-from kvdb.client.exchange import HTTPRequest
 from kvdb.client.model import KeyValue, Omitted, Page
+from kvdb.client.network.exchange import HTTPRequest
 
 MAX_WRITE_KEYS: Final = 100
 """

@@ -13,7 +13,7 @@ import os
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from kvdb.client.addresses import CLIENT_PORT, endpoint_url
+from kvdb.client.network.addresses import CLIENT_PORT, endpoint_url
 from kvdb.client.profile import (
     DEFAULT_ENDPOINTS,
     PROFILE_NAME,

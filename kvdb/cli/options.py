@@ -311,7 +311,7 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
     """
     from kvdb.cli.blocking import BlockingClient, Clock
     from kvdb.cli.command_client import CommandClient
-    from kvdb.client.addresses import endpoint_urls
+    from kvdb.client.network.addresses import endpoint_urls
 
     try:
         profile = profile_in_use(kept, environment)

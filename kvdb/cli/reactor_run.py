@@ -16,7 +16,7 @@ from kvdb.cli.console import INTERRUPTED
 from kvdb.cli.processes import ChildProcess
 from kvdb.cli.session import Readable
 from kvdb.cli.signals import handle_signals, status_of
-from kvdb.client.resolver import Resolver
+from kvdb.client.network.resolver import Resolver
 
 
 @define(slots=True, eq=False)

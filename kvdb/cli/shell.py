@@ -48,7 +48,7 @@ MAX_HISTORY: Final = 1000
 PRELOADED: Final = (
     "kvdb.cli.blocking",
     "kvdb.cli.reactor_run",
-    "kvdb.client.transport",
+    "kvdb.client.network.transport",
 )
 """
 Modules that the shell imports before it forks, so that no command imports them again.

@@ -1,10 +1,25 @@
 """
 The Python client library of kvdb.  See docs/using/python-client.md.
 
+Begin with `client`, and then read `network/calls.py`.
+
+::
+
+    client                the Twisted client, with cluster_calls and lease_calls
+    aio/, sync/           the asyncio client and the blocking one, built on adapters
+    watch, leases, locks  watches, leases that are kept alive, and locks
+    recipes/              queues, leadership, mappings and the like
+    txn                   the conditions and operations of transactions
+    model, errors         what calls return and raise
+    profile, environment  endpoints and credentials from files and variables
+    tls                   trusted CAs, and the client's certificate
+    network/              URLs, transports, retries and failover
+    testing               a cluster in memory, for the tests of applications
+
 Rules: this package speaks only HTTP, and imports nothing from other kvdb packages
-except the version number.  The one exception is `kvdb.client.testing`, which runs the
+except `kvdb.common`.  The one exception is `kvdb.client.testing`, which runs the
 members' own REST layer in memory.  Names are imported when they are first used; see
-`kvdb.client.exchange`.
+`kvdb.client.network.exchange`.
 """
 
 from importlib import import_module

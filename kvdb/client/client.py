@@ -3,12 +3,12 @@ The client of a cluster: keys, watches, membership, status and backups.
 
 Rules:
 
-* retries and failover between endpoints are in `kvdb.client.calls`;
+* retries and failover between endpoints are in `kvdb.client.network.calls`;
 * arguments are validated before anything is sent (`kvdb.client.arguments`);
 * a write carries an Idempotency-Key, so it is applied once however many attempts
   of it arrive;
 * `OutcomeUnknown` is the only error after which a write may have been applied;
-* what needs Twisted is imported where it is used; see `kvdb.client.exchange`.
+* what needs Twisted is imported where it is used; see `kvdb.client.network.exchange`.
 
 The client speaks only HTTP, and does not depend on how a member works.
 """
@@ -35,14 +35,7 @@ from weakref import WeakSet
 from kvdb import __version__
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
-from kvdb.client.addresses import (
-    Key,
-    endpoint_urls,
-    key_path,
-    query,
-)
 from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, prefix_of, value_bytes
-from kvdb.client.calls import Attempts, Calls, Endpoints
 from kvdb.client.cluster_calls import ClusterCalls
 from kvdb.client.errors import (
     Compacted,
@@ -51,8 +44,15 @@ from kvdb.client.errors import (
     UnexpectedResponse,
     revision_of_etag,
 )
-from kvdb.client.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.client.lease_calls import LeaseCalls
+from kvdb.client.network.addresses import (
+    Key,
+    endpoint_urls,
+    key_path,
+    query,
+)
+from kvdb.client.network.calls import Attempts, Calls, Endpoints
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:
@@ -893,14 +893,14 @@ class Client(LeaseCalls, ClusterCalls):
 
 @cache  # nothing can be imported while Python shuts down
 def _reactor_transport() -> Callable[..., Transport]:
-    from kvdb.client.transport import HTTPTransport
+    from kvdb.client.network.transport import HTTPTransport
 
     return HTTPTransport.for_client
 
 
 @cache  # nothing can be imported while Python shuts down
 def _spreading() -> Callable[[Calls], Endpoints]:
-    from kvdb.client.spreading import SpreadEndpoints
+    from kvdb.client.network.spreading import SpreadEndpoints
 
     return SpreadEndpoints.of
 

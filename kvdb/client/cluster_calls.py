@@ -10,10 +10,10 @@ from typing import BinaryIO, Final
 
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
-from kvdb.client.addresses import endpoint_url, query
-from kvdb.client.calls import Attempts, Calls
 from kvdb.client.errors import ClientError, NotFound, Unavailable, error_of_read
-from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse
+from kvdb.client.network.addresses import endpoint_url, query
+from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse
 from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 
 STREAM_SECONDS: Final = 30.0

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvdb.client import arguments
-from kvdb.client.addresses import endpoint_urls
+from kvdb.client.network.addresses import endpoint_urls
 from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
 from kvdb.client.profile import Credentials, choose_profile
 from kvdb.client.tls import TLS

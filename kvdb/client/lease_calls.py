@@ -1,7 +1,7 @@
 """
 The client's calls for leases.
 
-What needs Twisted is imported where it is used; see `kvdb.client.exchange`.
+What needs Twisted is imported where it is used; see `kvdb.client.network.exchange`.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
-from kvdb.client.addresses import query
-from kvdb.client.calls import Calls
-from kvdb.client.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.network.addresses import query
+from kvdb.client.network.calls import Calls
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:

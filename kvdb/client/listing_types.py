@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Literal, Protocol, TypeVar, overload
 
-from kvdb.client.addresses import Key
+from kvdb.client.network.addresses import Key
 
 WithValues_co = TypeVar("WithValues_co", covariant=True)
 MaybeValues_co = TypeVar("MaybeValues_co", covariant=True)

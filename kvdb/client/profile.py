@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvdb.client import arguments
-from kvdb.client.addresses import endpoint_urls
+from kvdb.client.network.addresses import endpoint_urls
 from kvdb.common.saved_text import (
     decode_text,
     lookalike_hint,

@@ -47,9 +47,9 @@ from zope.interface import implementer
 
 from kvdb import __version__
 from kvdb.client.client import Client
-from kvdb.client.exchange import IDLE_SECONDS
-from kvdb.client.memory_connection import End, connect
-from kvdb.client.transport import IDLE_CONNECTIONS
+from kvdb.client.network.exchange import IDLE_SECONDS
+from kvdb.client.network.memory_connection import End, connect
+from kvdb.client.network.transport import IDLE_CONNECTIONS
 from kvdb.database import (
     Backup,
     DatabaseError,

@@ -22,8 +22,8 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
+from kvdb.client.network.addresses import Key
 from kvdb.common.json_fields import text_field
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")

@@ -20,23 +20,23 @@ from typing import Any, Final, Protocol
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.client import model
-from kvdb.client.addresses import query
 from kvdb.client.errors import (
     RETRY_STATUSES,
     ClientError,
     UnexpectedResponse,
     error_of,
 )
-from kvdb.client.events import (
+from kvdb.client.logs import logger
+from kvdb.client.model import Event, Put
+from kvdb.client.network.addresses import query
+from kvdb.client.network.events import (
     MAX_EVENT_BYTES,
     EventReader,
     EventTooLong,
     ServerSentEvent,
 )
-from kvdb.client.exchange import HTTPRequest, NoResponse
-from kvdb.client.logs import logger
-from kvdb.client.model import Event, Put
-from kvdb.client.transport import Body
+from kvdb.client.network.exchange import HTTPRequest, NoResponse
+from kvdb.client.network.transport import Body
 
 SILENT_SECONDS: Final = 25.0
 """

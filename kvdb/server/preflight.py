@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from kvdb.client.lookups import Lookups
+from kvdb.client.network.lookups import Lookups
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.config.listen_urls import Listener
 from kvdb.server.config.own_id import why_no_id

@@ -14,7 +14,7 @@ import sys
 import time
 from typing import Any, Final
 
-from kvdb.client.resolver import Resolver
+from kvdb.client.network.resolver import Resolver
 from kvdb.server.entry import terminate
 from kvdb.server.reactor import global_reactor
 

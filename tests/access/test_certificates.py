@@ -12,7 +12,7 @@ from kvdb.access.guard import Guard
 from kvdb.access.initial import render
 from kvdb.client.client import Client
 from kvdb.client.errors import ClientError, Unauthorized, Unavailable
-from kvdb.client.exchange import HTTPRequest
+from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.tls import TLS
 from kvdb.common.key_range import with_prefix
 from kvdb.etcd.transports.framing import frame

@@ -11,8 +11,8 @@ from twisted.internet import reactor
 from twisted.internet.task import deferLater
 
 from kvdb.cli.blocking import BlockingTransport, NeedsReactor, run
-from kvdb.client.exchange import HTTPRequest, NoResponse
-from kvdb.client.transport import HTTPTransport
+from kvdb.client.network.exchange import HTTPRequest, NoResponse
+from kvdb.client.network.transport import HTTPTransport
 from tests.support.processes import PATIENCE, free_ports
 
 GET = HTTPRequest("GET", "/k")

@@ -21,7 +21,7 @@ from kvdb.client.errors import (
     Unavailable,
     UnexpectedAnswer,
 )
-from kvdb.client.transport import HTTPRequest, HTTPResponse, NoResponse, TooLong
+from kvdb.client.network.transport import HTTPRequest, HTTPResponse, NoResponse, TooLong
 
 URL = "http://etcd.test:2379"
 KEY, VALUE = b64encode(b"k").decode(), b64encode(b"v").decode()

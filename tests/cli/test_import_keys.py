@@ -21,8 +21,8 @@ from kvdb.client.errors import (
     Unavailable,
     UnexpectedResponse,
 )
+from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
-from kvdb.client.transport import HTTPTransport
 from kvdb.etcd.messages import METHODS
 from tests.cli.test_commands import Shell
 from tests.etcd.real_etcd import etcd_member

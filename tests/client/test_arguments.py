@@ -21,8 +21,8 @@ from twisted.internet.task import Clock
 
 from kvdb.client import Client, txn
 from kvdb.client.arguments import key_of, number, value_bytes
+from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
-from kvdb.client.transport import HTTPTransport
 
 NO_PREFIXES: Final = (5, 5.0, True, [47, 97], {"/a": 1}, "/\ud800")
 NO_KEYS: Final = (*NO_PREFIXES, "", b"")

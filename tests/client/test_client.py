@@ -25,8 +25,8 @@ from kvdb.client import (
     Unavailable,
     UnexpectedResponse,
 )
-from kvdb.client.calls import MAX_REQUESTS
 from kvdb.client.errors import RETRY_STATUSES
+from kvdb.client.network.calls import MAX_REQUESTS
 from kvdb.client.testing import FakeCluster, NeverFinished
 from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.database import Unavailable as UnavailableInside
@@ -442,7 +442,7 @@ def test_responses_without_a_revision_are_not_from_kvdb(
 def test_endless_responses_are_aborted(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvdb.client.transport.MAX_RECEIVED_BYTES", 1000)
+    monkeypatch.setattr("kvdb.client.network.transport.MAX_RECEIVED_BYTES", 1000)
     put_script(cluster, 1, stream(b"x" * 1001, whole=False))
     with pytest.raises(NotFound):
         cluster.run(client.get("/k"))  # the member id of another one

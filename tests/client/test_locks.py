@@ -12,8 +12,8 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from kvdb.client import Client, LeaseLost
+from kvdb.client.network.transport import HTTPRequest
 from kvdb.client.testing import FakeCluster
-from kvdb.client.transport import HTTPRequest
 from kvdb.store.commands import GrantLease, Put
 
 

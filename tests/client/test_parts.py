@@ -23,11 +23,11 @@ from twisted.python.failure import Failure
 from twisted.web.client import ResponseNeverReceived
 
 from kvdb.client import errors, model
-from kvdb.client.addresses import endpoint_url, endpoint_urls, key_path, query
 from kvdb.client.client import Client
-from kvdb.client.events import EventReader, EventTooLong, ServerSentEvent
+from kvdb.client.network.addresses import endpoint_url, endpoint_urls, key_path, query
+from kvdb.client.network.events import EventReader, EventTooLong, ServerSentEvent
+from kvdb.client.network.transport import HIGH_BYTES, Body, _no_response
 from kvdb.client.testing import FakeCluster
-from kvdb.client.transport import HIGH_BYTES, Body, _no_response
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from kvdb.client import TLS, Client, aio, sync
 from kvdb.client import profile as profiles
 from kvdb.client.environment import completed
 from kvdb.client.profile import MAX_PROFILE_BYTES, ProfileError, read_profile
-from tests.client.test_transport import identity
+from tests.client.network.test_transport import identity
 from tests.common.test_saved_text import every_form
 
 ANN = """\

@@ -16,8 +16,8 @@ from attrs import define, field
 
 from kvdb.client.client import Client
 from kvdb.client.errors import NotFound
+from kvdb.client.network.transport import HTTPRequest, HTTPResponse
 from kvdb.client.testing import FakeCluster
-from kvdb.client.transport import HTTPRequest, HTTPResponse
 from tests.cli.test_commands import Shell
 
 KEYS = (

@@ -11,7 +11,8 @@ from twisted.logger import Logger
 
 import kvdb.client
 from kvdb.access.rules import parse_access
-from kvdb.client import adapters, arguments, exchange, locks, model, tls, transport
+from kvdb.client import adapters, arguments, locks, model, tls
+from kvdb.client.network import exchange, transport
 from kvdb.client.testing import FakeCluster
 from kvdb.server.config.options import Options
 from kvdb.server.logs.events import observer_to

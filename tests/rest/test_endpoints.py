@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from kvdb.client.addresses import key_path
+from kvdb.client.network.addresses import key_path
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
 from kvdb.rest.routes import API, label_of

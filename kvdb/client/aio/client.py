@@ -37,13 +37,13 @@ from kvdb.client.adapters import (
     keep_job,
     next_items,
 )
-from kvdb.client.addresses import Key
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.client import LeaderFunction
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.listing_types import ListMethod, PagesMethod
-from kvdb.client.loop_reactor import LoopReactor
 from kvdb.client.model import Event, KeyValue, Page, Value
+from kvdb.client.network.addresses import Key
+from kvdb.client.network.loop_reactor import LoopReactor
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.mapping import Change
 from kvdb.client.recipes.service import Service

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.errors import Conflict, OutcomeUnknown
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import Context
 

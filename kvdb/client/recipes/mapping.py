@@ -25,10 +25,10 @@ from types import MappingProxyType
 from typing import Any, Final, Generic, TypeVar
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.errors import ClientError, Compacted
 from kvdb.client.logs import logger
 from kvdb.client.model import Put
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes.context import Context
 from kvdb.client.recipes.service import Service
 from kvdb.client.recipes.tasks import Flag, Task

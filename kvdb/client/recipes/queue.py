@@ -31,13 +31,13 @@ from contextlib import suppress
 from typing import Final, Self
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import ClientError, Conflict, OutcomeUnknown
 from kvdb.client.key_guard import KeyGuard
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
 from kvdb.client.model import KeyValue
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
 from kvdb.client.recipes.tasks import Flag, is_discarded

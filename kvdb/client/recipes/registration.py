@@ -9,12 +9,12 @@ written, because two processes with the same key would overwrite each other fore
 from __future__ import annotations
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import ClientError
 from kvdb.client.key_guard import KeyGuard
 from kvdb.client.leases import KeptLease
 from kvdb.client.model import KeyValue
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes.context import Context, wait_unless_lost
 from kvdb.client.recipes.service import Service
 from kvdb.client.recipes.tasks import Flag, is_discarded

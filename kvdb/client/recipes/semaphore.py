@@ -8,8 +8,8 @@ the semaphore once fewer than the allowed number of holders have older keys.
 from __future__ import annotations
 
 from kvdb.client import arguments
-from kvdb.client.addresses import Key
 from kvdb.client.locks import CONTENDERS_IN_PAGE, Lock, is_contender
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes.context import Context
 
 

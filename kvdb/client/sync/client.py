@@ -32,12 +32,12 @@ from kvdb.client.adapters import (
     keep_job,
     next_items,
 )
-from kvdb.client.addresses import Key
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.logs import logger
 from kvdb.client.model import Event, KeyValue, Page, Value
+from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.mapping import Change, Snapshot
 from kvdb.client.recipes.service import Service

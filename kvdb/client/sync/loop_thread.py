@@ -24,7 +24,7 @@ from typing import Any, Final, Protocol, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvdb.client.loop_reactor import LoopReactor
+from kvdb.client.network.loop_reactor import LoopReactor
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.client.addresses import key_path
+from kvdb.client.network.addresses import key_path
 from kvdb.health import Condition
 from kvdb.http.site import SPARE_CONNECTIONS
 from kvdb.rest.context import RestSettings

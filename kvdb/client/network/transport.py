@@ -50,8 +50,9 @@ from twisted.web.iweb import (
 )
 from zope.interface import implementer
 
-from kvdb.client.connecting import EndpointFactory
-from kvdb.client.exchange import (
+from kvdb.client.logs import logger
+from kvdb.client.network.connecting import EndpointFactory
+from kvdb.client.network.exchange import (
     IDLE_SECONDS,
     MAX_RECEIVED_BYTES,
     REASONS,
@@ -60,8 +61,7 @@ from kvdb.client.exchange import (
     NoResponse,
     TooLong,
 )
-from kvdb.client.exchange import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
-from kvdb.client.logs import logger
+from kvdb.client.network.exchange import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
 from kvdb.client.tls import TLS, Untrusted
 
 IDLE_CONNECTIONS: Final = 32
@@ -201,7 +201,7 @@ class _Slots:
 @define(slots=True, eq=False)
 class HTTPTransport:
     """
-    A `kvdb.client.exchange.Transport` on a reactor, which also opens streams.
+    A `kvdb.client.network.exchange.Transport` on a reactor, which also opens streams.
 
     @ivar headers: sent with each request.
     @ivar _silent: the endpoints that did not respond to their last request.

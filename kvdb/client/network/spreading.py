@@ -19,8 +19,8 @@ from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvdb.client.calls import Calls, Endpoints
-from kvdb.client.exchange import HTTPRequest, NoResponse
+from kvdb.client.network.calls import Calls, Endpoints
+from kvdb.client.network.exchange import HTTPRequest, NoResponse
 
 RETURN_SECONDS: Final = 10.0
 """

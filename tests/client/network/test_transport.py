@@ -321,7 +321,7 @@ class FallingSilent(Protocol):
 async def test_close_does_not_wait_for_a_silent_server(
     authority: Identity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvdb.client.transport.CLOSE_SECONDS", 0.05)
+    monkeypatch.setattr("kvdb.client.network.transport.CLOSE_SECONDS", 0.05)
     own = identity("localhost", authority)
     both = ssl.PrivateCertificate.loadPEM(own.cert + own.key)
     member = FallingSilent()

@@ -7,7 +7,8 @@ Rules:
   done and another member may succeed (`kvdb.client.errors.Fate`); then this call and
   later ones use the next.  After a round over all endpoints without success, a call
   pauses; it fails at its deadline, or when no endpoint has disk space;
-* the endpoints are used in the given order, or in that of `kvdb.client.spreading`;
+* the endpoints are used in the given order, or in that of
+  `kvdb.client.network.spreading`;
 * a write that was sent and got no response has an unknown outcome, until a retry gets a
   response that only the replicated log can give.
 """
@@ -36,10 +37,16 @@ from kvdb.client.errors import (
     error_of,
     error_of_read,
 )
-from kvdb.client.exchange import HTTPRequest, HTTPResponse, NoResponse, Slots, Transport
+from kvdb.client.network.exchange import (
+    HTTPRequest,
+    HTTPResponse,
+    NoResponse,
+    Slots,
+    Transport,
+)
 
 if TYPE_CHECKING:
-    from kvdb.client.transport import Body
+    from kvdb.client.network.transport import Body
 
 T = TypeVar("T")
 
@@ -429,7 +436,7 @@ class Calls:
     async def _open(
         self, request: HTTPRequest, attempts: Attempts, deadline: float | None
     ) -> tuple[str, Body] | None:
-        from kvdb.client.transport import HTTPTransport
+        from kvdb.client.network.transport import HTTPTransport
 
         assert isinstance(self.transport, HTTPTransport), "streams need a reactor"
         endpoint = self.endpoints.current
@@ -455,7 +462,7 @@ class Calls:
 
     async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
         """Open a stream at one endpoint only, without retries; None if that fails."""
-        from kvdb.client.transport import HTTPTransport
+        from kvdb.client.network.transport import HTTPTransport
 
         assert isinstance(self.transport, HTTPTransport), "streams need a reactor"
         try:

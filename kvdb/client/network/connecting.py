@@ -20,7 +20,7 @@ from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvdb.client.exchange import CONNECT_SECONDS
+from kvdb.client.network.exchange import CONNECT_SECONDS
 from kvdb.common.host_endpoint import HostEndpoint
 
 

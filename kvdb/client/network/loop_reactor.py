@@ -19,7 +19,7 @@ from functools import partial
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
-from kvdb.client.resolver import Resolver
+from kvdb.client.network.resolver import Resolver
 
 
 class LoopReactor(AsyncioSelectorReactor):

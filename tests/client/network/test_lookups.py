@@ -14,8 +14,8 @@ import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.error import DNSLookupError
 
-from kvdb.client.lookups import MAX_LOOKUPS, Lookups, TooManyLookups
-from kvdb.client.resolver import Resolver
+from kvdb.client.network.lookups import MAX_LOOKUPS, Lookups, TooManyLookups
+from kvdb.client.network.resolver import Resolver
 from tests.support.processes import PATIENCE, free_ports
 
 
