@@ -1,1 +1,16 @@
-"""Deterministic simulation: whole clusters in virtual time, driven by a seed."""
+"""
+Deterministic simulation: whole clusters in virtual time, driven by a seed
+(docs/internals/testing.md).  Begin with `run`, and then read `cluster`.
+
+::
+
+    run, swarm               one run; the settings and faults of each seed
+    cluster, machine         the machines of a run, each with a real member
+    timeline, network,       virtual time, and the simulated TCP, disks and engine
+    filesystem, engine
+    faults, degradations,    what goes wrong: things that break, degrade or stay slow,
+    slowness, twins          and a second cluster at the same addresses
+    crossings                what operators do meanwhile
+    workload/                the simulated clients
+    checks/                  what must hold during and after every run
+"""

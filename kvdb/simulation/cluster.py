@@ -23,27 +23,12 @@ from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Role
-from kvdb.simulation.accounts import AUTHORIZATION
-from kvdb.simulation.callers import Caller, Client
-from kvdb.simulation.chronicle import Chronicle, Moment
-from kvdb.simulation.clients import (
-    Keyspace,
-    SimulatedClient,
-    Workload,
-    read_response,
-)
+from kvdb.simulation.checks.chronicle import Chronicle, Moment
+from kvdb.simulation.checks.history import Kind, Operation, OperationHistory, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Request
+from kvdb.simulation.checks.observer import Observer, Tap
 from kvdb.simulation.filesystem import Crashed
-from kvdb.simulation.grpc_calls import GrpcConversation
-from kvdb.simulation.grpc_watchers import GrpcWatcher
-from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
-from kvdb.simulation.http_calls import Conversation, Reply
-from kvdb.simulation.lease_clients import (
-    PAUSE_SECONDS,
-    LeaseBook,
-    LeaseClient,
-    LeaseHolder,
-)
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import (
     BIT_FLIPPED,
     CORRUPT_STORE,
@@ -53,18 +38,37 @@ from kvdb.simulation.machine import (
     address,
     peer_url,
 )
-from kvdb.simulation.model import Request
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
-from kvdb.simulation.observer import Observer, Tap
-from kvdb.simulation.request_forms import GRPC, JSON, Form
 from kvdb.simulation.timeline import Timeline
-from kvdb.simulation.transaction_clients import (
+from kvdb.simulation.workload.accounts import AUTHORIZATION
+from kvdb.simulation.workload.callers import Caller, Client
+from kvdb.simulation.workload.clients import (
+    Keyspace,
+    SimulatedClient,
+    Workload,
+    read_response,
+)
+from kvdb.simulation.workload.grpc_calls import GrpcConversation
+from kvdb.simulation.workload.grpc_watchers import GrpcWatcher
+from kvdb.simulation.workload.http_calls import Conversation, Reply
+from kvdb.simulation.workload.lease_clients import (
+    PAUSE_SECONDS,
+    LeaseBook,
+    LeaseClient,
+    LeaseHolder,
+)
+from kvdb.simulation.workload.request_forms import GRPC, JSON, Form
+from kvdb.simulation.workload.transaction_clients import (
     ACCOUNTS,
     RequestHistory,
     TransactionClient,
     Visitor,
 )
-from kvdb.simulation.watchers import EventWatcher, SimulatedWatcher, WatchedRange
+from kvdb.simulation.workload.watchers import (
+    EventWatcher,
+    SimulatedWatcher,
+    WatchedRange,
+)
 from kvdb.store.engine.base import EngineDamaged
 from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.journal import LogClosed

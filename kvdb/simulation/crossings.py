@@ -20,9 +20,8 @@ from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import Unavailable
 from kvdb.node.health.disk_health import SPARE_SEGMENTS
 from kvdb.offline.restore import write_pairs
-from kvdb.simulation.clients import Workload
+from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.cluster import Cluster
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import (
     CORRUPT_STORE,
     DATA,
@@ -33,6 +32,7 @@ from kvdb.simulation.machine import (
     address,
     peer_url,
 )
+from kvdb.simulation.workload.clients import Workload
 from kvdb.store.commands import REVISION_STEP, EndLease, Member, Record
 from kvdb.store.snapshots.snapshot import SnapshotReader
 from kvdb.store.store import Store

@@ -14,11 +14,11 @@ from random import Random
 from typing import Final
 
 from kvdb.common.key_range import with_prefix
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Read, Request, Step
 from kvdb.simulation.cluster import Cluster
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import CORRUPT_STORE, Machine, address
-from kvdb.simulation.model import Read, Request, Step
-from kvdb.simulation.request_forms import GRPC, JSON
+from kvdb.simulation.workload.request_forms import GRPC, JSON
 from kvdb.store.transaction import PutKey
 
 EVERYTHING: Final = with_prefix(b"/")

@@ -565,8 +565,8 @@ KINDS: Final[dict[str, Strike]] = {
 
 HARDSHIPS: Final[dict[str, Strike]] = SLOWNESS | TWINS
 """
-The faults during which the cluster must make progress (`kvdb.simulation.progress`).  A
-run that has one of them has no other fault.
+The faults during which the cluster must make progress
+(`kvdb.simulation.checks.progress`).  A run that has one of them has no other fault.
 """
 
 

@@ -17,13 +17,13 @@ from typing import Final
 from attrs import define, evolve, frozen
 
 from kvdb.node.leases.lease_expiry import END_RETRY_SECONDS
-from kvdb.simulation import linearizability, serializability, stale_reads
+from kvdb.simulation.checks import linearizability, serializability, stale_reads
+from kvdb.simulation.checks.history import Kind, Operation, Result
+from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.cluster import LOOK_SECONDS, Cluster, Plan
 from kvdb.simulation.faults import Fault, arm, mend
-from kvdb.simulation.history import Kind, Operation, Result
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import CORRUPT_STORE, ROLLED_BACK
-from kvdb.simulation.transaction_clients import TransactionClient
+from kvdb.simulation.workload.transaction_clients import TransactionClient
 
 FIRST_FAULT: Final = 2.0
 """Virtual time of the first fault, in seconds."""

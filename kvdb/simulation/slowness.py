@@ -2,8 +2,8 @@
 Slowness that lasts until the faults are repaired, on some members or on all.
 
 Rules: each slowness is drawn so that a commit still fits into the request timeout, and
-so the cluster must be slow and nothing worse (`kvdb.simulation.progress`).  No member
-is tuned for it.
+so the cluster must be slow and nothing worse (`kvdb.simulation.checks.progress`).  No
+member is tuned for it.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from random import Random
 from typing import Final
 
 from kvdb.common.key_range import one_key
-from kvdb.simulation.accounts import enable_accounts
+from kvdb.simulation.checks.model import Read, Request
+from kvdb.simulation.checks.progress import Progress
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.degradations import put_once
 from kvdb.simulation.machine import Machine, address
-from kvdb.simulation.model import Read, Request
 from kvdb.simulation.network import Line
-from kvdb.simulation.progress import Progress
-from kvdb.simulation.request_forms import GRPC
+from kvdb.simulation.workload.accounts import enable_accounts
+from kvdb.simulation.workload.request_forms import GRPC
 
 ELECTION_TIMEOUTS: Final = 8
 ELECTION_STEPS: Final = 8

@@ -15,12 +15,12 @@ from typing import Final
 from attrs import evolve
 
 from kvdb.node.settings import NodeSettings
-from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
 from kvdb.simulation.faults import HARDSHIPS, KINDS, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
+from kvdb.simulation.workload.clients import Workload
 
 SECONDS: Final = 36.0
 """The default duration of a run's phase with faults, in virtual seconds."""

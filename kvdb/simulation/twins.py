@@ -16,12 +16,12 @@ from typing import Final
 from attrs import define, evolve, field
 from twisted.internet.error import ConnectionLost
 
-from kvdb.simulation.clients import Workload
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.progress import Progress
 from kvdb.simulation.cluster import Cluster
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import PEER_PORT, address
 from kvdb.simulation.network import Stranger
-from kvdb.simulation.progress import Progress
+from kvdb.simulation.workload.clients import Workload
 
 FOUNDING_SECONDS: Final = 4.0
 """The seconds that a twin gets to elect a leader and get to know its members."""

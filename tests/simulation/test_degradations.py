@@ -7,16 +7,16 @@ from collections import Counter
 import pytest
 
 from kvdb.node.settings import NodeSettings
-from kvdb.simulation import stale_reads
-from kvdb.simulation.chronicle import Chronicle, Moment
-from kvdb.simulation.clients import Workload
+from kvdb.simulation.checks import stale_reads
+from kvdb.simulation.checks.chronicle import Chronicle, Moment
+from kvdb.simulation.checks.history import NEVER, Kind, Operation, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.outages import Outages
+from kvdb.simulation.checks.stale_reads import Start
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.faults import Fault
-from kvdb.simulation.history import NEVER, Kind, Operation, Result
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.outages import Outages
 from kvdb.simulation.run import Case, run
-from kvdb.simulation.stale_reads import Start
+from kvdb.simulation.workload.clients import Workload
 from kvdb.store.commands import Record
 
 pytestmark = pytest.mark.logs_errors

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvdb.node.settings import NodeSettings
-from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster, Plan
 from kvdb.simulation.machine import Machine
+from kvdb.simulation.workload.clients import Workload
 from kvdb.store.commands import Put
 from kvdb.store.rolling_hash import WINDOW_ENTRIES
 

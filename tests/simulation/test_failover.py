@@ -9,11 +9,11 @@ from attrs import evolve
 
 from kvdb.node.elections.failover import Failover
 from kvdb.node.settings import NodeSettings
-from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster, Plan
 from kvdb.simulation.machine import Machine
 from kvdb.simulation.run import run
 from kvdb.simulation.swarm import draw_case
+from kvdb.simulation.workload.clients import Workload
 
 pytestmark = [pytest.mark.logs_errors, pytest.mark.no_cover]
 

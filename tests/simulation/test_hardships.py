@@ -3,13 +3,13 @@
 import pytest
 
 from kvdb.node.settings import NodeSettings
-from kvdb.simulation.clients import Workload
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.progress import Progress
 from kvdb.simulation.cluster import Cluster, Plan
 from kvdb.simulation.faults import HARDSHIPS
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.progress import Progress
 from kvdb.simulation.run import run
 from kvdb.simulation.swarm import draw_case
+from kvdb.simulation.workload.clients import Workload
 from kvdb.store.commands import EndLease
 
 pytestmark = pytest.mark.logs_errors

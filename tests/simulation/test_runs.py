@@ -18,12 +18,12 @@ import pytest
 from attrs import evolve
 
 from kvdb.simulation.__main__ import main
-from kvdb.simulation.clients import Workload
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.crossings import _readdress
 from kvdb.simulation.faults import Fault
 from kvdb.simulation.run import Case, RunReport, run, shrink
 from kvdb.simulation.swarm import draw_case, not_reached
+from kvdb.simulation.workload.clients import Workload
 from tests.simulation.test_failover import cluster_of
 
 pytestmark = pytest.mark.logs_errors

@@ -24,9 +24,9 @@ from kvdb.etcd.transactions import txn_response
 from kvdb.etcd.transactions.txn import Txn
 from kvdb.http.turns import TURN_SECONDS
 from kvdb.queries.range_query import CHECKED_AFTER
-from kvdb.simulation.grpc_calls import GrpcReply
-from kvdb.simulation.model import Read, Request, Step, agrees, carry_out
-from kvdb.simulation.request_forms import GRPC
+from kvdb.simulation.checks.model import Read, Request, Step, agrees, carry_out
+from kvdb.simulation.workload.grpc_calls import GrpcReply
+from kvdb.simulation.workload.request_forms import GRPC
 from kvdb.store import store_reads
 from kvdb.store.commands import Record
 from kvdb.store.store import Store

@@ -27,10 +27,10 @@ from kvdb.etcd.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvdb.simulation.grpc_calls import GrpcConversation, GrpcReply
-from kvdb.simulation.history import Result
-from kvdb.simulation.http_calls import Conversation, Reply
-from kvdb.simulation.model import OMITTED, Found, Page, Read, Request, Step
+from kvdb.simulation.checks.history import Result
+from kvdb.simulation.checks.model import OMITTED, Found, Page, Read, Request, Step
+from kvdb.simulation.workload.grpc_calls import GrpcConversation, GrpcReply
+from kvdb.simulation.workload.http_calls import Conversation, Reply
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Target
 
 _STATUSES: Final = {

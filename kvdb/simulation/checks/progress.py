@@ -21,11 +21,11 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.etcd.messages import LeaseRevokeRequest
+from kvdb.simulation.checks.history import Operation, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Request
 from kvdb.simulation.cluster import Cluster
-from kvdb.simulation.history import Operation, Result
-from kvdb.simulation.lease_clients import KnownLease, LeaseClient
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.model import Request
+from kvdb.simulation.workload.lease_clients import KnownLease, LeaseClient
 
 CHECK_SECONDS: Final = 0.25
 """Virtual seconds between two checks of a cluster's progress."""

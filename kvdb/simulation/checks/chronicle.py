@@ -3,8 +3,8 @@ All changes in the order of their revisions, as the first member that applied th
 them in its history.
 
 All responses and watches are compared with this chronicle: see
-`kvdb.simulation.serializability` and `kvdb.simulation.watchers`.  The observer checks
-that all members apply the same changes.
+`kvdb.simulation.checks.serializability` and `kvdb.simulation.workload.watchers`.  The
+observer checks that all members apply the same changes.
 
 Rules: it reads stores without changing them, not even their caches.
 """

@@ -27,7 +27,13 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.simulation.history import NEVER, Kind, Operation, OperationHistory, Result
+from kvdb.simulation.checks.history import (
+    NEVER,
+    Kind,
+    Operation,
+    OperationHistory,
+    Result,
+)
 
 MAX_STEPS: Final = 400_000
 """Maximum number of choices tried for one key; beyond it the check fails as

@@ -14,8 +14,8 @@ from typing import Any
 from attrs import define, frozen
 
 from kvdb.common.key_range import KeyRange
-from kvdb.simulation.chronicle import KeyChange
-from kvdb.simulation.history import NEVER, Result
+from kvdb.simulation.checks.chronicle import KeyChange
+from kvdb.simulation.checks.history import NEVER, Result
 from kvdb.store.commands import Record
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Target
 

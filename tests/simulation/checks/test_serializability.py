@@ -9,13 +9,13 @@ import pytest
 from attrs import define, field
 
 from kvdb.common.key_range import one_key, with_prefix
-from kvdb.simulation.chronicle import Chronicle, KeyChange, Moment
-from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
-from kvdb.simulation.lease_clients import KnownLease, LeaseBook
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.model import Page, Read, Request, agrees, carry_out
-from kvdb.simulation.serializability import check
-from kvdb.simulation.transaction_clients import RequestHistory
+from kvdb.simulation.checks.chronicle import Chronicle, KeyChange, Moment
+from kvdb.simulation.checks.history import Kind, Operation, OperationHistory, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Page, Read, Request, agrees, carry_out
+from kvdb.simulation.checks.serializability import check
+from kvdb.simulation.workload.lease_clients import KnownLease, LeaseBook
+from kvdb.simulation.workload.transaction_clients import RequestHistory
 from kvdb.store.commands import Record
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
 

@@ -17,10 +17,10 @@ from kvdb.etcd.messages import (
     WatchRequest,
     WatchResponse,
 )
-from kvdb.simulation.grpc_calls import GrpcConnection
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.request_forms import bounds_of
-from kvdb.simulation.watchers import SimulatedWatcher, Told, WatchedRange
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.workload.grpc_calls import GrpcConnection
+from kvdb.simulation.workload.request_forms import bounds_of
+from kvdb.simulation.workload.watchers import SimulatedWatcher, Told, WatchedRange
 
 ALL_WATCHES = -1
 """

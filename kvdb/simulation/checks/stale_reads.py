@@ -19,11 +19,11 @@ from typing import Final
 
 from attrs import define
 
-from kvdb.simulation.chronicle import Chronicle
-from kvdb.simulation.history import NEVER, Operation, Result
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.model import Request
-from kvdb.simulation.serializability import Sweep
+from kvdb.simulation.checks.chronicle import Chronicle
+from kvdb.simulation.checks.history import NEVER, Operation, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Request
+from kvdb.simulation.checks.serializability import Sweep
 
 _SHOWS_STATE: Final = (Result.DONE, Result.ABSENT, Result.CONDITION_FAILED)
 

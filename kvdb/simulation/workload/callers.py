@@ -14,10 +14,10 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Protocol
 
 from kvdb.peer.connection import QuietFactory
-from kvdb.simulation.history import Result
+from kvdb.simulation.checks.history import Result
 from kvdb.simulation.machine import CLIENT_PORT, address
 from kvdb.simulation.network import SimulatedReactor
-from kvdb.simulation.request_forms import result_of
+from kvdb.simulation.workload.request_forms import result_of
 
 MAX_TRIES: Final = 8
 """Maximum number of attempts of a request with an idempotency key."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.simulation.chronicle import NO_MOMENT, Moment
+from kvdb.simulation.checks.chronicle import NO_MOMENT, Moment
 
 CHARGED_SECONDS: Final = 3.0
 """How much of a time without commits may count towards the TTL of a lease: the two

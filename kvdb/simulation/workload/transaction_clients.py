@@ -17,11 +17,11 @@ from attrs import define, field
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.etcd.messages import CompactionRequest
-from kvdb.simulation.callers import MAX_TRIES, Client
-from kvdb.simulation.clients import Keyspace
-from kvdb.simulation.history import Result
-from kvdb.simulation.model import Page, Read, Request
-from kvdb.simulation.request_forms import JSON, Form
+from kvdb.simulation.checks.history import Result
+from kvdb.simulation.checks.model import Page, Read, Request
+from kvdb.simulation.workload.callers import MAX_TRIES, Client
+from kvdb.simulation.workload.clients import Keyspace
+from kvdb.simulation.workload.request_forms import JSON, Form
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target
 
 ACCOUNTS: Final = with_prefix(b"/a/")

@@ -16,9 +16,9 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.simulation.callers import MAX_TRIES, Client
-from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
-from kvdb.simulation.http_calls import Reply
+from kvdb.simulation.checks.history import Kind, Operation, OperationHistory, Result
+from kvdb.simulation.workload.callers import MAX_TRIES, Client
+from kvdb.simulation.workload.http_calls import Reply
 
 RESULTS: Final = {
     200: Result.DONE,
@@ -61,7 +61,8 @@ class Workload:
     @ivar operations_per_key: after this many operations a key is replaced.
     @ivar tokens: the share of writes with an idempotency key.
     @ivar transaction_clients, lease_clients: further clients, see
-        `kvdb.simulation.transaction_clients` and `kvdb.simulation.lease_clients`.
+        `kvdb.simulation.workload.transaction_clients` and
+        `kvdb.simulation.workload.lease_clients`.
     @ivar lease_holders: clients that keep trying to renew one lease each.
     @ivar compactions: the share of compactions among the requests of the
         transaction clients.

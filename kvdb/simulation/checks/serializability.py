@@ -3,8 +3,8 @@ Checks that all requests of a run are strictly serializable, whatever number of 
 they concern.
 
 Each response has a revision, and the chronicle has the changes of each.  So there is no
-search for an order, as in `kvdb.simulation.linearizability`: the order of the revisions
-is the one to be verified, in a single pass::
+search for an order, as in `kvdb.simulation.checks.linearizability`: the order of the
+revisions is the one to be verified, in a single pass::
 
     for each revision:  its changes are those that one request makes in the model,
                         or the end of a lease
@@ -27,12 +27,12 @@ from heapq import heappop, heappush
 from attrs import define, field
 
 from kvdb.common.key_range import one_key
-from kvdb.simulation.chronicle import Chronicle, KeyChange
-from kvdb.simulation.history import Kind, Operation, OperationHistory, Result
-from kvdb.simulation.lease_clients import LeaseBook
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.model import Request, agrees, carry_out
-from kvdb.simulation.transaction_clients import RequestHistory
+from kvdb.simulation.checks.chronicle import Chronicle, KeyChange
+from kvdb.simulation.checks.history import Kind, Operation, OperationHistory, Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Request, agrees, carry_out
+from kvdb.simulation.workload.lease_clients import LeaseBook
+from kvdb.simulation.workload.transaction_clients import RequestHistory
 from kvdb.store.commands import Record
 from kvdb.store.store import FIRST_REVISION
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Relation, Target

@@ -18,16 +18,16 @@ from kvdb.etcd.messages import (
     LeaseKeepAliveRequest,
     LeaseRevokeRequest,
 )
-from kvdb.simulation.callers import Client
-from kvdb.simulation.chronicle import Moment
-from kvdb.simulation.clients import Keyspace
-from kvdb.simulation.grpc_calls import GrpcReply
-from kvdb.simulation.history import Result
-from kvdb.simulation.linearizability import Violation
-from kvdb.simulation.model import Request
-from kvdb.simulation.outages import Outages
-from kvdb.simulation.request_forms import GRPC
-from kvdb.simulation.transaction_clients import RequestHistory
+from kvdb.simulation.checks.chronicle import Moment
+from kvdb.simulation.checks.history import Result
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.model import Request
+from kvdb.simulation.checks.outages import Outages
+from kvdb.simulation.workload.callers import Client
+from kvdb.simulation.workload.clients import Keyspace
+from kvdb.simulation.workload.grpc_calls import GrpcReply
+from kvdb.simulation.workload.request_forms import GRPC
+from kvdb.simulation.workload.transaction_clients import RequestHistory
 from kvdb.store.transaction import PutKey
 
 TIMES: Final = (2, 3, 5)
@@ -35,7 +35,7 @@ TIMES: Final = (2, 3, 5)
 
 HELD_TIMES: Final = (5, 6, 8)
 """TTLs of the leases that a `LeaseHolder` keeps, in seconds.  They exceed what an
-outage may cost a lease (`kvdb.simulation.outages.CHARGED_SECONDS`)."""
+outage may cost a lease (`kvdb.simulation.checks.outages.CHARGED_SECONDS`)."""
 
 PAUSE_SECONDS: Final = 1.0
 """The longest pause between two requests of a simulated lease client, in seconds."""

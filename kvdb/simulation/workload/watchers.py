@@ -6,8 +6,8 @@ changes in its range once, in order and whole, and nothing before the announced 
  At random times a watcher reconnects, or stops reading for a while, and continues after
 its last revision.
 
-The watchers here read Server-Sent Events; those of `kvdb.simulation.grpc_watchers` use
-gRPC.
+The watchers here read Server-Sent Events; those of
+`kvdb.simulation.workload.grpc_watchers` use gRPC.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.peer.connection import QuietFactory
-from kvdb.simulation.chronicle import Chronicle, KeyChange
-from kvdb.simulation.linearizability import Violation
+from kvdb.simulation.checks.chronicle import Chronicle, KeyChange
+from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.machine import CLIENT_PORT, address
 from kvdb.simulation.network import SimulatedReactor
 

@@ -42,12 +42,12 @@ from attrs import define, field
 from kvdb.node.leases.lease_expiry import GRACE_SECONDS
 from kvdb.node.node import Node
 from kvdb.raft.messages import Entry, EntryType, Message, MessageType, Role
-from kvdb.simulation.chronicle import NO_MOMENT, Chronicle, Moment
+from kvdb.simulation.checks.chronicle import NO_MOMENT, Chronicle, Moment
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.outages import Outages
+from kvdb.simulation.checks.stale_reads import Start
 from kvdb.simulation.filesystem import SimulatedFileSystem
-from kvdb.simulation.linearizability import Violation
 from kvdb.simulation.machine import BIT_FLIPPED, DATA, Machine
-from kvdb.simulation.outages import Outages
-from kvdb.simulation.stale_reads import Start
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.segment import CorruptLog

@@ -1,0 +1,4 @@
+"""
+What must hold in every simulated run, such as Raft's invariants, linearizability and
+progress.
+"""
