@@ -4,8 +4,8 @@ import sys
 
 import click
 
-from kvdb.cli.console import FAILED, INTERRUPTED
-from kvdb.cli.user import InvalidEntry, hash_
+from kvdb.cli.access.user import InvalidEntry, hash_
+from kvdb.cli.runtime.console import FAILED, INTERRUPTED
 
 if __name__ == "__main__":
     try:

@@ -15,69 +15,81 @@ from typing import Any, Final
 import click
 
 from kvdb import __version__
-from kvdb.cli.console import NAME
-from kvdb.cli.options import Group, is_json
+from kvdb.cli.runtime.console import NAME
+from kvdb.cli.runtime.options import Group, is_json
 
 COMMANDS: Final = {
-    "auth": ("auth:auth", "Enable and disable accounts, and show which rules apply."),
-    "bench": ("bench:bench", "Measure puts, then gets, for --seconds each."),
-    "cert": ("cert:cert", "Issue, renew and list certificates, and rotate the CA."),
-    "check": ("check:check", "Check whether a machine is suitable for a member."),
-    "compact": ("transactions:compact", "Discard the history before REVISION."),
+    "auth": (
+        "access.auth:auth",
+        "Enable and disable accounts, and show which rules apply.",
+    ),
+    "bench": ("cluster.bench:bench", "Measure puts, then gets, for --seconds each."),
+    "cert": (
+        "machines.cert:cert",
+        "Issue, renew and list certificates, and rotate the CA.",
+    ),
+    "check": ("files.check:check", "Check whether a machine is suitable for a member."),
+    "compact": ("keys.transactions:compact", "Discard the history before REVISION."),
     "completion": ("completion:completion", "Print the completion script for SHELL."),
-    "delete": ("keys:delete", "Delete a key."),
-    "du": ("du:du", "Show the number of keys and bytes under PREFIX, largest first."),
+    "delete": ("keys.basic:delete", "Delete a key."),
+    "du": (
+        "keys.du:du",
+        "Show the number of keys and bytes under PREFIX, largest first.",
+    ),
     "dump": (
-        "inspect:dump",
+        "files.inspect:dump",
         "Print the contents of a data directory, one item per line.",
     ),
-    "elect": ("locks:elect", "Lead the election NAME until interrupted."),
+    "elect": ("keys.locks:elect", "Lead the election NAME until interrupted."),
     "export": (
-        "export_keys:export_keys",
+        "keys.export_keys:export_keys",
         "Write all keys, or those that begin with PREFIX, as JSON Lines.",
     ),
-    "fsck": ("inspect:fsck", "Check a data directory for errors."),
-    "get": ("keys:get", "Print the value of a key."),
+    "fsck": ("files.inspect:fsck", "Check a data directory for errors."),
+    "get": ("keys.basic:get", "Print the value of a key."),
     "health": (
-        "cluster:health",
+        "cluster.state:health",
         "Check whether each endpoint can serve a linearizable read.",
     ),
-    "history": ("history:history", "Print the changes of a key, newest first."),
+    "history": ("keys.history:history", "Print the changes of a key, newest first."),
     "import": (
-        "import_keys:import_keys",
+        "keys.import_keys:import_keys",
         "Copy the keys of a file, a directory, a backup or an etcd into this cluster.",
     ),
     "init": (
-        "init:init",
+        "machines.init:init",
         "Write the files of a new secured cluster with a member on each HOST.",
     ),
     "install": (
-        "install:install",
+        "machines.install:install",
         "Install a machine's DIRECTORY on this machine, and start its member.",
     ),
-    "leader": ("cluster:leader", "Show the leader, and transfer leadership."),
-    "lease": ("leases:lease", "Create, show, renew and end leases."),
+    "leader": ("cluster.state:leader", "Show the leader, and transfer leadership."),
+    "lease": ("keys.leases:lease", "Create, show, renew and end leases."),
     "list": (
-        "keys:list_",
+        "keys.basic:list_",
         "Print all keys, or those that begin with PREFIX, in order, one per line.",
     ),
-    "lock": ("locks:lock", "Wait for the lock NAME, and run COMMAND while it is held."),
+    "lock": (
+        "keys.locks:lock",
+        "Wait for the lock NAME, and run COMMAND while it is held.",
+    ),
     "member": (
-        "members:member",
+        "cluster.members:member",
         "List, add, replace, update, remove and promote members.",
     ),
-    "put": ("keys:put", "Write a key."),
+    "put": ("keys.basic:put", "Write a key."),
     "readdress": (
-        "readdress:readdress",
+        "files.readdress:readdress",
         "Give the members of a stopped cluster new peer URLs.",
     ),
     "recover": (
-        "recover:recover",
+        "files.recover:recover",
         "Create a new cluster from the data of a surviving member.",
     ),
-    "role": ("role:role", "Manage roles, and their permissions on keys."),
+    "role": ("access.role:role", "Manage roles, and their permissions on keys."),
     "rollback": (
-        "rollback:rollback",
+        "keys.rollback:rollback",
         "Return the keys that begin with PREFIX to an earlier revision or time.",
     ),
     "shell": (
@@ -85,20 +97,20 @@ COMMANDS: Final = {
         'Read commands, one per line, until "exit" or the end of the input.',
     ),
     "status": (
-        "cluster:status",
+        "cluster.state:status",
         "Print the state of all members, with alarms and warnings.",
     ),
     "top": (
-        "top:top",
+        "cluster.top:top",
         "Show the busiest prefixes and clients, and the slowest watchers.",
     ),
     "txn": (
-        "transactions:txn",
+        "keys.transactions:txn",
         "Execute the transaction in FILE, by default from standard input.",
     ),
-    "user": ("user:user", "Manage users, their passwords and their roles."),
+    "user": ("access.user:user", "Manage users, their passwords and their roles."),
     "watch": (
-        "keys:watch",
+        "keys.basic:watch",
         "Print changes of all keys, or of those that begin with PREFIX, as they"
         " happen.",
     ),
@@ -110,20 +122,20 @@ first sentence of its help.
 
 SNAPSHOT_COMMANDS: Final = {
     "list": (
-        "snapshot_continuous:list_periods",
+        "files.snapshot_continuous:list_periods",
         "Show the periods that a continuous backup can restore, and its gaps.",
     ),
     "restore": (
-        "snapshot_restore:restore",
+        "files.snapshot_restore:restore",
         "Create the data directory of one member of a new cluster from a backup.",
     ),
     "save": (
-        "snapshot_save:save",
+        "files.snapshot_save:save",
         "Write a backup of the whole store to FILE, or to standard output if FILE is"
         " -.",
     ),
     "verify": (
-        "snapshot_restore:verify",
+        "files.snapshot_restore:verify",
         "Verify all checksums of a backup, and print a summary of its contents.",
     ),
 }

@@ -7,8 +7,8 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from kvdb.cli.console import NAME
-from kvdb.cli.options import Command
+from kvdb.cli.runtime.console import NAME
+from kvdb.cli.runtime.options import Command
 
 
 @click.command("completion", cls=Command)

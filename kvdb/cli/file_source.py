@@ -15,7 +15,6 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.cli.console import escaped
 from kvdb.cli.formats.detection import Format
 from kvdb.cli.formats.entries import InvalidInput, Located, read_document
 from kvdb.cli.formats.env_file import read_env
@@ -24,7 +23,8 @@ from kvdb.cli.formats.json_lines import read_json_lines
 from kvdb.cli.formats.toml_document import read_toml
 from kvdb.cli.import_target import ImportTarget
 from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
-from kvdb.cli.session import Session
+from kvdb.cli.runtime.console import escaped
+from kvdb.cli.runtime.session import Session
 from kvdb.cli.sorted_keys import SortedKeys
 from kvdb.common.json_fields import MAX_SHOWN_NAME
 

@@ -15,7 +15,6 @@ import click
 from attrs import frozen
 
 from kvdb.backup.storage.destination import is_continuous
-from kvdb.cli.console import escaped, printable
 from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.file_source import (
     Selection,
@@ -28,7 +27,8 @@ from kvdb.cli.formats.detection import DETECTION_BYTES, Format, detect_format
 from kvdb.cli.formats.directory import read_directory
 from kvdb.cli.formats.entries import InvalidInput, Located
 from kvdb.cli.key_source import KeySource
-from kvdb.cli.session import Readable, Session
+from kvdb.cli.runtime.console import escaped, printable
+from kvdb.cli.runtime.session import Readable, Session
 from kvdb.cli.sorted_keys import sorted_keys
 from kvdb.client.errors import Refused
 

@@ -25,8 +25,8 @@ from typing import TypeVar
 
 from attrs import frozen
 
-from kvdb.cli.console import escaped
 from kvdb.cli.key_source import SourceKey
+from kvdb.cli.runtime.console import escaped
 from kvdb.client.errors import UnexpectedResponse
 from kvdb.client.model import KeyValue
 

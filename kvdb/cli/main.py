@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, NoReturn, Te
 import click
 
 from kvdb.cli.commands import tree
-from kvdb.cli.console import (
+from kvdb.cli.runtime.console import (
     CONFLICT,
     DONE,
     FAILED,
@@ -35,14 +35,14 @@ from kvdb.cli.console import (
     error_json,
     note,
 )
-from kvdb.cli.options import Invocation, is_json, make_client, uses_tls
-from kvdb.cli.session import Job, NotWritten, Readable, Session, ShortJob
-from kvdb.cli.signals import handle_signals, status_of
+from kvdb.cli.runtime.options import Invocation, is_json, make_client, uses_tls
+from kvdb.cli.runtime.session import Job, NotWritten, Readable, Session, ShortJob
+from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
 from kvdb.common.saved_text import lookalike_hint
 
 if TYPE_CHECKING:
-    from kvdb.cli.processes import StartProcess
+    from kvdb.cli.runtime.processes import StartProcess
     from kvdb.client.client import Client
 
 STATUSES: Final[Sequence[tuple[type[errors.ClientError], int]]] = (
@@ -206,7 +206,7 @@ def _refused(
     """Print an error of the client, and return the exit status."""
     hint = hint_of(error) or ""
     if isinstance(error, (errors.Unavailable, errors.Unauthorized)):
-        from kvdb.cli.advice import advice
+        from kvdb.cli.runtime.advice import advice
 
         hint = advice(error, hint, kept, os.environ.get)
     if not is_json(kept):
@@ -331,7 +331,7 @@ def _make_client(kept: dict[str, Any], reactor: Any) -> Client:
 
 
 def _run_blocking(asked: ParsedCommand, streams: StandardStreams) -> int:
-    from kvdb.cli import blocking
+    from kvdb.cli.runtime import blocking
 
     handle_signals(lambda number, _: os._exit(status_of(number)))
     try:
@@ -343,7 +343,7 @@ def _run_blocking(asked: ParsedCommand, streams: StandardStreams) -> int:
 def _run_in_reactor(asked: ParsedCommand, streams: StandardStreams) -> int:
     from twisted.internet import reactor  # the only place that uses the global one
 
-    from kvdb.cli.reactor_run import Input, Run
+    from kvdb.cli.runtime.reactor_run import Input, Run
 
     given = Input(streams.input)
     streams = streams._replace(input=given)

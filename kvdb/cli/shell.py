@@ -29,8 +29,8 @@ from typing import Any, Final, NoReturn, cast
 import click
 from click.shell_completion import ShellComplete
 
-from kvdb.cli.console import DONE, INTERRUPTED, NAME, USAGE, note
-from kvdb.cli.options import Command
+from kvdb.cli.runtime.console import DONE, INTERRUPTED, NAME, USAGE, note
+from kvdb.cli.runtime.options import Command
 from kvdb.cli.shell_syntax import (
     InvalidCommand,
     ReadLine,
@@ -46,8 +46,8 @@ MAX_HISTORY: Final = 1000
 """The maximum number of lines in the history of `kvdbctl shell`."""
 
 PRELOADED: Final = (
-    "kvdb.cli.blocking",
-    "kvdb.cli.reactor_run",
+    "kvdb.cli.runtime.blocking",
+    "kvdb.cli.runtime.reactor_run",
     "kvdb.client.network.transport",
 )
 """

@@ -21,11 +21,12 @@ from twisted.internet.task import Clock, deferLater
 
 from kvdb import __version__
 from kvdb.backup.file_format import BackupHeader, encode_header
-from kvdb.cli import backup_directory, commands
-from kvdb.cli.bench import RequestLatencies
-from kvdb.cli.console import escaped, size_text, table
+from kvdb.cli import commands
+from kvdb.cli.cluster.bench import RequestLatencies
+from kvdb.cli.files import backup_directory
 from kvdb.cli.main import Asked, StandardStreams, line_of, perform, read
-from kvdb.cli.options import make_client
+from kvdb.cli.runtime.console import escaped, size_text, table
+from kvdb.cli.runtime.options import make_client
 from kvdb.client.backups import EndCheck
 from kvdb.client.client import Client
 from kvdb.client.errors import (

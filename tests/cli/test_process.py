@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from kvdb.cli import entry
-from kvdb.cli.reactor_run import Input, Run
+from kvdb.cli.runtime.reactor_run import Input, Run
 from tests.support.processes import PATIENCE
 
 

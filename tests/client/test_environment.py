@@ -5,7 +5,7 @@ import os
 import pytest
 from twisted.internet import reactor
 
-from kvdb.cli.options import DEFAULT_ENDPOINTS
+from kvdb.cli.runtime.options import DEFAULT_ENDPOINTS
 from kvdb.client import TLS, Client, aio, sync
 from kvdb.client.environment import completed
 from tests.client.network.test_transport import identity

@@ -15,10 +15,10 @@ from twisted.internet import reactor
 
 import kvdb.client
 from kvdb import __version__
-from kvdb.cli import console, options
-from kvdb.cli.command_client import COMMAND_SECONDS
 from kvdb.cli.commands import tree
 from kvdb.cli.main import STATUSES
+from kvdb.cli.runtime import console, options
+from kvdb.cli.runtime.command_client import COMMAND_SECONDS
 from kvdb.client import Client, ClientError, aio, sync
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.client.client import TIMEOUT

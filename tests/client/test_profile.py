@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.cli.main import StandardStreams, read
-from kvdb.cli.options import make_client
+from kvdb.cli.runtime.options import make_client
 from kvdb.client import TLS, Client, aio, sync
 from kvdb.client import profile as profiles
 from kvdb.client.environment import completed

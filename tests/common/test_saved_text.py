@@ -11,9 +11,9 @@ from click.testing import CliRunner
 from twisted.python.usage import UsageError
 
 from kvdb.access.rules import parse_access
-from kvdb.cli import user
+from kvdb.cli.access import user
 from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.options import FILE_NAME, read_secret
+from kvdb.cli.runtime.options import FILE_NAME, read_secret
 from kvdb.client.errors import Refused
 from kvdb.client.tls import TLS
 from kvdb.server.config.options import Options

@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from kvdb.etcd.messages import METHODS
-from tests.cli.test_offline_commands import run, status
+from tests.cli.files.test_offline_commands import run, status
 from tests.support.grpc_methods import method
 from tests.support.processes import LocalCluster, free_ports, until
 

@@ -157,8 +157,9 @@ def access_file():
 
 def command_line():
     """Commands, options and exit statuses of kvdbctl."""
-    from kvdb.cli import commands, console, main
-    from kvdb.cli import options as common
+    from kvdb.cli import commands, main
+    from kvdb.cli.runtime import console
+    from kvdb.cli.runtime import options as common
 
     yield from _command(commands.tree, "kvdbctl")
     yield from (f"kvdbctl {a} is {b}" for a, b in common.ALIASES.items())

@@ -21,9 +21,9 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
-from kvdb.cli.console import escaped
 from kvdb.cli.formats.entries import InvalidInput, Located, from_base64, utf8
 from kvdb.cli.key_source import SourceKey
+from kvdb.cli.runtime.console import escaped
 from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
 from kvdb.common.saved_text import marked_encoding, syntax_hint
 

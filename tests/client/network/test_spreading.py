@@ -4,7 +4,7 @@ from collections import Counter
 
 from twisted.internet.defer import Deferred
 
-from kvdb.cli.options import make_client
+from kvdb.cli.runtime.options import make_client
 from kvdb.client.network.spreading import RETURN_SECONDS
 from kvdb.client.testing import FakeCluster
 from tests.client.scripted import answer, put_script

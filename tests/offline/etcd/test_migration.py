@@ -12,7 +12,7 @@ import os
 import grpc
 import pytest
 
-from tests.cli.test_offline_commands import run, status
+from tests.cli.files.test_offline_commands import run, status
 from tests.offline.etcd_servers import Etcd, restored_member, write_history
 from tests.support.processes import ask
 

@@ -22,7 +22,7 @@ from kvdb.bolt.pages import PAGE_BYTES
 from kvdb.bolt.reader import BoltReader
 from kvdb.bolt.records import EtcdUser, KeyValue, Permission, revision_key
 from kvdb.bolt.writer import BoltWriter, Bucket
-from kvdb.cli import etcd_notes
+from kvdb.cli.files import etcd_notes
 from kvdb.common.key_range import one_key
 from kvdb.etcd.messages import DeleteRangeRequest, PutRequest, TxnRequest
 from kvdb.node.storage.history_age import revision_at
@@ -35,7 +35,7 @@ from kvdb.store.engine import rocks
 from kvdb.store.engine.rocks import RocksEngine
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
-from tests.cli.test_offline_commands import CLUSTER, run, status
+from tests.cli.files.test_offline_commands import CLUSTER, run, status
 from tests.support.stopped import read_directory
 
 U64 = struct.Struct(">Q")

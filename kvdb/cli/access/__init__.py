@@ -1,0 +1,1 @@
+"""The commands for accounts: `user`, `role` and `auth`."""

@@ -1,0 +1,200 @@
+"""
+The requests of `user`, `role` and `auth`, which use etcd's JSON API at `/v3/auth`.
+
+That API has no idempotency keys, and its HTTP statuses are coarser than those of kvdb's
+own API.  This module tells the errors apart by their text, which etcd's clients rely on
+too, so that the commands have the same exit statuses as all others.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import click
+
+from kvdb.cli.runtime.session import Session
+from kvdb.client.errors import (
+    ClientError,
+    Forbidden,
+    NotFound,
+    Refused,
+    Unauthorized,
+    UnexpectedResponse,
+)
+from kvdb.client.network.calls import Attempts
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.common.json_fields import parse_json
+
+ROOT_NAME: Final = "root"
+"""The name of the role that has every permission, and of the user that must have it."""
+
+NO_PASSWORD: Final = (
+    "the user {user!r} was added without a password, and cannot get one",
+    "Delete the user, and add it again.",
+)
+"""The text and the hint of the error for a password that cannot be changed."""
+
+_HEADERS: Final = {"Content-Type": "application/json", "Kvdb-Require-Password": "1"}
+"""The second header makes `user/changepw` fail for a user without a password."""
+
+
+class UsesAccessFile(Refused):
+    """The member takes its users and roles from an access file."""
+
+
+class NotEnabled(Refused):
+    """Nobody can log in, because accounts are disabled."""
+
+
+class WrongPassword(Refused):
+    """A login was refused."""
+
+
+_ERRORS: Final[Mapping[str, tuple[type[ClientError], str, str]]] = {
+    "users and roles are defined in the access file": (
+        UsesAccessFile,
+        "this member takes its users and roles from its access file",
+        'Edit that file on every member; "kvdbctl user hash" prints an entry for it.',
+    ),
+    "user name is empty": (Unauthorized, "this requires a user with the role root", ""),
+    "invalid auth token": (Unauthorized, "the name or the secret is wrong", ""),
+    "permission denied": (Forbidden, "this requires a user with the role root", ""),
+    "user name not found": (NotFound, "there is no user {user!r}", ""),
+    "role name not found": (NotFound, "there is no role {role!r}", ""),
+    "user name already exists": (Refused, "the user {user!r} exists already", ""),
+    "role name already exists": (Refused, "the role {role!r} exists already", ""),
+    "role is not granted to the user": (
+        NotFound,
+        "the user {user!r} does not have the role {role!r}",
+        "",
+    ),
+    "permission is not granted to the role": (
+        NotFound,
+        "the role {role!r} has no permission for exactly these keys",
+        '"kvdbctl role get" lists its permissions.',
+    ),
+    "root user does not exist": (
+        Refused,
+        "accounts cannot be enabled without the user root",
+        'Run "kvdbctl user add root --role root".',
+    ),
+    "root user does not have root role": (
+        Refused,
+        "accounts cannot be enabled unless the user root has the role root",
+        'Run "kvdbctl user grant-role root root".',
+    ),
+    "invalid auth management": (
+        Refused,
+        "the user root and its role root must remain while accounts are enabled",
+        "",
+    ),
+    "the user was added without a password": (Refused, *NO_PASSWORD),
+    "authentication is not enabled": (NotEnabled, "accounts are disabled", ""),
+    "authentication failed, invalid user ID or password": (
+        WrongPassword,
+        "the name or the password is wrong",
+        "",
+    ),
+}
+"""By the text of an error of etcd's API: the client's error, its text and its hint."""
+
+_MAY_BE_APPLIED: Final = (b"request timed out", b"changes may have been made")
+"""The texts of those responses with status 503 after which a change may be applied."""
+
+
+@dataclass(eq=False, repr=False)
+class _GatewayAttempts(Attempts):
+    """The attempts of a call to etcd's JSON API, where reads are POST requests too."""
+
+    is_change: bool = True
+
+    @property
+    def changes(self) -> bool:
+        return self.is_change
+
+    def not_done(self, response: HTTPResponse) -> None:
+        if response.status == 429 and b"etcdserver: too many requests" in response.body:
+            raise Refused(
+                "the limit on users, roles or a role's permissions is reached",
+                endpoint=response.endpoint,
+                hint="Delete some; see docs/operating/limits.md.",
+            )
+        if any(text in response.body for text in _MAY_BE_APPLIED):
+            response = response._replace(status=504)
+        super().not_done(response)
+
+
+@dataclass(frozen=True)
+class Accounts:
+    """
+    The accounts of the cluster that a command is connected to.
+
+    @ivar user, role: the names that the command is about, for error messages.
+    """
+
+    session: Session
+    user: str = ""
+    role: str = ""
+
+    async def read(self, path: str, **fields: Any) -> dict[str, Any]:
+        """Make the call `/v3/auth/PATH`, which changes nothing; return the response."""
+        return await self._call(path, fields, is_change=False)
+
+    async def change(self, path: str, **fields: Any) -> None:
+        """
+        Make the call `/v3/auth/PATH`.  It is not repeated if it may have been applied,
+        because the repetition would be refused, or undo somebody else's change.
+        """
+        await self._call(path, fields, is_change=True)
+
+    async def names(self, path: str, field: str, **fields: Any) -> list[str]:
+        """Return the list of names in `field` of the response to a read."""
+        found = (await self.read(path, **fields)).get(field, [])
+        if not isinstance(found, list) or not all(isinstance(n, str) for n in found):
+            raise UnexpectedResponse(f"the response has no list of {field}")
+        return found
+
+    async def are_enabled(self) -> bool:
+        """Whether the cluster enforces its accounts."""
+        return (await self.read("status")).get("enabled") is True
+
+    async def _call(
+        self, path: str, fields: Mapping[str, Any], is_change: bool
+    ) -> dict[str, Any]:
+        body = json.dumps(fields).encode()
+        request = HTTPRequest("POST", f"/v3/auth/{path}", body, dict(_HEADERS))
+        attempts = _GatewayAttempts(request, repeatable=False, is_change=is_change)
+        try:
+            # The client library has no public methods for accounts.
+            response = await self.session.client._calls.call(request, attempts)
+        except ClientError as error:
+            known = _ERRORS.get(str(error).removeprefix("etcdserver: "))
+            if known is None:
+                raise
+            kind, text, hint = known
+            text = text.format(user=self.user, role=self.role)
+            raise kind(text, endpoint=error.endpoint, hint=hint) from None
+        try:
+            value = parse_json(response.body)
+        except (ValueError, RecursionError):
+            value = None
+        if not isinstance(value, dict) or "header" not in value:
+            raise UnexpectedResponse(
+                "the response is not one of etcd's API",
+                endpoint=response.endpoint,
+                hint="Check that the endpoint is a kvdb member.",
+            )
+        return value
+
+
+def name_argument(
+    context: click.Context, parameter: click.Parameter, value: Any
+) -> Any:
+    """Validate names of users or roles, as the callback of a Click parameter."""
+    for name in [value] if isinstance(value, str) else value:
+        if not name or any("\ud800" <= one <= "\udfff" for one in name):
+            raise click.BadParameter("a name must be UTF-8, and not empty")
+    return value

@@ -1,0 +1,53 @@
+"""
+`auth`: enables and disables the accounts in the replicated data.
+"""
+
+from __future__ import annotations
+
+import click
+
+from kvdb.cli.access.account_calls import Accounts, UsesAccessFile
+from kvdb.cli.runtime.options import Group
+from kvdb.cli.runtime.session import Session, short_job
+
+
+@click.group("auth", cls=Group)
+def auth() -> None:
+    """Enable and disable accounts, and show which rules apply."""
+
+
+@auth.command("enable")
+@short_job
+async def enable(session: Session) -> None:
+    """Restrict every client to the permissions of its user.
+
+    The user root must exist, and have the role root."""
+    await Accounts(session).change("enable")
+    _show(session, is_enabled=True)
+
+
+@auth.command("disable")
+@short_job
+async def disable(session: Session) -> None:
+    """Let every client do everything.  Users and roles are kept."""
+    await Accounts(session).change("disable")
+    _show(session, is_enabled=False)
+
+
+@auth.command("status")
+@short_job
+async def status(session: Session) -> None:
+    """Print whether accounts are enabled, or the member uses an access file."""
+    try:
+        is_enabled = await Accounts(session).are_enabled()
+    except UsesAccessFile:
+        text = "this member enforces its access file, and ignores accounts"
+        session.result({"enabled": True, "access_file": True}, text)
+    else:
+        _show(session, is_enabled)
+
+
+def _show(session: Session, is_enabled: bool) -> None:
+    text = "enabled" if is_enabled else "disabled: every client may do everything"
+    value = {"enabled": is_enabled, "access_file": False}
+    session.result(value, f"accounts are {text}")

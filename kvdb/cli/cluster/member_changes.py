@@ -1,0 +1,292 @@
+"""
+The checks and steps of `member add` and `member replace`.
+
+A replacement removes the old member first, and then adds the new one.  The removal
+frees the peer URL, and lowers the majority that a dead voter would count against.  The
+addition is also the write that makes the removal durable: once it is committed, a
+majority has the removal on disk, and never needs the old member's vote again.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvdb.cli.cluster.join_instructions import NewMember, port_of
+from kvdb.cli.runtime.session import Session
+from kvdb.client.errors import ClientError, Forbidden, NotFound, Refused
+from kvdb.client.model import Member
+from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.store.membership.peer_urls import read_url
+
+MAX_ID_ATTEMPTS: Final = 1000
+"""The most member ids that are tried, and found used, before a command gives up."""
+
+DAMAGE: Final = frozenset(
+    {"store-damaged", "data-gone", "disk-full", "disk-hung", "engine-stalled"}
+)
+"""The conditions with which a running member may be replaced without `--force`."""
+
+_LIST_HINT: Final = 'See "kvdbctl member list".'
+
+
+def _address(url: str) -> tuple[str, str]:
+    """
+    Return a URL's host and port for comparisons, with loopback addresses as
+    `localhost`.
+    """
+    _, host, port = read_url(url)
+    return "localhost" if host in ("127.0.0.1", "::1") else host, port
+
+
+def _member_at(members: Sequence[Member], url: str) -> Member | None:
+    return next((one for one in members if _address(one.url) == _address(url)), None)
+
+
+def _is_running(member: Member) -> bool:
+    return member.connected is not False  # None for the member that responded
+
+
+def _is_unstarted(member: Member) -> bool:
+    return member.role == "learner" and member.started is False
+
+
+async def refuse_client_url(session: Session, url: str) -> None:
+    """
+    Check that a URL given as a peer URL is not a member's client URL.
+
+    @raise Refused: a member serves clients at `url`.
+    """
+    owners = {
+        _address(one): "a member in --endpoints" for one in session.client.endpoints
+    }
+    with suppress(Forbidden):
+        for one in await session.client.members():
+            if one.client_url:
+                owners[_address(one.client_url)] = f"member {one.id}"
+    if owner := owners.get(_address(url)):
+        raise Refused(
+            f"{url} is where {owner} serves clients",
+            hint="Use the member's own peer URL, as in its --cluster.",
+        )
+
+
+async def add_at(session: Session, url: str, port: int | None) -> NewMember:
+    """
+    Add a member at `url` under an unused id, unless one there has yet to start.
+
+    @param port: its port for clients, if the operator chose one.
+    @raise Refused: a member that has run is at `url`.
+    """
+    members = await session.client.members(of_leader=True)
+    found = _member_at(members, url)
+    if found is None:
+        return NewMember(await _add(session, url, members), url, members, port)
+    if not _is_unstarted(found):
+        raise Refused(
+            f"{url} is the URL of member {found.id}",
+            hint=f'If it is lost, run "kvdbctl member replace {found.id}".',
+        )
+    return _waiting(found, members, port)
+
+
+def _waiting(found: Member, members: Sequence[Member], port: int | None) -> NewMember:
+    """Describe `found`, which an earlier command has added."""
+    others = [one for one in members if one is not found]
+    return NewMember(found.id, found.url, others, port)
+
+
+async def _add(
+    session: Session, url: str, members: Sequence[Member], above: int = 0
+) -> int:
+    """
+    Add a member under an id above those of `members` and `above`, and return the id.
+    """
+    first = max([above, *(one.id for one in members)]) + 1
+    if first + MAX_ID_ATTEMPTS > MAX_MEMBER_ID:
+        first = 1
+    # The list of members omits removed ids, but every release refuses them.
+    for node in range(first, first + MAX_ID_ATTEMPTS):
+        try:
+            await session.client.add_member(node, url)
+        except Refused as error:
+            if not str(error).startswith(f"member {node} "):
+                raise  # it is not about the id
+        else:
+            return node
+    raise Refused(
+        f"the ids {first} to {node} have all been used",
+        hint='Choose one with "kvdbctl member add ID URL".',
+    )
+
+
+async def replace_member(
+    session: Session,
+    target: int | str,
+    url: str | None,
+    port: int | None,
+    force: bool,
+    profile: str | None = None,
+) -> NewMember:
+    """
+    Remove the member with the id or peer URL `target`, and add a new one; or complete
+    such a replacement that was interrupted.
+
+    @param url: the new member's peer URL; None for that of the old one.
+    @param port: its port for clients, if the operator chose one.
+    @param force: whether to replace a healthy member, or to change the use of TLS.
+    @param profile: the value of `--profile`, for the command that resumes this one.
+    @raise Refused, NotFound: a check has failed, and nothing was changed.
+    """
+    new = await _replace(session, target, url, port, force, profile)
+    return new._replace(port=new.port or await _former_port(session, new))
+
+
+async def _replace(
+    session: Session,
+    target: int | str,
+    url: str | None,
+    port: int | None,
+    force: bool,
+    profile: str | None,
+) -> NewMember:
+    members = await session.client.members(of_leader=True)
+    _check_majority(members)
+    if url is not None:
+        await refuse_client_url(session, url)
+    if isinstance(target, int):
+        old = next((one for one in members if one.id == target), None)
+    else:
+        old = _member_at(members, target)
+    if old is None:
+        return await _resume(session, members, target, url, port)
+    url = url or old.url
+    if _is_unstarted(old) and read_url(old.url) == read_url(url):
+        return _waiting(old, members, port)
+    others = [one for one in members if one is not old]
+    if owner := _member_at(others, url):
+        raise Refused(f"{url} is the URL of member {owner.id}", hint=_LIST_HINT)
+    if not force:
+        _check_replacement(old, url)
+    if _address(old.url) == _address(url):
+        port = port or port_of(old.client_url)
+    # The cluster forgets the old member's URL with the removal.
+    options = [] if profile is None else ["--profile", profile]
+    resume = shlex.join(["kvdbctl", *options, "member", "replace", str(old.id), url])
+    session.note(f"removing member {old.id}; if this is interrupted, run: {resume}")
+    await session.client.remove_member(old.id)
+    try:
+        node = await _add(session, url, others, old.id)
+    except ClientError as error:
+        error.hint = f"Member {old.id} is removed.  To finish, run: {resume}"
+        raise
+    return NewMember(node, url, others, port, replaces=old.id)
+
+
+def _check_majority(members: Sequence[Member]) -> None:
+    voters = [one for one in members if one.role != "learner"]
+    running = sum(map(_is_running, voters))
+    if 2 * running <= len(voters):
+        raise Refused(
+            f"only {running} of {len(voters)} voters can be reached, and a replacement"
+            " requires a majority",
+            hint='Start the others; if they are lost, see "kvdbctl recover".',
+        )
+
+
+def _check_replacement(old: Member, url: str) -> None:
+    """Refuse what is probably a mistake in the command."""
+    if _is_running(old) and not DAMAGE.intersection(old.conditions):
+        raise Refused(
+            f"member {old.id} is running, and reports no damage",
+            hint="Stop it first, or use --force.",
+        )
+    if (read_url(old.url)[0] == "https") != (read_url(url)[0] == "https"):
+        raise Refused(
+            f"only one of {old.url} and {url} uses TLS",
+            hint="Correct the new URL, or use --force.",
+        )
+
+
+async def _former_port(session: Session, new: NewMember) -> int | None:
+    """
+    Return the port of the endpoint that the replaced member had on the host of `new`,
+    so that clients need no new endpoint; None if `--endpoints` does not show it.
+    """
+    if not all(one.client_url for one in new.others):
+        return None  # the endpoint could be that of another member that is down
+    known = {_address(one.client_url or "") for one in new.others}
+    unclaimed = [
+        one
+        for one in session.client.endpoints
+        if _address(one)[0] == _address(new.url)[0] and _address(one) not in known
+    ]
+    with suppress(ClientError):
+        # One that responds is a proxy, or another name of a running member.
+        if (
+            len(unclaimed) == 1
+            and not (await session.client.health(*unclaimed)).healthy
+        ):
+            return port_of(unclaimed[0])
+    return None
+
+
+async def _resume(
+    session: Session,
+    members: Sequence[Member],
+    target: int | str,
+    url: str | None,
+    port: int | None,
+) -> NewMember:
+    """
+    Complete the replacement of `target`, which is not in the cluster.
+
+    @raise NotFound: nothing shows that `target` was a member, or its URL is unknown.
+    """
+    node = target if isinstance(target, int) else None
+    if node is not None:
+        await _check_removed(session, node)
+    elif url is None:
+        url = str(target)
+    unstarted = [one for one in members if _is_unstarted(one)]
+    if url is not None:
+        unstarted = [one for one in unstarted if _address(one.url) == _address(url)]
+    if len(unstarted) == 1:
+        return _waiting(unstarted[0], members, port)._replace(replaces=node)
+    if url is None:
+        raise NotFound(
+            f"member {node} is removed already, and its peer URL is not known any more",
+            hint=f'To add its replacement, run "kvdbctl member replace {node} URL".',
+        )
+    if owner := _member_at(members, url):
+        raise Refused(f"{url} is the URL of member {owner.id}", hint=_LIST_HINT)
+    if node is None:
+        # A mistyped URL must not add a member.  After an interrupted replacement, an
+        # even number of members is left, and all of them run.
+        if len(members) % 2 or not all(map(_is_running, members)):
+            raise NotFound(
+                f"no member has the peer URL {target}",
+                hint=f'{_LIST_HINT}  If it is removed already, run "kvdbctl member add'
+                f' {shlex.quote(url)}".',
+            )
+        await refuse_client_url(session, url)
+        session.note(f"no member is at {target} any more: adding its replacement")
+    added = await _add(session, url, members, node or 0)
+    return NewMember(added, url, members, port, replaces=node)
+
+
+async def _check_removed(session: Session, node: int) -> None:
+    """
+    Check that `node`, which is not among the members, has been one.
+
+    @raise NotFound: it has not.
+    """
+    try:
+        # Only the refusal of a removal tells a former member from an unknown one.
+        await session.client.remove_member(node)
+    except NotFound as error:
+        if "any more" not in str(error):
+            error.hint = _LIST_HINT
+            raise

@@ -1,0 +1,325 @@
+"""
+`member`: the commands that list and change the members of a cluster.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from attrs import asdict
+
+from kvdb.cli.cluster.join_instructions import MAX_PORT, NewMember, print_instructions
+from kvdb.cli.cluster.member_changes import add_at, refuse_client_url, replace_member
+from kvdb.cli.runtime.console import DONE, FAILED
+from kvdb.cli.runtime.options import Amount, Count, Group, profile_path
+from kvdb.cli.runtime.session import Job, Session, ShortJob, reactor_job, short_job
+from kvdb.client.errors import NotFound
+from kvdb.client.model import Member
+from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.store.membership.peer_urls import url_problem
+
+if TYPE_CHECKING:
+    from kvdb.cli.cluster.recorded_machines import RecordedMachines
+
+MEMBER_POLL_SECONDS: Final = 0.5
+"""Seconds between two polls of the cluster by `member promote` and `health --wait`."""
+
+ID: Final = Count(1, MAX_MEMBER_ID)
+
+
+@click.group("member", cls=Group)
+def member() -> None:
+    """List, add, replace, update, remove and promote members."""
+
+
+@member.command("list")
+@short_job
+async def list_members(session: Session) -> None:
+    """List the members."""
+    members = await session.client.members(of_leader=True)
+    if session.as_json:
+        session.json({"members": [asdict(one) for one in members]})
+        return
+    heads = ("ID", "ROLE", "PEERS", "CLIENTS", "LAG", "CONNECTED")
+    rows = [
+        (m.id, m.role, m.url, m.client_url, m.lag, _yes_no(m.connected))
+        for m in members
+    ]
+    session.table(heads, rows, ("ID", "LAG"), ("CONNECTED", "LAG", "PEERS"))
+
+
+def _checked_url(url: str) -> str:
+    if problem := url_problem(url):
+        # The reason quotes the URL, in which a password must not be repeated.
+        has_reason = "is not a peer URL" in problem and "@" not in url
+        raise click.UsageError(
+            "invalid peer URL: use http://HOST:PORT or https://HOST:PORT"
+            + (f"; {problem}" if has_reason else "")
+        )
+    return url.rstrip("/")
+
+
+def _peer_url(
+    context: click.Context, parameter: click.Parameter, url: str | None
+) -> str | None:
+    return None if url is None else _checked_url(url)
+
+
+def _id_or_url(
+    context: click.Context, parameter: click.Parameter, text: str
+) -> int | str:
+    if ":" in text:
+        return _checked_url(text)
+    return int(ID.convert(text, parameter, context))
+
+
+def _recorded_machines() -> RecordedMachines | None:
+    """Return the record of machines, if the profile is an administrator's from init."""
+    profile = profile_path(click.get_current_context().ensure_object(dict))
+    if profile is None:
+        return None
+    # These load cryptography, which a command without a profile should not pay for.
+    from kvdb.cli.cluster.recorded_machines import RecordedMachines
+    from kvdb.deploy.administrator import administrator_path
+
+    path = administrator_path(profile)
+    return None if path is None else RecordedMachines(path)
+
+
+_PORT_OPTION: Final = click.option(
+    "--port",
+    type=Count(1, MAX_PORT),
+    help="The new member's port for clients, in the printed command.",
+)
+
+
+@member.command("add")
+@click.argument("first", metavar="[ID] URL", callback=_id_or_url)
+@click.argument("url", metavar="", required=False, callback=_peer_url)
+@click.option("--idempotency-key", help="Requests with this key are applied once.")
+@_PORT_OPTION
+def add(
+    first: int | str, url: str | None, idempotency_key: str | None, port: int | None
+) -> Job:
+    """
+    Add a member with the peer URL URL, and print the command that starts it.
+
+    Without ID, it gets an id that was never used.  It begins as a learner, and the
+    leader promotes it to a voter once it has caught up; "member promote" waits for
+    that.
+    """
+    if isinstance(first, int) == (url is None):
+        raise click.UsageError("expected a peer URL, or an id and a peer URL")
+    if url is None and idempotency_key is not None:
+        raise click.UsageError(
+            "--idempotency-key requires ID; without it, the command can be repeated"
+            " until the member has started"
+        )
+    peer_url = url or str(first)
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        await refuse_client_url(session, peer_url)
+        if machines:
+            await machines.check(session, peer_url, port)
+        if isinstance(first, int):
+            client = session.client
+            others = [one for one in await client.members() if one.id != first]
+            await client.add_member(first, peer_url, idempotency_key=idempotency_key)
+            new = NewMember(first, peer_url, others, port, has_chosen_id=True)
+        else:
+            new = await add_at(session, peer_url, port)
+        await print_instructions(session, new, [_added(new)], machines)
+
+    return ShortJob(job)
+
+
+def _added(new: NewMember) -> str:
+    return f"member {new.id} is added, as a learner"
+
+
+@member.command("replace")
+@click.argument("target", metavar="ID_OR_URL", callback=_id_or_url)
+@click.argument("url", metavar="[NEW_PEER_URL]", required=False, callback=_peer_url)
+@_PORT_OPTION
+@click.option("--force", is_flag=True, help="Replace the member even if it is healthy.")
+def replace(target: int | str, url: str | None, port: int | None, force: bool) -> Job:
+    """
+    Replace a dead or damaged member, and print the command that starts the new one.
+
+    The old member is given by its id or its peer URL.  The new one gets an id that was
+    never used, and by default the same peer URL.  A majority of the voters must run.
+    """
+    machines = _recorded_machines()
+    kept = click.get_current_context().ensure_object(dict)
+    # The command that resumes a replacement repeats the profile, unless it is empty.
+    profile = kept.get("profile") if profile_path(kept) else None
+
+    async def job(session: Session) -> None:
+        if machines:
+            await machines.check(session, url, port, old=target)
+        new = await replace_member(session, target, url, port, force, profile)
+        lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
+        lines.append(_added(new))
+        await print_instructions(session, new, lines, machines, removed=new.replaces)
+
+    return ShortJob(job)
+
+
+@member.command("update")
+@click.argument("node", metavar="ID", type=ID)
+@click.argument("url", callback=_peer_url)
+def update(node: int, url: str) -> Job:
+    """
+    Change the peer URL of member ID.
+
+    The member listens there from its next start.  To move all members at once, see
+    "readdress".
+    """
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        await refuse_client_url(session, url)
+        before = await machines.check(session, url, None, old=node) if machines else {}
+        await session.client.update_member(node, url)
+        if session.as_json:
+            session.json({"id": node, "url": url})
+        else:
+            session.line(f"the peer URL of member {node} is {url}")
+        if machines:
+            old_url = before.pop(node, url)
+            found = machines.move(old_url, url, list(before.values()))
+            if session.as_json:
+                session.note(f"restart member {node}", **found._asdict())
+            else:
+                for text in (*found.notes, *found.commands):
+                    session.note(text)
+        elif not session.as_json:
+            session.note(f"restart member {node}, so that it listens there")
+
+    return ShortJob(job)
+
+
+@member.command("remove")
+@click.argument("node", metavar="ID", type=ID)
+def remove(node: int) -> Job:
+    """Remove member ID.  Its process stops by itself."""
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> None:
+        before = await session.client.members(of_leader=True) if machines else []
+        await session.client.remove_member(node)
+        if machines:
+            session.note(machines.keep([one.url for one in before if one.id != node]))
+        session.result({"id": node}, f"member {node} is removed")
+
+    return ShortJob(job)
+
+
+@member.command("promote")
+@click.argument("node", metavar="ID", type=ID)
+@click.option(
+    "--wait",
+    type=Amount(0),
+    default=600.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Timeout.",
+)
+@reactor_job
+async def promote(session: Session, node: int, wait: float) -> int:
+    """
+    Wait until learner ID is a voter.
+
+    The leader promotes a learner by itself, as soon as it has caught up.
+    """
+    clock = session.reactor
+    deadline = clock.seconds() + wait
+    told = ""
+    with _Lag(session) as shown:
+        while True:
+            found = await _find(session, node)
+            if found.role != "learner":
+                break
+            if told != _awaited(found) and not session.as_json:
+                told = _awaited(found)
+                session.note(told)
+            if found.connected is not False:
+                shown.tell(found.lag)
+            if clock.seconds() >= deadline:
+                far = "" if found.lag is None else f", {found.lag} entries behind"
+                session.note(
+                    f"member {node} is still a learner{far}: check that it runs"
+                )
+                return FAILED
+            await session.sleep(MEMBER_POLL_SECONDS)
+    session.result({"id": node, "role": found.role}, f"member {node} is a voter")
+    return DONE
+
+
+def _awaited(learner: Member) -> str:
+    """Describe what a learner still needs before it can become a voter."""
+    if learner.connected is False:
+        return (
+            f"waiting for member {learner.id} to answer at {learner.url}: start it with"
+            f" --join --peer-url {learner.url}"
+        )
+    return f"waiting for member {learner.id} to catch up with the leader"
+
+
+async def _find(session: Session, node: int) -> Member:
+    for one in await session.client.members(of_leader=True):
+        if one.id == node:
+            return one
+    raise NotFound(
+        f"member {node} is not in the cluster", hint='See "kvdbctl member list".'
+    )
+
+
+class _Lag:
+    """Shows the lag of a learner: a progress bar on a terminal, otherwise lines."""
+
+    def __init__(self, session: Session) -> None:
+        from rich.progress import BarColumn, Progress, TextColumn
+
+        self._session = session
+        self._most = 0
+        self._told: int | None = None
+        console = session.console
+        self._bar = Progress(
+            TextColumn("catching up"),
+            BarColumn(),
+            TextColumn("{task.fields[lag]} entries behind"),
+            console=console,
+            disable=not console.is_terminal,
+            transient=True,
+        )
+        self._moves = console.is_terminal
+        self._task: Any = None
+
+    def __enter__(self) -> _Lag:
+        self._bar.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._bar.stop()
+
+    def tell(self, lag: int | None) -> None:
+        """Show by how many entries the learner is now behind the leader."""
+        if lag is None:
+            return
+        self._most = max(self._most, lag)
+        if not self._moves:
+            if lag != self._told and not self._session.as_json:
+                self._session.note(f"catching up: {lag} entries behind")
+            self._told = lag
+            return
+        if self._task is None:
+            self._task = self._bar.add_task("", total=1, lag=lag)
+        done = self._most - lag
+        self._bar.update(self._task, total=self._most or 1, completed=done, lag=lag)
+
+
+def _yes_no(flag: bool | None) -> str | None:
+    return None if flag is None else "yes" if flag else "no"

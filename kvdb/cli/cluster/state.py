@@ -1,0 +1,239 @@
+"""
+`leader`, `status`, `health`: the state of the cluster.
+
+The `member` commands are in `kvdb.cli.cluster.members`, and can be imported from here
+too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import click
+from attrs import asdict
+
+from kvdb.cli.cluster.members import (
+    ID,
+    MEMBER_POLL_SECONDS,
+    add,
+    list_members,
+    member,
+    promote,
+    remove,
+    update,
+)
+from kvdb.cli.runtime.console import DONE, FAILED, printable, size_text
+from kvdb.cli.runtime.options import Amount, Command, Group
+from kvdb.cli.runtime.session import Job, Session, ShortJob, short_job
+from kvdb.client.errors import ClientError
+from kvdb.client.model import BackupStatus, Health, Member, Status
+
+__all__ = [
+    "ID",
+    "MEMBER_POLL_SECONDS",
+    "add",
+    "health",
+    "leader",
+    "list_members",
+    "member",
+    "promote",
+    "remove",
+    "status",
+    "update",
+]
+
+NO_LEADER_LINE: Final = "there is no leader: start a majority of the voters"
+
+
+@click.group("leader", cls=Group)
+def leader() -> None:
+    """Show the leader, and transfer leadership."""
+
+
+@leader.command("show")
+@short_job
+async def show(session: Session) -> int:
+    """Print which member leads.  The exit status is 1 if none does."""
+    found = await session.client.status()
+    urls = {one.id: one.client_url for one in found.members}
+    if session.as_json:
+        url = None if found.leader is None else urls.get(found.leader)
+        session.json({"leader": found.leader, "client_url": url})
+    elif found.leader is not None:
+        session.line(f"member {found.leader} leads")
+    else:
+        session.note(NO_LEADER_LINE)
+    return FAILED if found.leader is None else DONE
+
+
+@leader.command("transfer")
+@click.argument("node", metavar="[ID]", type=ID, required=False)
+@short_job
+async def transfer(session: Session, node: int | None) -> None:
+    """Transfer leadership to member ID; by default, to the most up-to-date voter."""
+    found = await session.client.transfer_leadership(node)
+    session.result({"leader": found}, f"member {found} leads")
+
+
+@click.command("status", cls=Command)
+@short_job
+async def status(session: Session) -> int:
+    """Print the state of all members, with alarms and warnings."""
+    members = await session.client.members(of_leader=True)
+    views = await _views(session, members)
+    leads = any(one.role == "leader" for one in members)
+    if session.as_json:
+        session.json(
+            {
+                "members": [asdict(one) for one in members],
+                "status": [asdict(view) for view in views],
+            }
+        )
+        return DONE if leads else FAILED
+    heads = (
+        "ID",
+        "ROLE",
+        "CLIENTS",
+        "TERM",
+        "INDEX",
+        "LAG",
+        "REVISION",
+        "SIZE",
+        "VERSION",
+    )
+    rows = [
+        (
+            m.id,
+            "unreachable" if m.connected is False else m.role,
+            m.client_url,
+            m.term,
+            m.applied_index,
+            m.lag,
+            m.revision,
+            size_text(m.store_bytes),
+            m.version,
+        )
+        for m in members
+    ]
+    right = ("ID", "TERM", "INDEX", "LAG", "REVISION", "SIZE")
+    spare = ("VERSION", "TERM", "INDEX", "SIZE", "REVISION", "LAG")
+    session.table(heads, rows, right, spare)
+    # The leader writes the backup, so its figures are the newest.
+    for view in sorted(views, key=lambda one: one.role != "leader"):
+        if view.backup is not None:
+            session.line(_backup_line(view.backup))
+            break
+    # A member's own status is newer than its last report to the leader.
+    conditions = {one.id: one.conditions for one in members}
+    conditions |= {view.id: view.conditions for view in views}
+    for node, names in conditions.items():
+        if names:
+            listed = printable(", ".join(names))
+            session.line(f"conditions, member {node}: {listed}", "yellow")
+    for view in views:
+        for kind, texts, colour in (
+            ("alarm", view.alarms, "red"),
+            ("warning", view.warnings, "yellow"),
+        ):
+            for text in texts:
+                line = f"{kind}, member {view.id}: {printable(text)}"
+                session.line(line, colour)
+    if not leads:
+        session.note(NO_LEADER_LINE)
+    return DONE if leads else FAILED
+
+
+def _backup_line(backup: BackupStatus) -> str:
+    """Describe the continuous backup; its errors appear among the warnings."""
+    if backup.age_seconds is None:
+        return f"backup: none yet, in {printable(backup.url)}"
+    parts = [f"{_age_text(backup.age_seconds)} old", f"revision {backup.revision}"]
+    if backup.full_age_seconds is not None:
+        parts.append(f"full backup {_age_text(backup.full_age_seconds)} old")
+    if backup.gaps:
+        parts.append("1 gap" if backup.gaps == 1 else f"{backup.gaps} gaps")
+    return f"backup: {', '.join(parts)}, in {printable(backup.url)}"
+
+
+def _age_text(seconds: float) -> str:
+    for unit, length in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+def member_endpoints(session: Session, members: Sequence[Member]) -> list[str]:
+    """The given endpoints, and the members' client URLs that are safe to use."""
+    endpoints = list(session.client.endpoints)
+    secure = endpoints[0].startswith("https:")
+    for one in members:
+        url = one.client_url
+        # Credentials sent over TLS must not be sent in plain text.
+        if url is not None and (url.startswith("https:") or not secure):
+            endpoints.append(url)
+    return list(dict.fromkeys(endpoints))
+
+
+async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
+    """The status of each reachable member, ordered by id."""
+
+    async def view(endpoint: str) -> Status | None:
+        try:
+            return await session.client.status(endpoint)
+        except (ClientError, ValueError):  # a reported client URL may be invalid
+            return None
+
+    asked = [view(url) for url in member_endpoints(session, members)]
+    found = {one.id: one for one in await session.gather(asked) if one is not None}
+    return [found[node] for node in sorted(found)]
+
+
+@click.command("health", cls=Command)
+@click.option(
+    "--wait",
+    type=Amount(0),
+    default=0.0,
+    metavar="SECONDS",
+    help="How long to wait until all can.",
+)
+def health(wait: float) -> Job:
+    """
+    Check whether each endpoint can serve a linearizable read.
+
+    The exit status is 0 if all can, otherwise 1.
+    """
+
+    async def job(session: Session) -> int:
+        deadline = session.reactor.seconds() + wait
+        while True:
+            found = await _health(session)
+            is_healthy = all(one.healthy for one in found.values())
+            if is_healthy or session.reactor.seconds() >= deadline:
+                break
+            await session.sleep(MEMBER_POLL_SECONDS)
+        for endpoint, one in found.items():
+            if session.as_json:
+                session.json({"endpoint": endpoint, **asdict(one)})
+            elif one.healthy:
+                session.line(f"{endpoint} is healthy")
+            else:
+                reason = printable(str(one.reason))
+                session.line(f"{endpoint} is not healthy: {reason}", "red")
+        return DONE if is_healthy else FAILED
+
+    return job if wait else ShortJob(job)
+
+
+async def _health(session: Session) -> dict[str, Health]:
+    """The health of each endpoint."""
+    client = session.client
+
+    async def ask(url: str) -> Health:
+        try:
+            return await client.health(url)
+        except ClientError as error:
+            return Health(False, str(error))
+
+    asked = [ask(url) for url in client.endpoints]
+    return dict(zip(client.endpoints, await session.gather(asked), strict=True))

@@ -1,0 +1,140 @@
+"""`recover`: a new cluster from the data directory of a surviving member."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import click
+
+from kvdb.cli.runtime.console import DONE, FAILED, utc
+from kvdb.cli.runtime.offline_command import (
+    NODE_ID,
+    accounts_option,
+    cluster_option,
+    is_json,
+    json_option,
+    note,
+    offline_command,
+    print_result,
+    progress_bar,
+    step_option,
+    warn_owner,
+    warn_unlocked,
+)
+from kvdb.cli.runtime.options import FILE_NAME
+from kvdb.offline.directory import other_owner, real_disk
+from kvdb.offline.recover import Survey, opened
+from kvdb.offline.recover import recover as make
+from kvdb.wal.unsynced import this_boot
+
+
+@click.command("recover")
+@click.option(
+    "--data-dir", type=FILE_NAME, required=True, help="The survivor's data directory."
+)
+@click.option(
+    "--to",
+    "target",
+    type=FILE_NAME,
+    help="The new data directory.  [DATA-DIR-recovered]",
+)
+@click.option("--id", "node", type=NODE_ID, required=True, help="Id of the new member.")
+@cluster_option
+@step_option
+@accounts_option
+@click.option(
+    "--discard-uncommitted",
+    is_flag=True,
+    help="Discard entries that are not known to be committed.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@offline_command
+def recover(
+    data_dir: str,
+    target: str | None,
+    node: int,
+    cluster: dict[int, str],
+    revision_step: int,
+    without_accounts: bool,
+    discard_uncommitted: bool,
+    yes: bool,
+    as_json: bool,
+) -> int:
+    """
+    Create a new cluster from the data of a surviving member.
+
+    Use it only if a majority of the members is lost permanently, and there is no newer
+    backup, or if root's password is forgotten.  The new cluster has a single member.
+    The old directory is not changed, and possible losses are listed before anything is
+    done.
+    """
+    if list(cluster) != [node]:
+        raise click.UsageError(
+            f"--cluster requires exactly the new member: {node}=http://HOST:PORT; add"
+            " further members once it is running"
+        )
+    to = target or os.path.normpath(data_dir) + "-recovered"
+    owner = other_owner(to)
+    # Locked until the end, so that the warnings stay true for what is recovered.
+    with opened(data_dir, this_boot()) as survivor:
+        _tell(data_dir, survivor.survey)
+        if not yes and not _confirmed(to):
+            note("aborted, nothing was done")
+            return FAILED
+        with progress_bar("recovering", None) as progress:
+            made = make(
+                real_disk(),
+                survivor,
+                to,
+                node,
+                cluster[node],
+                progress,
+                revision_step=revision_step,
+                without_accounts=without_accounts,
+                discard_uncommitted=discard_uncommitted,
+            )
+    print_result(
+        {
+            "data_dir": to,
+            "cluster_id": f"{made.cluster_id:016x}",
+            "revision": made.revision,
+            "entries_applied": made.applied,
+            "keys": made.keys,
+            "digest": made.digest,
+        },
+        is_json(as_json),
+    )
+    warn_unlocked(made.was_locked, without_accounts)
+    warn_owner(to, owner)
+    return DONE
+
+
+def _tell(directory: str, found: Survey) -> None:
+    own = found.identity
+    note(
+        f"{directory} belongs to member {own.node_id} of cluster {own.cluster_id:016x}"
+    )
+    note(
+        f"its newest revision known to be committed is {found.revision}; its log ends"
+        f" at index {found.last}"
+    )
+    if found.newest_ms is not None:
+        note(f"the newest write in its log was proposed at {utc(found.newest_ms)}")
+    for text in found.warnings():
+        note(f"WARNING: {text}")
+
+
+def _confirmed(target: str) -> bool:
+    if not _is_asked():
+        note("confirmation requires a terminal: use --yes to continue without one")
+        return False
+    return click.confirm(f"Create a new cluster of one member in {target}?", err=True)
+
+
+def _is_asked() -> bool:
+    """
+    Whether the user can be asked to confirm, because standard input is a terminal.
+    """
+    return sys.stdin.isatty()

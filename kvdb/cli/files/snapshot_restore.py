@@ -1,0 +1,253 @@
+"""`snapshot verify` and `snapshot restore`: check backups, and restore clusters."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import click
+
+from kvdb.backup.file_format import BackupHeader
+from kvdb.backup.storage.destination import is_continuous
+from kvdb.cli.files.etcd_notes import needed_options, restore_notes, source_notes
+from kvdb.cli.files.snapshot_continuous import restore_url, verify_url
+from kvdb.cli.runtime.console import DONE, utc
+from kvdb.cli.runtime.moments import Moment, MomentType
+from kvdb.cli.runtime.offline_command import (
+    NODE_ID,
+    accounts_option,
+    cluster_option,
+    is_json,
+    json_option,
+    note,
+    offline_command,
+    print_result,
+    progress_bar,
+    warn_owner,
+    warn_unlocked,
+)
+from kvdb.cli.runtime.options import FILE_NAME
+from kvdb.offline.backups import archive
+from kvdb.offline.directory import other_owner, real_disk
+from kvdb.offline.etcd.files import Source, open_source
+from kvdb.offline.etcd.restore import EtcdContents, restore_etcd, verify_etcd
+from kvdb.offline.restore import NewCluster
+from kvdb.offline.restore import restore as make
+from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
+
+
+def _file(context: click.Context, parameter: click.Parameter, name: str) -> str:
+    return "/dev/stdin" if name == "-" else name
+
+
+file_argument = click.argument("file", type=FILE_NAME, callback=_file)
+hash_option = click.option(
+    "--skip-hash-check",
+    is_flag=True,
+    help="Accept a copy of etcd's member/snap/db, which has no checksum.",
+)
+
+
+@click.command("verify")
+@file_argument
+@hash_option
+@json_option
+@offline_command
+def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
+    """
+    Verify all checksums of a backup, and print a summary of its contents.
+
+    FILE may also be a snapshot or a data directory of etcd.  With - as FILE, it is read
+    from standard input.  The exit status is 0 if the backup is complete, otherwise 1.
+
+    FILE may also be the URL of a continuous backup, which is then replayed in a
+    temporary directory.
+    """
+    if is_continuous(file):
+        return verify_url(file, is_json(as_json))
+    with open_source(file) as source:
+        if source.is_of_etcd:
+            return _verify_etcd(source, skip_hash_check, is_json(as_json))
+        with progress_bar(_label("reading", source), source.size) as progress:
+            contents = archive.verify(source, progress)
+    print_result(
+        {
+            **_header_fields(contents.header),
+            "keys": contents.keys,
+            "members": [f"{one.id}={one.url}" for one in contents.members],
+            "outcomes": contents.outcomes,
+            "bytes": contents.size,
+            "sha256": contents.sha256,
+            "digest": contents.digest,
+        },
+        is_json(as_json),
+    )
+    return DONE
+
+
+def _verify_etcd(source: Source, skip_hash_check: bool, as_json: bool) -> int:
+    with progress_bar(_label("reading", source), source.size) as progress:
+        contents = verify_etcd(
+            real_disk(), source, progress, skip_hash_check=skip_hash_check
+        )
+    print_result(
+        {
+            "source": "etcd",
+            "revision": contents.revision,
+            "compacted": contents.compacted,
+            **_etcd_fields(contents, with_accounts=True),
+        },
+        as_json,
+    )
+    for text in source_notes(contents, source.member is not None):
+        note(text)
+    return DONE
+
+
+def _label(action: str, source: Source) -> str:
+    return f"{action} {os.path.basename(source.name.rstrip('/'))}"
+
+
+def _etcd_fields(contents: EtcdContents, with_accounts: bool) -> dict[str, Any]:
+    return {
+        "keys": contents.keys,
+        "leases": contents.leases,
+        "users": len(contents.accounts.users) if with_accounts else 0,
+        "roles": len(contents.accounts.roles) if with_accounts else 0,
+        "digest": contents.digest,
+        "needed_options": needed_options(contents),
+    }
+
+
+def _header_fields(header: BackupHeader) -> dict[str, Any]:
+    return {
+        "cluster_id": f"{header.cluster_id:016x}",
+        "revision": header.revision,
+        "index": header.applied_index,
+        "term": header.applied_term,
+        "taken": utc(header.time_ms),
+    }
+
+
+@click.command("restore")
+@file_argument
+@click.option(
+    "--data-dir",
+    type=FILE_NAME,
+    required=True,
+    help="A new or empty directory, or the root of an empty volume.",
+)
+@click.option("--id", "node", type=NODE_ID, required=True, help="Id of the member.")
+@cluster_option
+@click.option(
+    "--cluster-token", default="", help="Distinguishes clusters from the same backup."
+)
+@click.option(
+    "--revision-step",
+    type=click.IntRange(0, MAX_FIRST_REVISION),
+    help=f"How far to advance revisions.  [default: {REVISION_STEP}; from etcd: 0]",
+)
+@click.option(
+    "--revision",
+    type=click.IntRange(1, 2**63 - 1),
+    metavar="N",
+    help="Of a continuous backup: restore this revision.",
+)
+@click.option(
+    "--time",
+    "moment",
+    type=MomentType(),
+    help="Of a continuous backup: restore this time, such as 2026-12-17T09:30:00Z.",
+)
+@hash_option
+@accounts_option
+@json_option
+@offline_command
+def restore(
+    file: str,
+    data_dir: str,
+    node: int,
+    cluster: dict[int, str],
+    cluster_token: str,
+    revision_step: int | None,
+    revision: int | None,
+    moment: Moment | None,
+    skip_hash_check: bool,
+    without_accounts: bool,
+    as_json: bool,
+) -> int:
+    """
+    Create the data directory of one member of a new cluster from a backup.
+
+    FILE may also be a snapshot or a data directory of etcd 3.4 to 3.6.  Its revisions,
+    history, leases, users and roles are kept.
+
+    FILE may also be the URL of a continuous backup: a directory, file:///PATH or
+    s3://BUCKET/PREFIX.  Its newest state is restored, or that at --revision or --time.
+
+    Run it for each member, with the same file and the same options except --id and
+    --data-dir; then start the members.
+    """
+    owner = other_owner(data_dir)
+
+    def new_cluster(is_of_etcd: bool) -> NewCluster:
+        return NewCluster(
+            members=cluster,
+            token=cluster_token,
+            revision_step=_step(revision_step, is_of_etcd),
+            without_accounts=without_accounts,
+        )
+
+    if revision is not None and moment is not None:
+        raise click.UsageError("--revision and --time exclude each other")
+    if is_continuous(file):
+        new = new_cluster(is_of_etcd=False)
+        restore_url(file, data_dir, node, new, revision, moment, is_json(as_json))
+        warn_owner(data_dir, owner)
+        return DONE
+    if revision is not None or moment is not None:
+        raise click.UsageError(
+            f"--revision and --time need a continuous backup, and {file} is not one"
+        )
+    with open_source(file) as source:
+        new = new_cluster(source.is_of_etcd)
+        with progress_bar(_label("restoring", source), source.size) as progress:
+            arguments = real_disk(), source, data_dir, node, new, progress
+            made = (
+                restore_etcd(*arguments, skip_hash_check=skip_hash_check)
+                if source.is_of_etcd
+                else make(*arguments)
+            )
+    contents = made.contents
+    notes: list[str] = []
+    fields = {"keys": contents.keys, "digest": contents.digest}
+    if isinstance(contents, EtcdContents):
+        fields = _etcd_fields(contents, not without_accounts)
+        notes += source_notes(contents, source.member is not None)
+        notes += restore_notes(contents, not without_accounts)
+    print_result(
+        {
+            "data_dir": data_dir,
+            "cluster_id": f"{made.cluster_id:016x}",
+            "revision": made.revision,
+            **fields,
+        },
+        is_json(as_json),
+    )
+    for text in notes:
+        note(text)
+    warn_unlocked(made.was_locked, without_accounts)
+    warn_owner(data_dir, owner)
+    return DONE
+
+
+def _step(given: int | None, is_of_etcd: bool) -> int:
+    """Return the value of `--revision-step`, whose default depends on the source."""
+    if given is None:
+        return 0 if is_of_etcd else REVISION_STEP
+    if not given and not is_of_etcd:
+        raise click.BadParameter(
+            "0 is only for a source from etcd; a backup of kvdb needs at least 1",
+            param_hint="'--revision-step'",
+        )
+    return given

@@ -1,0 +1,213 @@
+"""
+`snapshot save`: a backup of a running cluster.
+
+Rules: the backup is written to `FILE.part`, and renamed to `FILE` only when it is
+complete and durable.  On standard output it is streamed, and only the exit status says
+whether it is complete.  In a directory, see `kvdb.cli.files.backup_directory`.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from rich.progress import (
+    DownloadColumn,
+    Progress,
+    SpinnerColumn,
+    TransferSpeedColumn,
+)
+
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.storage.destination import is_continuous, is_url, open_storage
+from kvdb.backup.storage.interface import StorageError
+from kvdb.cli.files.backup_directory import (
+    PART,
+    Verified,
+    delete_oldest,
+    has_later_header,
+    verify,
+)
+from kvdb.cli.runtime.console import size_text
+from kvdb.cli.runtime.options import FILE_NAME, Command
+from kvdb.cli.runtime.progress import label_column
+from kvdb.cli.runtime.session import Job, Session
+from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
+from kvdb.cli.whole_file import whole_or_not_at_all
+from kvdb.store.store_state import StoreFormatError
+
+STANDARD_OUTPUT: Final = "-"
+
+
+@click.command("save", cls=Command)
+@click.argument("file", type=FILE_NAME)
+@click.option(
+    "--keep",
+    metavar="N",
+    type=click.IntRange(min=1),
+    help="If FILE is a directory: delete all backups in it but the newest N.",
+)
+@stale_option
+def save(file: str, keep: int | None, stale: bool) -> Job:
+    """
+    Write a backup of the whole store to FILE, or to standard output if FILE is -.
+
+    If FILE is a directory, the backup is verified, and named after its time.
+
+    If FILE is file:///PATH, s3://BUCKET/PREFIX or the directory of a continuous backup,
+    the backup is added to the continuous backup there, or begins one.
+    """
+    if is_url(file) or (keep is None and is_continuous(file)):
+        if stale or keep is not None:
+            raise click.UsageError(
+                "--keep and --stale are not for a continuous backup: name a plain"
+                " directory"
+            )
+        return _save_to_url(file)
+    if stale and keep is not None:
+        raise click.UsageError(
+            "--stale and --keep exclude each other, so that a possibly stale backup"
+            " never replaces a good one"
+        )
+    if file != STANDARD_OUTPUT:
+        _check_place(file)
+        if os.path.isdir(file):
+            return _save_in(file, keep, stale)
+    if keep is not None:
+        raise click.UsageError(f"--keep requires a directory that exists: {file}")
+
+    async def job(session: Session) -> None:
+        if file == STANDARD_OUTPUT:
+            if session.on_terminal:
+                raise click.UsageError(
+                    "standard output is a terminal: redirect it, or name a file"
+                )
+            size = await _load(session, session, "standard output", stale)
+            session.note(f"standard output: {size_text(size)}", bytes=size)
+            return
+        path = Path(os.path.realpath(file))
+        part = path.with_name(path.name + ".part")
+        with whole_or_not_at_all(part, lambda: path) as out:
+            size = await _load(session, out, path.name, stale)
+            out.flush()
+            is_later = has_later_header(part)
+        if is_later:
+            _warn_later(session, path)
+        fields = {"file": file, "bytes": size} | ({"stale": True} if stale else {})
+        session.result(fields, f"{file}: {size_text(size)}")
+
+    return job
+
+
+def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
+    part = Path(directory) / PART
+
+    async def job(session: Session) -> None:
+        made: list[Verified] = []
+
+        def name() -> Path:
+            made.append(verify(part, stale))
+            return made[0].path
+
+        with whole_or_not_at_all(part, name) as out:
+            size = await _load(session, out, "a backup", stale)
+        [(path, is_later)] = made
+        if is_later:
+            _warn_later(session, path)
+        deleted = [] if keep is None else delete_oldest(path, keep)
+        if session.as_json:
+            names = [str(one) for one in deleted]
+            fields = {"file": str(path), "bytes": size, "deleted": names}
+            session.json(fields | ({"stale": True} if stale else {}))
+        else:
+            session.line(f"{path}: {size_text(size)}")
+
+    return job
+
+
+def _save_to_url(url: str) -> Job:
+    # Imported late, because the other destinations need no storage engine.
+    from twisted.internet.threads import deferToThread
+
+    from kvdb.cli.files.snapshot_upload import upload
+
+    try:
+        storage = open_storage(url, os.environ)
+    except StorageError as error:
+        raise click.UsageError(str(error)) from None
+
+    async def job(session: Session) -> None:
+        # The backup names the members, which must be known before it is stored.
+        stop = threading.Event()
+        try:
+            with tempfile.TemporaryFile(prefix="kvdb-") as file:
+                size = await _load(session, file, "a backup", stale=False)
+                with _transfer_bar(session, "uploading") as progress:
+                    full = await deferToThread(upload, file, storage, progress, stop)
+        except (BadBackup, StorageError, StoreFormatError) as error:
+            raise click.ClickException(str(error)) from None
+        except OSError as error:
+            raise click.ClickException(
+                f"a temporary file in {tempfile.gettempdir()} cannot be written:"
+                f" {error.strerror or error}"
+            ) from None
+        finally:
+            stop.set()
+        name = f"{storage.url}/{full.name}"
+        fields = {"file": name, "bytes": size, "revision": full.revision}
+        session.result(fields, f"{name}: {size_text(size)}")
+
+    return job
+
+
+def _warn_later(session: Session, path: Path) -> None:
+    session.note(
+        f"WARNING: {path} has the format of a later release.  Its checksum is valid,"
+        " but this kvdbctl cannot verify its contents or restore it: upgrade kvdbctl"
+    )
+
+
+def _check_place(file: str) -> None:
+    """
+    Check that `file` can be the destination of a backup.
+
+    @raise click.UsageError: `file` is neither a regular file nor a directory.
+    """
+    try:
+        mode = os.stat(file).st_mode
+    except OSError:
+        return  # it does not exist, or the error is reported when it is written
+    if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
+        raise click.UsageError(
+            f"{file} is not a regular file: name one, or - for standard output"
+        )
+
+
+async def _load(session: Session, out: Any, name: str, stale: bool) -> int:
+    """Write the backup to `out`, with progress on a terminal."""
+    with stale_reads(session, stale), _transfer_bar(session, f"saving {name}") as shown:
+        return await session.client.snapshot(out, progress=shown, stale=stale)
+
+
+@contextmanager
+def _transfer_bar(session: Session, label: str) -> Iterator[Callable[[int], None]]:
+    """Show the number of bytes that were transferred, on a terminal."""
+    console = session.console
+    with Progress(
+        SpinnerColumn(),
+        label_column(label),
+        DownloadColumn(binary_units=True),
+        TransferSpeedColumn(),
+        console=console,
+        disable=not console.is_terminal,
+        transient=True,
+    ) as bar:
+        task = bar.add_task("", total=None)
+        yield lambda done: bar.update(task, completed=done)

@@ -1,0 +1,8 @@
+"""
+The commands for keys.  `basic` has `get`, `put`, `delete`, `list` and `watch`, and the
+other modules are named after their commands.
+"""
+
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)

@@ -1,0 +1,90 @@
+"""
+`lease`: create, show, renew and end leases.
+"""
+
+from __future__ import annotations
+
+import os
+
+import click
+from attrs import asdict
+
+from kvdb.cli.runtime.console import escaped
+from kvdb.cli.runtime.options import Count, Group, lease_argument
+from kvdb.cli.runtime.session import Session, reactor_job, short_job
+from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.json_fields import text_field
+
+_ID = click.argument("lease", metavar="ID", callback=lease_argument)
+
+
+@click.group("lease", cls=Group)
+def lease() -> None:
+    """Create, show, renew and end leases."""
+
+
+@lease.command("create")
+@click.argument("ttl", metavar="SECONDS", type=Count(1, MAX_TTL))
+@short_job
+async def create(session: Session, ttl: int) -> None:
+    """Create a lease that ends SECONDS after its last renewal, and print its id."""
+    made = await session.client.create_lease(ttl)
+    session.result({"id": made, "ttl": ttl}, made)
+
+
+@lease.command("list")
+@short_job
+async def list_leases(session: Session) -> None:
+    """List the leases."""
+    found = [one async for one in session.client.leases()]
+    if session.as_json:
+        for one in found:
+            session.json(asdict(one))
+        return
+    rows = [(one.id, one.ttl, f"{one.seconds_left:.1f}") for one in found]
+    session.table(("ID", "SECONDS", "LEFT"), rows, ("SECONDS", "LEFT"))
+
+
+@lease.command("show")
+@_ID
+@short_job
+async def show(session: Session, lease: str) -> None:
+    """Print the time that lease ID has left, and its keys."""
+    found = await session.client.lease(lease)
+    keys = [key async for key in session.client.lease_keys(lease)]
+    if session.as_json:
+        session.json({**asdict(found), "keys": [text_field("key", k) for k in keys]})
+        return
+    session.line(f"{found.seconds_left:.1f} of {found.ttl} seconds left")
+    for key in keys:
+        session.line(escaped(key) if session.on_terminal else os.fsdecode(key))
+
+
+@lease.command("renew")
+@_ID
+@short_job
+async def renew(session: Session, lease: str) -> None:
+    """Let lease ID last for its whole time again."""
+    ttl = await session.client.renew_lease(lease)
+    session.result({"id": lease, "ttl": ttl}, f"it ends in {ttl} seconds")
+
+
+@lease.command("end")
+@_ID
+@short_job
+async def end(session: Session, lease: str) -> None:
+    """End lease ID, and delete its keys."""
+    await session.client.end_lease(lease)
+    session.result({"id": lease}, "it has ended, and its keys are deleted")
+
+
+@lease.command("keep-alive")
+@_ID
+@reactor_job
+async def keep_alive(session: Session, lease: str) -> None:
+    """
+    Renew lease ID in time, until interrupted.  The exit status is 1 if it is lost.
+    """
+    async with session.client.keep_alive(lease) as kept:
+        await kept.when_lost()
+        kept.check()

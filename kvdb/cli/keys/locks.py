@@ -1,0 +1,147 @@
+"""
+`lock`, `elect`: run a command while a lock is held; lead an election.
+
+Rule: a command is killed before its lease can expire, so it gets SIGTERM some time
+before that.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from kvdb.cli.runtime.console import FAILED
+from kvdb.cli.runtime.options import Command, Count, key_argument, profile_variables
+from kvdb.cli.runtime.session import Job, Session
+from kvdb.client.arguments import LOCK_SECONDS
+from kvdb.client.errors import LeaseLost
+from kvdb.common.api_limits import MAX_TTL
+
+if TYPE_CHECKING:
+    from kvdb.cli.runtime.processes import Process
+    from kvdb.client.locks import Lock
+
+NOTICE_SHARE: Final = 0.2
+"""
+The fraction of its time to live that a lock's lease has left when the command under the
+lock gets SIGTERM.
+"""
+
+TAKEN_SECONDS: Final = 0.2
+"""Seconds from SIGTERM to SIGKILL if the lock was taken away."""
+
+_TTL = click.option(
+    "--ttl",
+    type=Count(1, MAX_TTL),
+    default=LOCK_SECONDS,
+    show_default=True,
+    metavar="SECONDS",
+    help="Time after which it is free if this process fails.",
+)
+
+
+@click.command("lock", cls=Command)
+@click.argument("name")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@_TTL
+def lock(name: str, command: tuple[str, ...], ttl: int) -> Job:
+    """
+    Wait for the lock NAME, and run COMMAND while it is held.
+
+    Put -- before COMMAND: lock /jobs/daily -- ./job --all
+
+    The environment of COMMAND has KVDB_LOCK_REVISION, which is higher than that of all
+    earlier owners, KVDB_LOCK_KEY and KVDB_LOCK_LEASE.  If the lock is lost, COMMAND
+    and all that it started get SIGTERM, then SIGKILL.
+    """
+    raw = key_argument(name)
+    if shutil.which(command[0]) is None:
+        raise click.UsageError(f"{command[0]}: command not found")
+    inherited = profile_variables(click.get_current_context().ensure_object(dict))
+
+    async def job(session: Session) -> int:
+        status = None
+        try:
+            async with session.client.lock(raw, ttl=ttl) as held:
+                environment = inherited | {
+                    "KVDB_LOCK_REVISION": str(held.revision),
+                    "KVDB_LOCK_KEY": os.fsdecode(held.key),
+                    "KVDB_LOCK_LEASE": held.lease.id,
+                }
+                assert session.start is not None, "main can start processes"
+                try:
+                    process = session.start(command, environment)
+                except OSError as error:
+                    raise click.UsageError(
+                        f"{command[0]} cannot be started: {error.strerror}"
+                    ) from None
+                status = await _supervise(session, held, process)
+        except LeaseLost:
+            if status is None:
+                raise
+            return status or FAILED
+        return status
+
+    return job
+
+
+async def _supervise(session: Session, held: Lock, process: Process) -> int:
+    """Wait for a process, stop it if the lock is lost, and return the exit status."""
+    from twisted.internet.defer import CancelledError, Deferred
+
+    lease = held.lease
+    is_lost = False
+
+    def stop(seconds: float) -> None:
+        nonlocal is_lost
+        was_lost, is_lost = is_lost, True
+        process.stop(seconds)
+        if not was_lost:
+            session.note("the lock is lost: stopping the command")
+
+    async def at_expiry() -> None:
+        while (spare := round(lease.seconds_left - lease.ttl * NOTICE_SHARE, 3)) > 0:
+            await session.sleep(spare)
+        stop(lease.seconds_left)
+
+    async def at_loss() -> None:
+        await lease.when_lost()
+        stop(TAKEN_SECONDS)
+
+    checks = [Deferred.fromCoroutine(at()) for at in (at_expiry, at_loss)]
+    try:
+        status = await process.ended
+    finally:
+        for check in checks:
+            check.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    return status or (FAILED if is_lost else status)
+
+
+@click.command("elect", cls=Command)
+@click.argument("name")
+@click.argument("value")
+@_TTL
+def elect(name: str, value: str, ttl: int) -> Job:
+    """
+    Lead the election NAME until interrupted.
+
+    It waits until no earlier candidate is left, and prints a line once it leads.  VALUE
+    is what others read of the leader, for example its address.  If the leadership is
+    lost, for example because its key is deleted, the exit status is 1.
+    """
+    raw = key_argument(name)
+    data = os.fsencode(value)
+
+    async def job(session: Session) -> None:
+        async with session.client.elect(raw, data, ttl=ttl) as elected:
+            if session.as_json:
+                revision, lease = elected.revision, elected.lease.id
+                session.json({"revision": revision, "lease": lease})
+            else:
+                session.line(f"elected, revision {elected.revision}")
+            await elected.lease.when_lost()
+
+    return job

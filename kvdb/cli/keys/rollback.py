@@ -1,0 +1,331 @@
+"""
+`rollback`: returns the keys with a prefix to their values at an earlier revision.
+
+The command plans (`kvdb.cli.rollback_plan`), shows the plan, asks, and then writes
+(`kvdb.cli.rollback_writer`).  It keeps no state between runs: a second run finds only
+the keys that still differ, which is how an interrupted rollback continues.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+from attrs import frozen
+from rich.progress import BarColumn, MofNCompleteColumn, Progress
+
+from kvdb.cli.history_calls import revision_at
+from kvdb.cli.import_target import MAX_WRITE_KEYS
+from kvdb.cli.rollback_plan import WRITES, Fate, LeasePolicy, Plan, Planner, Tally
+from kvdb.cli.rollback_writer import Writer
+from kvdb.cli.runtime.console import CONFLICT, DONE, FAILED, REFUSED, escaped
+from kvdb.cli.runtime.moments import Moment, MomentType, exact_utc
+from kvdb.cli.runtime.options import Command, Count, key_argument
+from kvdb.cli.runtime.progress import label_column
+from kvdb.cli.runtime.session import Job, Session
+from kvdb.cli.sorted_keys import sorted_keys
+from kvdb.client.errors import Compacted, OutcomeUnknown
+from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.json_fields import text_field
+
+MAX_PREVIEW_KEYS: Final = 20
+"""The number of keys of each kind that the preview lists without `--json`."""
+
+_KEPT: Final = (Fate.LEASE_ENDED, Fate.LEASE_LIVE)
+
+_HEADINGS: Final = {
+    Fate.CREATE: "to write back (deleted since)",
+    Fate.UPDATE: "to overwrite (changed since)",
+    Fate.DELETE: "to delete (created since)",
+    Fate.LEASE_ENDED: "left alone (the lease has ended; --ended-leases writes them"
+    " back without one)",
+    Fate.LEASE_LIVE: "left alone (a live lease, perhaps of a lock; --live-leases"
+    " includes them)",
+}
+
+_FROM_A_BACKUP: Final = (
+    'Only a backup has that state: "kvdbctl import" copies its keys into this cluster,'
+    ' and "kvdbctl snapshot restore" creates a new cluster from it.'
+)
+
+
+@frozen(slots=True)
+class _Options:
+    """
+    The command line of a rollback.
+
+    @ivar target: the revision or time to return to.
+    @ivar may_ask: whether there is a terminal on which to ask for confirmation.
+    """
+
+    prefix: bytes
+    target: int | Moment
+    policy: LeasePolicy
+    dry_run: bool
+    yes: bool
+    may_ask: bool
+
+
+@click.command("rollback", cls=Command)
+@click.argument("prefix", required=False)
+@click.option("--all", "all_keys", is_flag=True, help="Roll back all keys.")
+@click.option(
+    "--revision", type=Count(1, MAX_REVISION), help="Return to this revision."
+)
+@click.option(
+    "--time",
+    type=MomentType(),
+    help="Return to this time: 2026-12-17T09:30:00Z, or 10m for ten minutes ago.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--ended-leases",
+    is_flag=True,
+    help="Write back keys whose lease has ended, without a lease.",
+)
+@click.option(
+    "--live-leases",
+    is_flag=True,
+    help="Roll back keys with a live lease too.  This can break locks.",
+)
+def rollback(
+    prefix: str | None,
+    all_keys: bool,
+    revision: int | None,
+    time: Moment | None,
+    dry_run: bool,
+    yes: bool,
+    ended_leases: bool,
+    live_leases: bool,
+) -> Job:
+    """
+    Return the keys that begin with PREFIX to an earlier revision or time.
+
+    Shows what would change, and asks.  Earlier values are written as new revisions, and
+    keys created since are deleted.  A key that changes after the preview is left alone.
+    """
+    if (prefix is None) != all_keys:
+        raise click.UsageError("requires either PREFIX or --all")
+    if prefix == "":  # too often a variable that was not set
+        raise click.UsageError("the prefix is empty: use --all for all keys")
+    target = revision or time
+    if target is None or (revision is not None and time is not None):
+        raise click.UsageError("requires either --revision or --time")
+    options = _Options(
+        key_argument(prefix or "", or_all=True),
+        target,
+        LeasePolicy(ended_leases, live_leases),
+        dry_run,
+        yes,
+        _has_terminal(),
+    )
+    return lambda session: _roll_back(session, options)
+
+
+def _has_terminal() -> bool:
+    return sys.stdin.isatty()
+
+
+async def _roll_back(session: Session, options: _Options) -> int:
+    with sorted_keys() as steps:
+        plan = Plan(steps)
+        revision, current = await _make_plan(session, options, plan)
+        summary: dict[str, Any] = {
+            **text_field("prefix", options.prefix),
+            "revision": revision,
+            "preview_revision": current,
+            "dry_run": options.dry_run,
+            "unchanged": plan.unchanged,
+            "without_lease": plan.without_lease,
+        }
+        if not session.as_json:
+            _preview(session, options.prefix, plan, revision, current)
+        if options.dry_run or not plan.tally.writes:
+            if session.as_json:
+                fields = _tally_json(plan.tally)
+                session.json({**summary, **fields, "undo_revision": None})
+            else:
+                is_empty = not plan.tally.writes
+                session.line(
+                    "nothing to do" if is_empty else "dry run: nothing changed"
+                )
+            return DONE
+        await _warn_of_compaction(session, plan, revision)
+        if not options.yes and not _confirmed(session, options, plan):
+            session.note("nothing changed")
+            return FAILED
+        # Read again, so that an undo keeps what others wrote while the user decided.
+        undo = await _current_revision(session, options.prefix)
+        writer = await _write(session, plan, revision, undo)
+    return _report(session, summary, plan, writer, undo)
+
+
+async def _make_plan(
+    session: Session, options: _Options, plan: Plan
+) -> tuple[int, int]:
+    """Fill `plan`, and return the earlier and the current revision that it compares."""
+    try:
+        revision = await _target_revision(session, options.target)
+        current = await _current_revision(session, options.prefix)
+        with _progress(session, "comparing", None) as advance:
+            planner = Planner(session.client, options.policy, plan)
+            await planner.compare(options.prefix, revision, current, lambda: advance(1))
+    except Compacted as error:
+        error.hint = _FROM_A_BACKUP
+        raise
+    return revision, current
+
+
+async def _target_revision(session: Session, target: int | Moment) -> int:
+    if isinstance(target, int):
+        return target
+    now = session.reactor.seconds()
+    time_ms = target.time_ms(now)
+    if time_ms > now * 1000:
+        raise click.UsageError(
+            f"--time: {exact_utc(time_ms)} is in the future: it is now"
+            f" {exact_utc(int(now * 1000))}"
+        )
+    revision = await revision_at(session.client, time_ms)
+    session.note(f"at {exact_utc(time_ms)}, the cluster was at revision {revision}")
+    return revision
+
+
+async def _current_revision(session: Session, prefix: bytes) -> int:
+    """Return the cluster's revision, by a linearizable read."""
+    page = await anext(session.client.pages(prefix, page_keys=1, keys_only=True))
+    return page.revision
+
+
+def _preview(
+    session: Session, prefix: bytes, plan: Plan, revision: int, current: int
+) -> None:
+    what = f"keys that begin with {escaped(prefix)}" if prefix else "all keys"
+    session.line(f"{what}, from revision {current} back to revision {revision}:")
+    for fate, heading in _HEADINGS.items():
+        _list_keys(session, plan.tally, fate, heading, MAX_PREVIEW_KEYS)
+    session.line(f"{plan.unchanged} unchanged")
+    if plan.without_lease:
+        session.line(
+            f"{plan.without_lease} of the keys to write had a lease that has ended, and"
+            " will no longer expire"
+        )
+
+
+def _list_keys(
+    session: Session, tally: Tally, fate: Fate, heading: str, most: int | None = None
+) -> None:
+    count, keys = tally.counts[fate], tally.keys[fate][:most]
+    if count:
+        session.line(f"{count} {heading}:")
+    for key in keys:
+        session.line(f"  {escaped(key)}")
+    if count > len(keys):
+        session.line(f"  and {count - len(keys)} more")
+
+
+async def _warn_of_compaction(session: Session, plan: Plan, revision: int) -> None:
+    """Warn if the rollback's own writes may push `revision` out of the history."""
+    compacted = (await session.client.status()).compacted_revision
+    if compacted > 1 and revision - compacted <= plan.tally.writes // MAX_WRITE_KEYS:
+        session.note(
+            f"WARNING: the history begins at revision {compacted}.  This run holds all"
+            f" values that it needs, but if it is interrupted, revision {revision} may"
+            " be compacted before you can repeat it"
+        )
+
+
+def _confirmed(session: Session, options: _Options, plan: Plan) -> bool:
+    if session.as_json:
+        raise click.UsageError("--json requires --yes or --dry-run")
+    if not options.may_ask:
+        raise click.UsageError(
+            "nothing changed: confirmation requires a terminal. Use --yes to continue"
+            " without one"
+        )
+    count = plan.tally.writes
+    session.errors.write(f"Change {count} key{'' if count == 1 else 's'}? [y/N] ")
+    session.errors.flush()
+    answer = b""
+    # A longer read would wait for more than the line that the user types.
+    while (byte := session.input.read(1)) not in (b"", b"\n"):
+        answer += byte
+    return answer.strip().lower() in (b"y", b"yes")
+
+
+async def _write(session: Session, plan: Plan, revision: int, undo: int) -> Writer:
+    writer, total = Writer(session.client), plan.tally.writes
+    try:
+        with _progress(session, "writing", total) as advance:
+            await writer.write(plan, advance)
+    except BaseException as error:
+        if isinstance(error, OutcomeUnknown):
+            # The usual advice names --idempotency-key, which a rollback does not need.
+            error.idempotency_key, error.hint = "", "The rollback is safe to repeat."
+        # A duration in --time would mean another revision in the next run.
+        session.note(
+            f"the rollback stopped after at least {writer.tally.writes} of {total}"
+            f" keys: run it with --revision {revision} to finish it, or with --revision"
+            f" {undo} to undo it",
+            revision=revision,
+            undo_revision=undo,
+        )
+        raise
+    return writer
+
+
+def _report(
+    session: Session, summary: dict[str, Any], plan: Plan, writer: Writer, undo: int
+) -> int:
+    """Print the result of a rollback that has written, and return the exit status."""
+    done = writer.tally
+    is_partial = done.writes < plan.tally.writes
+    if session.as_json:
+        for fate in _KEPT:
+            done.merge(fate, plan.tally)
+        refusal = {"refusal": writer.refusal} if writer.refusal else {}
+        session.json({**summary, **_tally_json(done), **refusal, "undo_revision": undo})
+    else:
+        for fate, why in (
+            (Fate.CONFLICT, "changed after the preview"),
+            (Fate.LEASE_ENDED, "the lease ended after the preview"),
+            (Fate.REFUSED, f"refused: {writer.refusal}"),
+        ):
+            _list_keys(session, done, fate, f"not rolled back ({why})")
+        created, updated, deleted = (done.counts[fate] for fate in WRITES)
+        session.line(
+            f"{created} written back, {updated} overwritten, {deleted} deleted"
+        )
+        if done.writes:
+            session.line(f"to undo this, roll back to --revision {undo}")
+    if done.counts[Fate.REFUSED]:
+        return REFUSED
+    return CONFLICT if is_partial else DONE
+
+
+def _tally_json(tally: Tally) -> dict[str, Any]:
+    return {
+        fate.value: {
+            "count": tally.counts[fate],
+            "keys": [text_field("key", key) for key in tally.keys[fate]],
+        }
+        for fate in Fate
+    }
+
+
+@contextmanager
+def _progress(
+    session: Session, label: str, total: int | None
+) -> Iterator[Callable[[int], None]]:
+    """Show a progress bar on a terminal, and provide the function that advances it."""
+    console = session.console
+    columns = label_column(label), BarColumn(), MofNCompleteColumn()
+    with Progress(
+        *columns, console=console, disable=not console.is_terminal, transient=True
+    ) as bar:
+        task = bar.add_task("", total=total)
+        yield lambda keys: bar.advance(task, keys)

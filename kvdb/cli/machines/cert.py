@@ -1,0 +1,277 @@
+"""`cert`: issues, renews and lists the certificates of a cluster from `init`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import click
+from cryptography import x509
+
+from kvdb.cli.machines.init import VALID_DAYS
+from kvdb.cli.runtime.console import DONE, FAILED, table
+from kvdb.cli.runtime.next_steps import print_steps
+from kvdb.cli.runtime.offline_command import (
+    is_json,
+    json_line,
+    line,
+    note,
+    offline_command,
+)
+from kvdb.cli.runtime.options import Amount, Group, profile_path
+from kvdb.common.certificates import common_name
+from kvdb.deploy import rotation
+from kvdb.deploy.administrator import (
+    Administrator,
+    administrator_path,
+    open_administrator,
+)
+from kvdb.deploy.authority import read_certificates
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.instructions import (
+    as_root_on,
+    install_commands,
+    kvdbctl_command,
+    short_path,
+)
+from kvdb.deploy.probe import NoAnswer, Probe
+from kvdb.deploy.record import Machine
+from kvdb.deploy.rotation import Step
+from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR, MEMBER_UNIT
+
+ROTATION_POLL_SECONDS: Final = 1.0
+"""Seconds between two checks whether the members have finished a step of a rotation."""
+
+_STEP_TITLES: Final = {
+    Step.TRUST: "trust both the old and the new CA",
+    Step.PRESENT: "present certificates from the new CA",
+    Step.DROP: "stop trusting the old CA",
+}
+
+_days_option = click.option(
+    "--days", type=VALID_DAYS, help='The validity; by default, as given to "init".'
+)
+
+
+@click.group("cert", cls=Group)
+def cert() -> None:
+    """
+    Issue, renew and list certificates, and rotate the CA.
+
+    The profile must be the directory "admin" that "init" has written.
+    """
+
+
+def _administrator() -> AbstractContextManager[Administrator]:
+    profile = profile_path(click.get_current_context().ensure_object(dict))
+    path = administrator_path(profile)
+    if path is None:
+        raise DeployError(
+            "this command needs the CA's key: name the administrator's directory from"
+            ' "kvdbctl init", as in --profile kvdb-cluster/admin'
+        )
+    return open_administrator(path, datetime.now(UTC))
+
+
+def _expiry(certificate: x509.Certificate | None) -> str | None:
+    return (
+        None if certificate is None else f"{certificate.not_valid_after_utc:%Y-%m-%d}"
+    )
+
+
+def _written_expiry(admin: Administrator, path: Path) -> str | None:
+    """Return the expiry date of a new certificate, and warn if its CA limits it."""
+    expiry = _expiry(read_certificates(path)[0])
+    if expiry == _expiry(admin.authority().certificate):
+        note(f'the CA expires on {expiry}: replace it with "cert rotate-ca" by then')
+    return expiry
+
+
+@cert.command("issue")
+@click.argument("name")
+@_days_option
+@click.option("--renew", is_flag=True, help="Replace the user's key and certificate.")
+@offline_command
+def issue(name: str, days: int | None, renew: bool) -> int:
+    """Write a client certificate that logs in as the user NAME, and a profile."""
+    with _administrator() as admin:
+        path = admin.issue(name, days or admin.record.days, renew)
+        expiry = _written_expiry(admin, path / CLIENT_PAIR[0])
+    parts: list[str | list[str]] = [
+        f"Wrote {short_path(path)}, whose certificate logs in as {name} until"
+        f" {expiry}.",
+        "Copy it to the client, and name it there with --profile or KVDB_PROFILE.",
+    ]
+    if not renew:
+        parts += [
+            'Unless the user exists, create it, and then see "user grant-role":',
+            [kvdbctl_command(admin.path, "user", "add", name, "--no-password")],
+        ]
+    print_steps(parts, directory=str(path), expires=expiry)
+    return DONE
+
+
+@cert.command("renew")
+@_days_option
+@offline_command
+def renew(days: int | None) -> int:
+    """Write new keys and certificates for all machines."""
+    with _administrator() as admin:
+        machines = admin.record.machines
+        admin.renew(days or admin.record.days)
+        expiry = _written_expiry(
+            admin, admin.machine_path(machines[0]) / MEMBER_PAIR[0]
+        )
+    check = kvdbctl_command(admin.path, "cert", "list")
+    print_steps(
+        [
+            f"Wrote certificates that are valid until {expiry}. To install them, which"
+            " restarts no member, run:",
+            [*install_commands(admin, machines), check],
+        ],
+        expires=expiry,
+    )
+    return DONE
+
+
+@cert.command("list")
+@offline_command
+def list_certificates() -> int:
+    """Show when the certificates of the CA, the members and the clients expire."""
+    with _administrator() as admin:
+        rows = list(_certificate_rows(admin))
+        step = rotation.current_step(admin)
+    heads = ("kind", "name", "expires", "note")
+    if is_json(False):
+        found = [dict(zip(heads, row, strict=True)) for row in rows]
+        json_line({"certificates": found, "rotation_step": int(step)})
+        return DONE
+    for text in table([head.upper() for head in heads], rows):
+        line(text)
+    if step is not Step.NONE:
+        note(f'a rotation is at step {int(step)} of 3: "cert rotate-ca" continues it')
+    return DONE
+
+
+def _certificate_rows(
+    admin: Administrator,
+) -> Iterator[tuple[str, str, str | None, str]]:
+    """Yield the kind, name, expiry date and a remark for each certificate."""
+
+    def written(path: Path) -> x509.Certificate | None:
+        return read_certificates(path)[0] if path.exists() else None
+
+    for authority in admin.trusted():
+        name = common_name(authority) or authority.subject.rfc4514_string()
+        yield "CA", name, _expiry(authority), ""
+    probe = Probe(admin.trusted(), admin.now)
+    for machine in admin.record.machines:
+        newest = written(admin.machine_path(machine) / MEMBER_PAIR[0])
+        try:
+            used = probe.presented(machine.host, admin.record.port)
+        except NoAnswer as error:
+            remark = f"as issued; the member cannot be asked ({error})"
+            yield "member", machine.host, _expiry(newest), remark
+            continue
+        remark = "in use"
+        if used.not_valid_after_utc <= admin.now:
+            remark += '; expired, see "cert renew"'
+        if newest not in (None, used):
+            remark += "; the one in its directory is not installed"
+        yield "member", machine.host, _expiry(used), remark
+    for user in admin.record.clients:
+        issued = written(admin.client_path(user) / CLIENT_PAIR[0])
+        remark = "" if issued else "its directory has been removed"
+        yield "client", user, _expiry(issued), remark
+
+
+@cert.command("rotate-ca")
+@click.option(
+    "--clients-updated",
+    is_flag=True,
+    help='Confirm that the clients from "cert issue" have the files of the last step.',
+)
+@click.option(
+    "--wait",
+    type=Amount(0),
+    default=10.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long the members may take to load the files of the last step.",
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Go on without any check, as after the CA has expired.  This risks an outage.",
+)
+@offline_command
+def rotate_ca(clients_updated: bool, wait: float, force: bool) -> int:
+    """
+    Replace the CA without an outage, one step for each call.
+
+    Each call checks that all members have finished the last step, writes the files of
+    the next one, and prints the commands that install them.
+    """
+    with _administrator() as admin:
+        step = rotation.current_step(admin)
+        if not force:
+            admin.refresh()  # the last call may have been interrupted
+            if behind := _await_members(admin, wait):
+                for machine, reason in behind:
+                    note(f"step {int(step)} is not finished: {machine.host} {reason}")
+                _print_step(admin, step, [machine for machine, _ in behind])
+                return FAILED
+            if _needs_confirmation(admin, step) and not clients_updated:
+                note(f"step {int(step)} is finished once you confirm it for clients")
+                _print_step(admin, step, [])
+                return FAILED
+        _print_step(admin, rotation.advance(admin), admin.record.machines)
+    return DONE
+
+
+def _await_members(admin: Administrator, seconds: float) -> list[tuple[Machine, str]]:
+    """Return the machines that have not finished the step after `seconds`, and why."""
+    deadline = time.monotonic() + seconds
+    probe = Probe(admin.trusted(), admin.now)
+    rotation.check_membership(admin, probe)
+    while behind := rotation.unfinished(admin, probe):
+        if time.monotonic() >= deadline:
+            break
+        time.sleep(ROTATION_POLL_SECONDS)
+    return behind
+
+
+def _needs_confirmation(admin: Administrator, step: Step) -> bool:
+    """Whether the step after `step` shuts out issued clients that have older files."""
+    return bool(admin.record.clients) and step in (Step.TRUST, Step.PRESENT)
+
+
+def _print_step(admin: Administrator, step: Step, machines: list[Machine]) -> None:
+    """Print what remains to be done in `step`, for `machines` and for clients."""
+    if step is Step.NONE:
+        restarts = []
+        for machine in machines:
+            restarts.append(as_root_on(machine, "systemctl", "restart", MEMBER_UNIT))
+            restarts.append(kvdbctl_command(admin.path, "health", "--wait", "60"))
+        text = (
+            "The CA is replaced. Connections from before stay open, so if a key was"
+            " stolen, restart the members:"
+        )
+        print_steps([text, restarts], step=0, done=True)
+        return
+    parts: list[str | list[str]] = [f"Step {int(step)} of 3: {_STEP_TITLES[step]}."]
+    clients = [short_path(admin.client_path(user)) for user in admin.record.clients]
+    if clients:
+        parts.append(f"First copy these to their clients: {', '.join(clients)}.")
+    if step is not Step.PRESENT:
+        trust = short_path(admin.path / CA_FILE)
+        parts.append(f"Give {trust} to every client that has its own copy of it.")
+    again = ["cert", "rotate-ca"]
+    if _needs_confirmation(admin, step):
+        again.append("--clients-updated")
+    commands = [*install_commands(admin, machines), kvdbctl_command(admin.path, *again)]
+    print_steps([*parts, "Then run:", commands], step=int(step), done=False)

@@ -1,0 +1,135 @@
+"""`init`: writes the files of a new secured cluster."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import click
+
+from kvdb.cli.runtime.console import DONE
+from kvdb.cli.runtime.next_steps import print_steps
+from kvdb.cli.runtime.offline_command import json_option, note, offline_command
+from kvdb.cli.runtime.options import FILE_NAME, Count
+from kvdb.deploy.administrator import create_cluster, new_machine
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.hosts import address_of, parse_hosts
+from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
+from kvdb.deploy.record import MAX_VALID_DAYS, Record
+from kvdb.deploy.system import running_bin_dir
+from kvdb.deploy.templates import (
+    ENV_PATH,
+    HOME_DIRECTORIES,
+    USUAL_BIN_DIR,
+    backup_directory,
+    check_bin_dir,
+)
+
+VALID_DAYS: Final = Count(1, MAX_VALID_DAYS)
+
+# The service has no capabilities, so it cannot listen on a lower port.
+_UNPRIVILEGED_PORT: Final = Count(1024, 65535)
+
+
+@click.command("init", context_settings={"show_default": True})
+@click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
+@click.option(
+    "--output-dir", type=FILE_NAME, default="kvdb-cluster", help="A new directory."
+)
+@click.option("--port", type=_UNPRIVILEGED_PORT, default=12380, help="For clients.")
+@click.option(
+    "--peer-port", type=_UNPRIVILEGED_PORT, default=12379, help="For members."
+)
+@click.option(
+    "--listen-host",
+    metavar="ADDRESS",
+    help="Where members listen, if not at their HOST: 0.0.0.0 behind NAT.",
+)
+@click.option("--days", type=VALID_DAYS, default=365, help="Validity of certificates.")
+@click.option("--ca-days", type=VALID_DAYS, default=3650, help="Validity of the CA.")
+@click.option(
+    "--bin-dir",
+    metavar="DIRECTORY",
+    help="Where kvdb and kvdbctl are on the machines.  By default, where they are here,"
+    f" or {USUAL_BIN_DIR} if that is in a home directory.",
+)
+@click.option(
+    "--backup-url",
+    metavar="URL",
+    help="Back up continuously to this shared directory or to s3://BUCKET/PREFIX.",
+)
+@json_option
+@offline_command
+def init(
+    hosts: tuple[str, ...],
+    output_dir: str,
+    port: int,
+    peer_port: int,
+    listen_host: str | None,
+    days: int,
+    ca_days: int,
+    bin_dir: str | None,
+    as_json: bool,
+    backup_url: str | None = None,
+) -> int:
+    """
+    Write the files of a new secured cluster with a member on each HOST.
+
+    A HOST is a name, or an IPv4 or IPv6 address.  Each machine gets a directory with
+    its configuration, certificates and systemd units, and the directory "admin" gets
+    the CA's key and root's password.  The remaining commands are printed.
+    """
+    machines = [new_machine(host, peer_port) for host in parse_hosts(hosts)]
+    path = Path(output_dir).absolute()
+    if port == peer_port:
+        raise DeployError(f"--port and --peer-port must differ, and both are {port}")
+    if listen_host is not None and address_of(listen_host) is None:
+        raise DeployError(f"--listen-host: {listen_host!r} is not an IP address")
+    if not output_dir or not str(path).isprintable():
+        raise DeployError(f"--output-dir: {output_dir!r} cannot be shown in a command")
+    is_in_s3 = backup_url is not None and backup_directory(backup_url) is None
+    if bin_dir is None:
+        bin_dir = running_bin_dir()
+        if bin_dir.startswith(HOME_DIRECTORIES):
+            bin_dir = USUAL_BIN_DIR
+    record = Record(
+        port=port,
+        listen_host=listen_host or "",
+        days=days,
+        ca_days=ca_days,
+        bin_dir=check_bin_dir(bin_dir),
+        founders=[machine.peer_url for machine in machines],
+        clients=[],
+        machines=machines,
+        backup_url=backup_url or "",
+    )
+    admin = create_cluster(path, record, datetime.now(UTC))
+    if len(machines) % 2 == 0:
+        note(
+            f"warning: {len(machines)} members tolerate no more failures than"
+            f" {len(machines) - 1}: use an odd number of hosts"
+        )
+    if is_in_s3:
+        note(
+            "note: each machine needs kvdb's extra s3, and the AWS_* variables for the"
+            f" backup in {ENV_PATH}"
+        )
+    first_write = ("--timeout", "30", "put", "/greeting", "hello")
+    print_steps(
+        [
+            f"Wrote {short_path(path)}. Keep {short_path(admin.path)} safe: it has the"
+            " CA's key and root's password.",
+            f"With kvdb in {record.bin_dir} on each machine, and the TCP ports"
+            f" {peer_port} and {port} open, run:",
+            [
+                *install_commands(admin, machines),
+                kvdbctl_command(admin.path, *first_write),
+            ],
+            "Without root or systemd, run this in each machine's directory instead of"
+            " installing it: kvdb --config kvdb.toml",
+        ],
+        admin=str(admin.path),
+        machines={one.host: str(admin.machine_path(one)) for one in machines},
+    )
+    return DONE

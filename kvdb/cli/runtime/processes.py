@@ -1,0 +1,264 @@
+"""
+Child processes that a command such as `lock` starts.
+
+Each child leads a process group.  Signals go to that group and to the groups that its
+descendants create.  While a child runs, the signals that `kvdbctl` gets are passed on
+to it (`kvdb.cli.runtime.reactor_run`).
+
+A child that is asked to stop, or that a signal ends, counts as ended only when its
+group is empty or killed.  If `kvdbctl` dies, a guard process kills the group.
+
+A child inherits the standard streams, and gets the terminal when it first needs it.
+Ctrl-Z suspends neither the child nor `kvdbctl`, which has a lock to renew.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from glob import glob
+from typing import Any, Final, NamedTuple, Protocol
+
+from attrs import define, field
+from twisted.internet.defer import Deferred
+
+SIGNALLED: Final = 128
+"""
+A process that a signal ended gets this plus the signal's number as its exit status, as
+in shells.
+"""
+
+STOP_SECONDS: Final = 10.0
+"""Seconds that a child process has to exit after a forwarded signal, before SIGKILL."""
+
+PROCESS_POLL_SECONDS: Final = 0.05
+"""
+Seconds between two polls of a child process.  Polling is needed because no event
+reports that a process group is empty.
+"""
+
+TERMINAL_POLL_SECONDS: Final = 0.5
+"""Seconds between two polls of a child's descendants, when running on a terminal."""
+
+_GUARD: Final = 'read group && { read _; kill -s KILL -- "-$group"; }'
+"""
+The shell script of the guard process.  It reads the id of a process group, and kills
+the group when its input ends, which happens if `kvdbctl` dies.
+"""
+
+
+class Process(Protocol):
+    """
+    A running process.
+
+    @ivar ended: fires with its exit status.
+    """
+
+    ended: Deferred[int]
+
+    def stop(self, seconds: float) -> None:
+        """
+        Send SIGTERM to the process and its descendants, and SIGKILL after `seconds`.
+        """
+
+
+StartProcess = Callable[[Sequence[str], Mapping[str, str]], Process]
+"""
+The type of a function that starts a command as a process, given its arguments and
+additional environment variables.
+"""
+
+
+@define(slots=True, eq=False)
+class ChildProcess:
+    """A real child process in its own process group, which implements `Process`."""
+
+    _reactor: Any
+    _process: subprocess.Popen[bytes]
+    _guard: subprocess.Popen[bytes]
+    ended: Deferred[int] = field(factory=Deferred)
+    _handlers: dict[int, Any] = field(factory=dict)
+    _sent: set[int] = field(factory=set)
+    _kill_at: float = math.inf
+    _groups: set[int] = field(factory=set)
+    _needs_terminal: bool = False
+    _has_terminal: bool = False
+    _look_at: float = 0.0
+
+    @classmethod
+    def start(
+        cls, reactor: Any, command: Sequence[str], environment: Mapping[str, str]
+    ) -> ChildProcess:
+        """
+        Start a command.
+
+        @raise OSError: it cannot be started.
+        """
+        whole = {**os.environ, **environment}
+        guard = subprocess.Popen(
+            ["/bin/sh", "-c", _GUARD],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        assert guard.stdin is not None, "it is a pipe"
+        pipe = guard.stdin.fileno()
+        try:
+            # The child tells the guard before it runs the command, as this process may
+            # die at any moment.  That takes no lock which another thread could hold.
+            process = subprocess.Popen(
+                list(command),
+                env=whole,
+                process_group=0,
+                preexec_fn=lambda: os.write(pipe, b"%d\n" % os.getpid()),  # noqa: PLW1509
+            )
+        except OSError:
+            guard.kill()  # the id that it got is free again
+            guard.communicate()
+            raise
+        started = cls(reactor, process, guard, groups={process.pid})
+        started._take_signals()
+        reactor.callLater(PROCESS_POLL_SECONDS, started._poll)
+        return started
+
+    def stop(self, seconds: float) -> None:
+        self._kill_at = min(self._kill_at, self._reactor.seconds() + seconds)
+        if signal.SIGTERM not in self._sent:
+            self.pass_on(signal.SIGTERM)
+
+    def pass_on(self, number: int, frame: object = None) -> None:
+        """
+        Forward a signal that `kvdbctl` received to the child, and set a deadline for
+        SIGKILL.
+        """
+        self._kill_at = min(self._kill_at, self._reactor.seconds() + STOP_SECONDS)
+        self._sent.add(number)
+        self._send(number)
+        self._send(signal.SIGCONT)  # a suspended process handles no signal
+
+    def _take_signals(self) -> None:
+        for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
+            self._handlers[number] = signal.signal(number, signal.SIG_IGN)
+        for number in (signal.SIGHUP, signal.SIGQUIT):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                self._handlers[number] = signal.signal(number, self.pass_on)
+
+    def _send(self, number: int) -> bool:
+        """
+        Send signal `number` to the child's process groups, and return whether any
+        process got it.
+        """
+        groups = _with_descendants(self._groups) if number else self._groups
+        reached = set()
+        for group in groups:
+            with suppress(PermissionError, ProcessLookupError):
+                os.killpg(group, number)
+                reached.add(group)
+        self._groups = reached
+        return bool(reached)
+
+    def _poll(self) -> None:
+        # SIGKILL may come early, but must not come late.
+        is_killed = self._reactor.seconds() + PROCESS_POLL_SECONDS >= self._kill_at
+        if is_killed:
+            self._send(signal.SIGKILL)
+            if self._process.returncode is None:
+                with suppress(PermissionError):  # it may have left its group
+                    os.kill(self._process.pid, signal.SIGKILL)
+        status = self._status()
+        is_interrupted = status and self._has_terminal  # perhaps: Ctrl-C goes past us
+        if status is not None and (status < 0 or self._sent or is_interrupted):
+            self.stop(STOP_SECONDS)
+            with suppress(ChildProcessError):  # process 1 inherits the orphans
+                os.waitpid(-self._process.pid, os.WNOHANG)
+            if self._send(0) and not is_killed:
+                status = None
+        if status is None:
+            self._reactor.callLater(PROCESS_POLL_SECONDS, self._poll)
+            return
+        self._guard.kill()
+        self._guard.communicate()
+        _move_terminal(self._process.pid, os.getpgrp())
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+        self.ended.callback(status if status >= 0 else SIGNALLED - status)
+
+    def _status(self) -> int | None:
+        """
+        Return the child's exit status, or None while it runs, as `Popen.poll` does.  A
+        child that the terminal has suspended is continued.
+        """
+        process = self._process
+        if process.returncode is None:
+            changed, how = os.waitpid(process.pid, os.WNOHANG | os.WUNTRACED)
+            if changed and not os.WIFSTOPPED(how):
+                process.returncode = os.waitstatus_to_exitcode(how)
+            elif changed and os.WSTOPSIG(how) == signal.SIGTSTP:
+                self._send(signal.SIGCONT)
+            elif changed and os.WSTOPSIG(how) != signal.SIGSTOP:
+                self._needs_terminal = True
+        now = self._reactor.seconds()
+        if now >= self._look_at and not self._has_terminal and os.isatty(0):
+            self._look_at = now + TERMINAL_POLL_SECONDS
+            found = _processes().values()
+            self._needs_terminal |= any(
+                one.is_suspended and one.group in self._groups for one in found
+            )
+        if self._needs_terminal and _move_terminal(os.getpgrp(), process.pid):
+            self._needs_terminal, self._has_terminal = False, True
+            self._send(signal.SIGCONT)
+        return process.returncode
+
+
+class _State(NamedTuple):
+    is_suspended: bool
+    parent: int
+    group: int
+
+
+def _processes() -> dict[int, _State]:
+    """
+    Read the state of every process on this machine, by process id (proc_pid_stat(5)).
+    """
+    found = {}
+    for path in glob("/proc/[0-9]*/stat"):
+        with suppress(OSError, ValueError), open(path, "rb") as file:  # it may be gone
+            state, parent, group = file.read().rpartition(b")")[2].split()[:3]
+            found[int(path.split("/")[2])] = _State(
+                state == b"T", int(parent), int(group)
+            )
+    return found
+
+
+def _with_descendants(groups: set[int]) -> set[int]:
+    """
+    Return the process groups `groups`, and the groups that their processes have
+    created, as the program `timeout` does.
+    """
+    found = _processes()
+    made = {
+        (found[one.parent].group, pid)
+        for pid, one in found.items()
+        if one.group == pid and one.parent in found
+    }
+    while more := {group for maker, group in made if maker in groups} - groups:
+        groups = groups | more
+    return groups
+
+
+def _move_terminal(owner: int, to: int) -> bool:
+    """
+    Give the terminal to process group `to` if group `owner` has it.  Return whether it
+    did.
+    """
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        if os.tcgetpgrp(terminal.fileno()) == owner:
+            os.tcsetpgrp(terminal.fileno(), to)
+            return True
+    return False

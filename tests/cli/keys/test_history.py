@@ -1,0 +1,86 @@
+"""`kvdbctl history`, and times on the command line."""
+
+import json
+
+import click
+import pytest
+
+from kvdb.cli.runtime.moments import MomentType, exact_utc
+from tests.cli.test_commands import Shell
+
+
+@pytest.fixture
+def shell():
+    """A cluster whose key /k has changed at revisions 2, 3 and 5."""
+    shell = Shell()
+    shell.cluster.reactor.rightNow = 1_790_000_000.25
+    for line in ("put /k one", "delete /k", "put /other x"):
+        assert shell.run(*line.split())[0] == 0
+    assert shell.run("put", "/k", "-", input=b"\xff\n")[0] == 0
+    return shell
+
+
+def test_changes_are_newest_first(shell):
+    assert shell.run("history", "/k") == (
+        0,
+        b"5  2026-09-21T14:13:20.250Z  put     \\xff\\x0a\n"
+        b"3  2026-09-21T14:13:20.250Z  delete\n"
+        b"2  2026-09-21T14:13:20.250Z  put     one\n",
+    )
+    assert "no earlier changes" in shell.error
+
+
+def test_a_limit_says_how_to_continue(shell):
+    change = shell.json("history", "/k", "--limit", "1")
+    assert (change["event"], change["value_base64"]) == ("put", "/wo=")
+    assert json.loads(shell.error)["before"] == 5
+    out = shell.run("history", "/k", "--before", "5", "--limit", "2")[1]
+    assert [line[:1] for line in out.splitlines()] == [b"3", b"2"]
+    assert "--before" not in shell.error
+
+
+def test_several_pages(shell):
+    client = shell.cluster.client()
+    for _ in range(101):
+        shell.cluster.run(client.put("/many", b""))
+    out = shell.run("history", "/many")[1]
+    assert [int(line.split()[0]) for line in out.splitlines()] == [*range(106, 5, -1)]
+
+
+def test_the_end_of_a_compacted_history(shell):
+    shell.cluster.compact(5)
+    assert shell.run("history", "/other")[1].split() == [b"4", b"unknown", b"put", b"x"]
+    assert "the history begins at revision 5" in shell.error
+    assert shell.run("history", "/none") == (1, b"")
+    assert "begins at revision 5" in shell.error
+
+
+def test_without_a_majority(shell):
+    for node in (1, 2):
+        shell.cluster.members[node].stop()
+    assert shell.run("history", "/k") == (6, b"")
+    assert "--stale" in shell.error
+    assert shell.run("history", "/k", "--stale")[1].count(b"\n") == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "time_ms"),
+    [
+        ("90s", 9_910_000),
+        ("1h30m", 4_600_000),
+        ("10m ago", 9_400_000),
+        ("999999999d", 0),
+        ("1970-01-01T01:00:01+01:00", 1000),
+        (exact_utc(1_790_000_000_123), 1_790_000_000_123),
+    ],
+)
+def test_times(text, time_ms):
+    assert MomentType()(text).time_ms(now=10_000) == time_ms
+
+
+@pytest.mark.parametrize(
+    "text", ["", "10", "-5m", "2026-12-17", "2026-12-17T09:30", "2026-13-01T00:00Z"]
+)
+def test_ambiguous_times_are_refused(text):
+    with pytest.raises(click.BadParameter):
+        MomentType()(text)
