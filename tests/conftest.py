@@ -53,8 +53,8 @@ SLOW: Final = (
 """Packages of tests that are marked `slow` as a whole."""
 
 SLOW_IN_PROCESS: Final = (
+    "backup",
     "cli",
-    "continuous",
     "deploy",
     "embed",
     "simulation",
@@ -86,12 +86,13 @@ def pytest_ignore_collect(
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark what `make test` leaves to `make slow`, and what counts no lines."""
+    here = Path(__file__).parent
     for item in items:
         if _is_slow(item.path):
             item.add_marker(pytest.mark.slow)
         # Most slow tests have their lines run by other processes, so counting would
         # only delay them.
-        is_counted = item.path.parent.name in SLOW_IN_PROCESS
+        is_counted = item.path.relative_to(here).parts[0] in SLOW_IN_PROCESS
         if item.get_closest_marker("slow") and not is_counted:
             item.add_marker(pytest.mark.no_cover)
         # Other tests cover the same lines, with one example instead of dozens.

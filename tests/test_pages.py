@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import tomllib
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -112,7 +113,18 @@ def test_targets_of_make_that_are_named_exist(page: Path) -> None:
     assert set(named) <= set(targets)
 
 
-def test_the_map_of_kvdbctl_has_every_module() -> None:
-    modules = {path.stem for path in (ROOT / "kvdb/cli").glob("[a-z]*.py")}
-    lines = (ROOT / "kvdb/cli/__init__.py").read_text()
-    assert set(re.findall(r"^    (\w+)  ", lines, re.MULTILINE)) == modules
+LARGE = ("cli", "client", "etcd", "node", "offline", "rest", "server", "store")
+
+
+@pytest.mark.parametrize("package", [*LARGE, "backup", "common", "simulation"])
+def test_the_head_of_a_large_package_names_its_folders(package: str) -> None:
+    head = (ROOT / "kvdb" / package / "__init__.py").read_text()
+    folders = (ROOT / "kvdb" / package).glob("*/__init__.py")
+    assert [
+        one.parent.name for one in folders if f"{one.parent.name}/" not in head
+    ] == []
+
+
+def test_no_package_has_too_many_modules_side_by_side() -> None:
+    sizes = Counter(path.parent for path in ROOT.glob("kvdb/**/[a-z]*.py"))
+    assert [package for package, size in sizes.items() if size > 25] == []
