@@ -24,8 +24,8 @@ from rich.console import Console
 
 from benchmarks.backup import running
 from benchmarks.process import LOOPBACK, clean_environment, free_ports
-from kvdb.cli.formats.json_lines import END_FIELDS, header_fields, key_fields
-from kvdb.cli.key_source import SourceKey
+from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
+from kvdb.transfer.key_source import SourceKey
 
 MAX_COMMAND_BYTES: Final = 300_000_000
 """The goal for the peak resident memory of an export or an import."""

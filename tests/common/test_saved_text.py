@@ -12,13 +12,13 @@ from twisted.python.usage import UsageError
 
 from kvdb.access.rules import parse_access
 from kvdb.cli.access import user
-from kvdb.cli.etcd_file import EtcdFile
 from kvdb.cli.runtime.options import FILE_NAME, read_secret
 from kvdb.client.errors import Refused
 from kvdb.client.tls import TLS
 from kvdb.server.config.options import Options
 from kvdb.tls.files import load
 from kvdb.tls.reload import RealFiles
+from kvdb.transfer.etcd_file import EtcdFile
 from tests.support.certificates import Authority
 
 FORMS = {

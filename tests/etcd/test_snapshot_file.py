@@ -21,8 +21,6 @@ from kvdb.access.rights import Principal
 from kvdb.access.rules import Access
 from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
-from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.key_source import SourceKey
 from kvdb.client.errors import Refused
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.messages import (
@@ -35,6 +33,8 @@ from kvdb.etcd.services.maintenance import Maintenance
 from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.transaction import PutKey, Transaction
+from kvdb.transfer.etcd_file import EtcdFile
+from kvdb.transfer.key_source import SourceKey
 from tests.etcd.real_etcd import etcd_member
 from tests.support.grpc_methods import method
 from tests.support.local_database import LocalDatabase

@@ -22,8 +22,6 @@ from typing import Any, BinaryIO
 import click
 from attrs import frozen
 
-from kvdb.cli.formats.json_lines import END_FIELDS, header_fields, key_fields
-from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
 from kvdb.cli.runtime.console import escaped, json_escape, printable
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
@@ -33,6 +31,8 @@ from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Compacted
 from kvdb.client.model import Page
 from kvdb.common.api_limits import MAX_REVISION
+from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
+from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
 
 
 @frozen(slots=True)
@@ -122,7 +122,7 @@ def export_keys(
             source: KeySource = ClusterSource(session.client, revision, stale)
             if backup is not None:
                 # Imported here, because it loads RocksDB.
-                from kvdb.cli.backup_source import backup_source
+                from kvdb.transfer.backup_source import backup_source
 
                 source = cleanup.enter_context(backup_source(backup, revision))
             on_terminal = output == "-" and session.on_terminal

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import click
 
-from kvdb.cli.history_calls import changes_of
 from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.moments import exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
@@ -17,6 +16,7 @@ from kvdb.client.errors import NotFound
 from kvdb.client.model import KeyChange
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.history_calls import changes_of
 
 MAX_SHOWN_VALUE_BYTES: Final = 200
 """The bytes of each value that `history` shows on a terminal."""

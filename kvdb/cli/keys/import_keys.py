@@ -32,23 +32,23 @@ from typing import Any, Final
 import click
 from attrs import asdict, define, field
 
-from kvdb.cli.etcd_source import EtcdSource
-from kvdb.cli.file_source import Selection
-from kvdb.cli.formats.detection import Format
-from kvdb.cli.import_sources import find_stored, is_server, open_stored
-from kvdb.cli.import_target import MAX_DELETE_KEYS, Batch, ImportTarget, Listing
-from kvdb.cli.key_differences import Difference, Kind, differences, next_or_none
-from kvdb.cli.key_source import KeySource, SourceKey, SourcePage
 from kvdb.cli.keys.import_preview import show_change
 from kvdb.cli.runtime.console import DONE, REFUSED, escaped
 from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.runtime.session import Job, Session
-from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
 from kvdb.store.commands import REVISION_STEP
+from kvdb.transfer.etcd_source import EtcdSource
+from kvdb.transfer.file_source import Selection
+from kvdb.transfer.formats.detection import Format
+from kvdb.transfer.import_sources import find_stored, is_server, open_stored
+from kvdb.transfer.import_target import MAX_DELETE_KEYS, Batch, ImportTarget, Listing
+from kvdb.transfer.key_differences import Difference, Kind, differences, next_or_none
+from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
+from kvdb.transfer.sorted_keys import SortedKeys, sorted_keys
 
 MAX_LISTED_KEYS: Final = 1000
 """

@@ -10,10 +10,10 @@ from __future__ import annotations
 from os.path import commonprefix
 from typing import Any, Final
 
-from kvdb.cli.key_differences import Difference
 from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.session import Session
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.key_differences import Difference
 
 PREVIEW_BYTES: Final = 60
 """How many bytes of a value `import --dry-run` shows."""

@@ -1,9 +1,9 @@
 """
 `rollback`: returns the keys with a prefix to their values at an earlier revision.
 
-The command plans (`kvdb.cli.rollback_plan`), shows the plan, asks, and then writes
-(`kvdb.cli.rollback_writer`).  It keeps no state between runs: a second run finds only
-the keys that still differ, which is how an interrupted rollback continues.
+The command plans (`kvdb.transfer.rollback_plan`), shows the plan, asks, and then writes
+(`kvdb.transfer.rollback_writer`).  It keeps no state between runs: a second run finds
+only the keys that still differ, which is how an interrupted rollback continues.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ import click
 from attrs import frozen
 from rich.progress import BarColumn, MofNCompleteColumn, Progress
 
-from kvdb.cli.history_calls import revision_at
-from kvdb.cli.import_target import MAX_WRITE_KEYS
-from kvdb.cli.rollback_plan import WRITES, Fate, LeasePolicy, Plan, Planner, Tally
-from kvdb.cli.rollback_writer import Writer
 from kvdb.cli.runtime.console import CONFLICT, DONE, FAILED, REFUSED, escaped
 from kvdb.cli.runtime.moments import Moment, MomentType, exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
-from kvdb.cli.sorted_keys import sorted_keys
 from kvdb.client.errors import Compacted, OutcomeUnknown
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.history_calls import revision_at
+from kvdb.transfer.import_target import MAX_WRITE_KEYS
+from kvdb.transfer.rollback_plan import WRITES, Fate, LeasePolicy, Plan, Planner, Tally
+from kvdb.transfer.rollback_writer import Writer
+from kvdb.transfer.sorted_keys import sorted_keys
 
 MAX_PREVIEW_KEYS: Final = 20
 """The number of keys of each kind that the preview lists without `--json`."""

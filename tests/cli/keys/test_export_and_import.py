@@ -62,7 +62,9 @@ def test_export_followed_by_import_reproduces_any_keys(shell, seed, monkeypatch)
     monkeypatch.setattr(
         "kvdb.cli.keys.export_keys.MAX_PAGE_KEYS", chance.randint(1, 20)
     )
-    monkeypatch.setattr("kvdb.cli.key_source.FILE_PAGE_KEYS", chance.randint(1, 20))
+    monkeypatch.setattr(
+        "kvdb.transfer.key_source.FILE_PAGE_KEYS", chance.randint(1, 20)
+    )
     pairs = {arbitrary(chance, 1): arbitrary(chance, 0) for _ in range(40)}
     pairs[b"\xff" * 4096] = chance.randbytes(70_000)
     put(shell, pairs)

@@ -9,9 +9,6 @@ from typing import Any
 import pytest
 from twisted.internet import reactor
 
-from kvdb.cli.etcd_source import EtcdSource
-from kvdb.cli.import_target import MAX_WRITE_KEYS
-from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.cli.keys.import_keys import MAX_LISTED_SURPLUS, Summary, copy_keys, tell
 from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import (
@@ -24,6 +21,9 @@ from kvdb.client.errors import (
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
 from kvdb.etcd.messages import METHODS
+from kvdb.transfer.etcd_source import EtcdSource
+from kvdb.transfer.import_target import MAX_WRITE_KEYS
+from kvdb.transfer.key_source import SourceKey, SourcePage
 from tests.cli.test_commands import Shell
 from tests.etcd.real_etcd import etcd_member
 from tests.support.processes import PATIENCE
@@ -225,7 +225,7 @@ def test_delete_spares_keys_with_a_lease_on_either_side(pair):
 
 
 def test_delete_spares_keys_that_are_written_meanwhile(pair, monkeypatch):
-    monkeypatch.setattr("kvdb.cli.import_target.MAX_PAGE_KEYS", 2)
+    monkeypatch.setattr("kvdb.transfer.import_target.MAX_PAGE_KEYS", 2)
     pair.put(pair.here, a=b"", b=b"", d=b"", w=b"", x=b"")
 
     async def write():

@@ -14,11 +14,11 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvdb.cli.keys import rollback
-from kvdb.cli.rollback_writer import Writer
 from kvdb.cli.runtime.reactor_run import Input, Run
 from kvdb.client import txn
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.store.commands import Delete, EndLease, GrantLease, Put
+from kvdb.transfer.rollback_writer import Writer
 from tests.cli.test_commands import Shell
 from tests.support.access_files import ROLES, cheap
 from tests.support.processes import PATIENCE
@@ -202,7 +202,7 @@ def test_keys_with_leases(shell, options, leases, kept):
 
 
 def test_leases_are_known_at_the_ends_of_pages(shell, monkeypatch):
-    monkeypatch.setattr("kvdb.cli.rollback_plan.MAX_PAGE_KEYS", 2)
+    monkeypatch.setattr("kvdb.transfer.rollback_plan.MAX_PAGE_KEYS", 2)
     puts = [Put(b"/a/%d" % number, b"", lease=7) for number in range(10)]
     good = apply(shell, GrantLease(7, 600), *puts[:5])
     apply(shell, *(Delete(put.key) for put in puts[:5]), *puts[5:])

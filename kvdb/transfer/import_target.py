@@ -20,13 +20,13 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.cli.key_differences import Difference, next_or_none
-from kvdb.cli.key_source import SourceKey
 from kvdb.client import txn
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.model import KeyValue, Omitted, Page
 from kvdb.client.network.exchange import HTTPRequest
+from kvdb.transfer.key_differences import Difference, next_or_none
+from kvdb.transfer.key_source import SourceKey
 
 MAX_WRITE_KEYS: Final = 100
 """

@@ -21,11 +21,11 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
-from kvdb.cli.formats.entries import InvalidInput, Located, from_base64, utf8
-from kvdb.cli.key_source import SourceKey
 from kvdb.cli.runtime.console import escaped
 from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
 from kvdb.common.saved_text import marked_encoding, syntax_hint
+from kvdb.transfer.formats.entries import InvalidInput, Located, from_base64, utf8
+from kvdb.transfer.key_source import SourceKey
 
 EXPORT_FIELD: Final = "kvdb_export"
 """The field that marks the header of an export, and holds the version of its format."""

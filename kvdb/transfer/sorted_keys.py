@@ -16,8 +16,8 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.cli.key_source import SourceKey
 from kvdb.client.errors import Refused
+from kvdb.transfer.key_source import SourceKey
 
 SORT_CACHE_BYTES: Final = 32 << 20
 """The memory in which `import` sorts keys before it uses a temporary file."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 from collections.abc import Iterator
 
-from kvdb.cli.formats.entries import InvalidInput, Located, child_key, text_entry
 from kvdb.common.saved_text import lookalike_hint
+from kvdb.transfer.formats.entries import InvalidInput, Located, child_key, text_entry
 
 
 def read_env(text: str) -> Iterator[Located]:

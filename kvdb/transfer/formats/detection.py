@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Final
 
 from kvdb.backup.file_format import BACKUP_MAGIC
-from kvdb.cli.formats.json_lines import EXPORT_FIELD, describes_key
 from kvdb.common.json_fields import parse_json
 from kvdb.common.saved_text import marked_encoding
+from kvdb.transfer.formats.json_lines import EXPORT_FIELD, describes_key
 
 DETECTION_BYTES: Final = 64 << 10
 """How many bytes at the start of a file are examined to recognize its format."""

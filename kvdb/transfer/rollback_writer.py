@@ -15,12 +15,12 @@ from http import HTTPStatus
 
 from attrs import define, field
 
-from kvdb.cli.gateway_calls import put_long_value
-from kvdb.cli.import_target import MAX_WRITE_BYTES, MAX_WRITE_KEYS
-from kvdb.cli.rollback_plan import Fate, Step, Tally
 from kvdb.client import txn
 from kvdb.client.client import Client
 from kvdb.client.errors import BadRequest, Conflict, NotFound, Refused
+from kvdb.transfer.gateway_calls import put_long_value
+from kvdb.transfer.import_target import MAX_WRITE_BYTES, MAX_WRITE_KEYS
+from kvdb.transfer.rollback_plan import Fate, Step, Tally
 
 
 @define(slots=True)

@@ -15,18 +15,18 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.cli.formats.detection import Format
-from kvdb.cli.formats.entries import InvalidInput, Located, read_document
-from kvdb.cli.formats.env_file import read_env
-from kvdb.cli.formats.json_document import read_consul_export, read_json_object
-from kvdb.cli.formats.json_lines import read_json_lines
-from kvdb.cli.formats.toml_document import read_toml
-from kvdb.cli.import_target import ImportTarget
-from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
 from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.session import Session
-from kvdb.cli.sorted_keys import SortedKeys
 from kvdb.common.json_fields import MAX_SHOWN_NAME
+from kvdb.transfer.formats.detection import Format
+from kvdb.transfer.formats.entries import InvalidInput, Located, read_document
+from kvdb.transfer.formats.env_file import read_env
+from kvdb.transfer.formats.json_document import read_consul_export, read_json_object
+from kvdb.transfer.formats.json_lines import read_json_lines
+from kvdb.transfer.formats.toml_document import read_toml
+from kvdb.transfer.import_target import ImportTarget
+from kvdb.transfer.key_source import SourceKey, SourcePage, in_pages
+from kvdb.transfer.sorted_keys import SortedKeys
 
 KEYS_PER_TURN: Final = 1000
 """How many keys are read from a file before the reactor may handle a signal."""

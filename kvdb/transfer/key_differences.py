@@ -25,10 +25,10 @@ from typing import TypeVar
 
 from attrs import frozen
 
-from kvdb.cli.key_source import SourceKey
 from kvdb.cli.runtime.console import escaped
 from kvdb.client.errors import UnexpectedResponse
 from kvdb.client.model import KeyValue
+from kvdb.transfer.key_source import SourceKey
 
 T = TypeVar("T")
 Record = TypeVar("Record", SourceKey, KeyValue[bytes])

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from kvdb.cli.formats.entries import InvalidInput, Located
-from kvdb.cli.key_source import SourceKey
+from kvdb.transfer.formats.entries import InvalidInput, Located
+from kvdb.transfer.key_source import SourceKey
 
 MAX_VALUE_FILE_BYTES: Final = 15 << 20
 """The maximum size of a file in an imported tree.  No member accepts a longer value."""

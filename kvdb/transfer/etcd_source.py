@@ -23,7 +23,6 @@ from typing import Any, Final
 from attrs import define, field
 from twisted.internet.task import deferLater
 
-from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.client.errors import (
     ClientError,
     Compacted,
@@ -41,6 +40,7 @@ from kvdb.client.network.exchange import (
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.common.json_fields import parse_json
 from kvdb.common.key_range import with_prefix
+from kvdb.transfer.key_source import SourceKey, SourcePage
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The paths of etcd's JSON gateway: since 3.4, in 3.3, and in 3.2 and before."""

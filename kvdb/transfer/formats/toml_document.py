@@ -11,14 +11,14 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from kvdb.cli.formats.entries import (
+from kvdb.common.saved_text import syntax_hint
+from kvdb.transfer.formats.entries import (
     InvalidInput,
     Located,
     check_nesting,
     child_key,
     text_entry,
 )
-from kvdb.common.saved_text import syntax_hint
 
 _Names = tuple[str, ...]
 

@@ -19,9 +19,9 @@ from attrs import define
 
 from kvdb.bolt.reader import BadBoltFile, BoltReader
 from kvdb.bolt.records import KEYS, META_BUCKET, REVISION, KeyValue, decode_key_value
-from kvdb.cli.key_source import FILE_PAGE_BYTES, SourceKey, SourcePage, in_pages
-from kvdb.cli.sorted_keys import SortedKeys, sorted_keys
 from kvdb.client.errors import Refused
+from kvdb.transfer.key_source import FILE_PAGE_BYTES, SourceKey, SourcePage, in_pages
+from kvdb.transfer.sorted_keys import SortedKeys, sorted_keys
 
 SECTOR_BYTES: Final = 512
 """The size of an etcd file without a trailing checksum is a multiple of this."""

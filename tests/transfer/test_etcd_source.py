@@ -11,8 +11,6 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from kvdb.cli.etcd_source import ATTEMPTS, EtcdSource
-from kvdb.cli.key_source import SourceKey, SourcePage
 from kvdb.client.errors import (
     ClientError,
     Compacted,
@@ -22,6 +20,8 @@ from kvdb.client.errors import (
     UnexpectedAnswer,
 )
 from kvdb.client.network.transport import HTTPRequest, HTTPResponse, NoResponse, TooLong
+from kvdb.transfer.etcd_source import ATTEMPTS, EtcdSource
+from kvdb.transfer.key_source import SourceKey, SourcePage
 
 URL = "http://etcd.test:2379"
 KEY, VALUE = b64encode(b"k").decode(), b64encode(b"v").decode()

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from kvdb.cli import sorted_keys as sorting
-from kvdb.cli.key_differences import Kind, differences
-from kvdb.cli.key_source import SourceKey
 from kvdb.client.model import KeyValue
+from kvdb.transfer import sorted_keys as sorting
+from kvdb.transfer.key_differences import Kind, differences
+from kvdb.transfer.key_source import SourceKey
 
 KEYS = [b"\0", b"a", b"a\0", b"a/", b"ab", b"b", b"\x80", b"\xff", b"\xff\xff"]
 

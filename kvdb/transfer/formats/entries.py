@@ -7,8 +7,8 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.cli.key_source import SourceKey
 from kvdb.common.saved_text import decode_text
+from kvdb.transfer.key_source import SourceKey
 
 MAX_DOCUMENT_BYTES: Final = 32 << 20
 """The maximum size of a file that is parsed whole: JSON, Consul's, TOML or .env."""

@@ -12,6 +12,6 @@ The file formats that `import` reads, one of which `export` writes.
     directory      a tree of files
 
 A reader yields the keys in the order of its input and knows nothing of the cluster.
-`kvdb.cli.file_source` sorts the keys and finds duplicates.  No error quotes a value,
-because values may be secrets.
+`kvdb.transfer.file_source` sorts the keys and finds duplicates.  No error quotes a
+value, because values may be secrets.
 """

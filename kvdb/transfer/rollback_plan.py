@@ -20,13 +20,13 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.cli.gateway_calls import leases_between
-from kvdb.cli.key_differences import Difference, Kind, differences
-from kvdb.cli.key_source import SourceKey
-from kvdb.cli.sorted_keys import SortedKeys
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Forbidden, NotFound
 from kvdb.client.model import KeyValue
+from kvdb.transfer.gateway_calls import leases_between
+from kvdb.transfer.key_differences import Difference, Kind, differences
+from kvdb.transfer.key_source import SourceKey
+from kvdb.transfer.sorted_keys import SortedKeys
 
 MAX_NAMED_KEYS: Final = 1000
 """The number of keys of each kind that `rollback` names.  The others are counted."""

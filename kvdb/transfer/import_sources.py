@@ -15,22 +15,22 @@ import click
 from attrs import frozen
 
 from kvdb.backup.storage.destination import is_continuous
-from kvdb.cli.etcd_file import EtcdFile
-from kvdb.cli.file_source import (
+from kvdb.cli.runtime.console import escaped, printable
+from kvdb.cli.runtime.session import Readable, Session
+from kvdb.client.errors import Refused
+from kvdb.transfer.etcd_file import EtcdFile
+from kvdb.transfer.file_source import (
     Selection,
     ValidatedKeys,
     protect_neighbours,
     read_text_file,
     validate,
 )
-from kvdb.cli.formats.detection import DETECTION_BYTES, Format, detect_format
-from kvdb.cli.formats.directory import read_directory
-from kvdb.cli.formats.entries import InvalidInput, Located
-from kvdb.cli.key_source import KeySource
-from kvdb.cli.runtime.console import escaped, printable
-from kvdb.cli.runtime.session import Readable, Session
-from kvdb.cli.sorted_keys import sorted_keys
-from kvdb.client.errors import Refused
+from kvdb.transfer.formats.detection import DETECTION_BYTES, Format, detect_format
+from kvdb.transfer.formats.directory import read_directory
+from kvdb.transfer.formats.entries import InvalidInput, Located
+from kvdb.transfer.key_source import KeySource
+from kvdb.transfer.sorted_keys import sorted_keys
 
 _SERVER: Final = re.compile(r"^(?!s3:|file:).*://|^[^/]*:[0-9]+/?$", re.IGNORECASE)
 """Matches `HOST:PORT`, and a URL that is not that of a continuous backup."""
@@ -134,7 +134,7 @@ async def open_stored(
         with ExitStack() as reading:
             if stored.kind is Format.BACKUP:
                 # Imported here, because it loads RocksDB.
-                from kvdb.cli.backup_source import backup_source
+                from kvdb.transfer.backup_source import backup_source
 
                 opening = backup_source(stored.location, name=stored.name)
                 backup = reading.enter_context(opening)

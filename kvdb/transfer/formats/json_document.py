@@ -14,7 +14,9 @@ from typing import Any, Final, NoReturn
 
 from attrs import define
 
-from kvdb.cli.formats.entries import (
+from kvdb.common.json_fields import JSON_DECODER, MAX_SHOWN_NAME
+from kvdb.common.saved_text import syntax_hint
+from kvdb.transfer.formats.entries import (
     InvalidInput,
     Located,
     check_nesting,
@@ -23,9 +25,7 @@ from kvdb.cli.formats.entries import (
     text_entry,
     utf8,
 )
-from kvdb.cli.key_source import SourceKey
-from kvdb.common.json_fields import JSON_DECODER, MAX_SHOWN_NAME
-from kvdb.common.saved_text import syntax_hint
+from kvdb.transfer.key_source import SourceKey
 
 _JSON_SPACE: Final = re.compile(r"[ \t\n]*")
 _STRING_OR_SPACE: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")|\s+')

@@ -9,13 +9,13 @@ from attrs import frozen
 
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.storage.interface import StorageError
-from kvdb.cli.key_source import SourceKey, SourcePage, in_pages
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import with_prefix
 from kvdb.offline.backups.backup_store import open_backup
 from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.ranges.range_part import parts_of
 from kvdb.store.store import Store, StoreFormatError
+from kvdb.transfer.key_source import SourceKey, SourcePage, in_pages
 
 
 @frozen(slots=True)
