@@ -2,9 +2,10 @@
 
 from typing import TYPE_CHECKING
 
+from kvdb.common.version import __version__
 from kvdb.former_names import find_former_modules
 
-__version__ = "0.3.0"
+__all__ = ["__version__"]
 
 find_former_modules()
 

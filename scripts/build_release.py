@@ -50,7 +50,7 @@ package-data = {{kvdb = ["py.typed"]}}
 include = ["kvdb", "kvdb.*"]
 
 [tool.setuptools.dynamic]
-version = {{attr = "kvdb.__version__"}}
+version = {{attr = "kvdb.common.version.__version__"}}
 """
 
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import click
 
-from kvdb import __version__
 from kvdb.cli.runtime.console import NAME
 from kvdb.cli.runtime.options import Group, is_json
+from kvdb.common.version import __version__
 
 COMMANDS: Final = {
     "auth": (

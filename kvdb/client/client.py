@@ -32,7 +32,6 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from weakref import WeakSet
 
-from kvdb import __version__
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
 from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, prefix_of, value_bytes
@@ -54,6 +53,7 @@ from kvdb.client.network.addresses import (
 from kvdb.client.network.calls import Attempts, Calls, Endpoints
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.version import __version__
 
 if TYPE_CHECKING:
     from twisted.web.iweb import IAgent

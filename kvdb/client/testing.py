@@ -45,11 +45,11 @@ from twisted.web.client import URI, Agent, HTTPConnectionPool
 from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import implementer
 
-from kvdb import __version__
 from kvdb.client.client import Client
 from kvdb.client.network.exchange import IDLE_SECONDS
 from kvdb.client.network.memory_connection import End, connect
 from kvdb.client.network.transport import IDLE_CONNECTIONS
+from kvdb.common.version import __version__
 from kvdb.database import (
     Backup,
     DatabaseError,

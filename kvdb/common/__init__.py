@@ -12,4 +12,5 @@ client's wheel contains them too.
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work
+    version          the version of this release
 """

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
-from kvdb import __version__
+from kvdb.common.version import __version__
 from kvdb.database import MemberStatus, NodeStatus
 from kvdb.health import Condition, from_bits
 from kvdb.node.explanations import NOT_ADDED

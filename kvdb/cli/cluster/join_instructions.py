@@ -6,16 +6,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from kvdb.cli.access.account_calls import Accounts, NotEnabled, UsesAccessFile
 from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import ClientError
 from kvdb.client.model import Member
 from kvdb.store.membership.peer_urls import read_url
-
-if TYPE_CHECKING:
-    from kvdb.cli.cluster.recorded_machines import RecordedMachines
 
 MAX_PORT: Final = 65535
 
@@ -54,6 +51,13 @@ class Instructions(NamedTuple):
     commands: Sequence[str]
 
 
+class Machines(Protocol):
+    """A record of the cluster's machines, such as the administrator's directory."""
+
+    def add(self, new: NewMember) -> Instructions:
+        """Write the directory of `new`, and return how to install it."""
+
+
 async def instructions_for(session: Session, new: NewMember) -> Instructions:
     """Return the instructions for starting `new` on its machine."""
     return _plain_instructions(new, await _uses_access_file(session))
@@ -63,7 +67,7 @@ async def print_instructions(
     session: Session,
     new: NewMember,
     lines: Sequence[str],
-    machines: RecordedMachines | None,
+    machines: Machines | None,
     **fields: object,
 ) -> None:
     """

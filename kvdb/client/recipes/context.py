@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -19,11 +19,9 @@ from kvdb.client.errors import (
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
 from kvdb.client.model import Delete
+from kvdb.client.recipes.recipe_client import RecipeClient
 from kvdb.client.recipes.tasks import Flag, Task, Tasks
 from kvdb.client.watch import Watch
-
-if TYPE_CHECKING:
-    from kvdb.client.client import Client
 
 T = TypeVar("T")
 
@@ -51,7 +49,7 @@ class Context:
     @ivar is_closed: tells whether the client has been closed.
     """
 
-    client: Client
+    client: RecipeClient
     reactor: Any
     tasks: Tasks
     pause: Callable[[int], Awaitable[None]]

@@ -22,7 +22,7 @@ from typing import Final
 from attrs import define, field
 from twisted.logger import Logger
 
-from kvdb import __version__
+from kvdb.common.version import __version__
 from kvdb.health import Fitness, fitness_of, from_bits, to_bits
 from kvdb.node.pump import Pump
 from kvdb.peer.report import BackupReport, MemberReport

@@ -9,7 +9,7 @@ from typing import Final
 from attrs import asdict
 from twisted.internet.defer import Deferred, inlineCallbacks
 
-from kvdb import __version__
+from kvdb.common.version import __version__
 from kvdb.database import UnknownMember
 from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query

@@ -11,8 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from kvdb import __version__
 from kvdb.access.rights import Right
+from kvdb.common.version import __version__
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS, PROBLEM
 from kvdb.rest.openapi.schemas import SCHEMAS

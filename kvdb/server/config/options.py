@@ -20,9 +20,9 @@ from typing import Any, Final, NoReturn
 
 from twisted.python import usage
 
-from kvdb import __version__
 from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
 from kvdb.common.saved_text import lookalike_hint, meant_path, unquoted
+from kvdb.common.version import __version__
 from kvdb.etcd.backend import MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from kvdb import __version__
+from kvdb.common.version import __version__
 from kvdb.health import Condition
 from kvdb.http.site import Calls, Site
 from kvdb.node.backup.progress import BackupProgress
