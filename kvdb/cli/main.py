@@ -36,10 +36,11 @@ from kvdb.cli.runtime.console import (
     note,
 )
 from kvdb.cli.runtime.options import Invocation, is_json, make_client, uses_tls
-from kvdb.cli.runtime.session import Job, NotWritten, Readable, Session, ShortJob
+from kvdb.cli.runtime.session import Job, NotWritten, Session, ShortJob
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
 from kvdb.common.saved_text import lookalike_hint
+from kvdb.transfer.caller import Readable
 
 if TYPE_CHECKING:
     from kvdb.cli.runtime.processes import StartProcess

@@ -8,6 +8,7 @@ client's wheel contains them too.
     key_range        ranges of keys; range_json is their JSON form
     json_fields      the fields of JSON objects
     saved_text       text and paths as editors and shells write them
+    escaping         keys and names as text that is safe on a terminal
     certificates     verifies the other side's certificate
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor

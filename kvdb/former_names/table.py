@@ -253,6 +253,10 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.cli.runtime.console": {
+        "escaped": "kvdb.common.escaping:escaped",
+        "json_escape": "kvdb.common.escaping:json_escape",
+    },
     "kvdb.interfaces": {
         "Audience": "kvdb.database:BatchListener",
         "Caller": "kvdb.database:Completion",

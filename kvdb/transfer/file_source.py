@@ -15,9 +15,9 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.cli.runtime.console import escaped
-from kvdb.cli.runtime.session import Session
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import MAX_SHOWN_NAME
+from kvdb.transfer.caller import Caller
 from kvdb.transfer.formats.detection import Format
 from kvdb.transfer.formats.entries import InvalidInput, Located, read_document
 from kvdb.transfer.formats.env_file import read_env
@@ -105,7 +105,7 @@ def read_text_file(
 
 
 async def validate(
-    session: Session, found: Iterable[Located], selection: Selection, keys: SortedKeys
+    session: Caller, found: Iterable[Located], selection: Selection, keys: SortedKeys
 ) -> None:
     """
     Add the selected keys of `found` to `keys`, and check that all can be written.
@@ -144,7 +144,7 @@ async def validate(
 
 
 async def protect_neighbours(
-    session: Session, selection: Selection, keys: SortedKeys
+    session: Caller, selection: Selection, keys: SortedKeys
 ) -> None:
     """
     Refuse to make the prefix /app match `keys` if they all go under /app/, and the
@@ -172,7 +172,7 @@ async def protect_neighbours(
                 )
 
 
-def _report_excluded(session: Session, count: int, prefix: bytes, others: int) -> None:
+def _report_excluded(session: Caller, count: int, prefix: bytes, others: int) -> None:
     shown = escaped(prefix)
     if not others:
         raise InvalidInput(

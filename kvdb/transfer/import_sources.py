@@ -11,13 +11,12 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from typing import BinaryIO, Final
 
-import click
 from attrs import frozen
 
 from kvdb.backup.storage.destination import is_continuous
-from kvdb.cli.runtime.console import escaped, printable
-from kvdb.cli.runtime.session import Readable, Session
 from kvdb.client.errors import Refused
+from kvdb.common.escaping import escaped, printable
+from kvdb.transfer.caller import Caller, Readable
 from kvdb.transfer.etcd_file import EtcdFile
 from kvdb.transfer.file_source import (
     Selection,
@@ -64,7 +63,7 @@ def find_stored(
     Open the file, directory or backup `source`, and recognize its format unless `kind`
     gives it.  `-` stands for standard input.
 
-    @raise click.UsageError: it cannot be read, or its format is unknown.
+    @raise ValueError: it cannot be read, or its format is unknown.
     """
     name = "standard input" if source == "-" else printable(source)
     try:
@@ -81,13 +80,13 @@ def find_stored(
         start = file.read(DETECTION_BYTES)
         file.seek(0)
     except FileNotFoundError:
-        raise click.UsageError(
+        raise ValueError(
             f"{name}: file not found; the URL of a server is http://HOST:PORT"
         ) from None
     except OSError as error:
-        raise click.UsageError(f"{name} cannot be read: {error.strerror}") from None
+        raise ValueError(f"{name} cannot be read: {error.strerror}") from None
     if kind is Format.DIRECTORY:
-        raise click.UsageError(f"{name} is not a directory")
+        raise ValueError(f"{name} is not a directory")
     if not start:
         # Most likely the program that was to write it has failed.
         raise Refused(f"{name} is empty")
@@ -113,7 +112,7 @@ def _spooled(stream: Readable, cleanup: ExitStack) -> tuple[BinaryIO, str]:
 
 
 async def open_stored(
-    session: Session,
+    session: Caller,
     stored: Stored,
     selection: Selection,
     delete: bool,
@@ -153,5 +152,5 @@ async def open_stored(
         raise Refused(f"{stored.name}: {error}", hint="Nothing was written.") from error
     except OSError as error:
         what = error.filename or stored.name
-        raise click.UsageError(f"{what} cannot be read: {error.strerror}") from None
+        raise ValueError(f"{what} cannot be read: {error.strerror}") from None
     return ValidatedKeys(keys, revision)

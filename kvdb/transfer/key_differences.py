@@ -25,9 +25,9 @@ from typing import TypeVar
 
 from attrs import frozen
 
-from kvdb.cli.runtime.console import escaped
 from kvdb.client.errors import UnexpectedResponse
 from kvdb.client.model import KeyValue
+from kvdb.common.escaping import escaped
 from kvdb.transfer.key_source import SourceKey
 
 T = TypeVar("T")

@@ -25,7 +25,7 @@ from kvdb.cli import commands
 from kvdb.cli.cluster.bench import RequestLatencies
 from kvdb.cli.files import backup_directory
 from kvdb.cli.main import Asked, StandardStreams, line_of, perform, read
-from kvdb.cli.runtime.console import escaped, size_text, table
+from kvdb.cli.runtime.console import size_text, table
 from kvdb.cli.runtime.options import make_client
 from kvdb.client.backups import EndCheck
 from kvdb.client.client import Client
@@ -37,6 +37,7 @@ from kvdb.client.errors import (
 )
 from kvdb.client.model import Health, Status
 from kvdb.client.testing import FakeCluster
+from kvdb.common.escaping import escaped
 from kvdb.common.key_range import KeyRange
 from kvdb.database import OutcomeUnknown as UnknownInside
 from kvdb.health import Condition

@@ -11,10 +11,10 @@ from typing import Any, Final
 import click
 
 from kvdb.cli.access.account_calls import ROOT_NAME, Accounts, name_argument
-from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.options import Group, key_argument
 from kvdb.cli.runtime.session import Session, short_job
 from kvdb.client.errors import UnexpectedResponse
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
 

@@ -23,11 +23,12 @@ from kvdb.cli.cluster.members import (
     remove,
     update,
 )
-from kvdb.cli.runtime.console import DONE, FAILED, printable, size_text
+from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.options import Amount, Command, Group
 from kvdb.cli.runtime.session import Job, Session, ShortJob, short_job
 from kvdb.client.errors import ClientError
 from kvdb.client.model import BackupStatus, Health, Member, Status
+from kvdb.common.escaping import printable
 
 __all__ = [
     "ID",

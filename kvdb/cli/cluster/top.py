@@ -13,12 +13,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 import click
 
 from kvdb.cli.cluster.state import member_endpoints
-from kvdb.cli.runtime.console import escaped, size_text
+from kvdb.cli.runtime.console import size_text
 from kvdb.cli.runtime.options import Amount, Command, Count
 from kvdb.cli.runtime.session import Session, reactor_job
 from kvdb.client.errors import ClientError, Unavailable
 from kvdb.client.model import SlowWatcher, Top, Traffic
 from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 
 DEFAULT_TOP_ROWS: Final = 10

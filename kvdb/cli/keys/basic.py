@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.options import (
     FILE_NAME,
     Command,
@@ -20,12 +19,14 @@ from kvdb.cli.runtime.options import (
     key_argument,
     lease_argument,
 )
-from kvdb.cli.runtime.session import Job, Readable, Session, ShortJob
+from kvdb.cli.runtime.session import Job, Session, ShortJob
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
 from kvdb.client.errors import KEY_NOT_FOUND, ClientError, Conflict, NotFound
 from kvdb.common.api_limits import MAX_TTL, MAX_VALUE_BYTES
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.caller import Readable
 
 if TYPE_CHECKING:
     from kvdb.client.watch import Watch

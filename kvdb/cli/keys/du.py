@@ -12,11 +12,12 @@ from typing import Any, Final, NamedTuple
 
 import click
 
-from kvdb.cli.runtime.console import escaped, size_text
+from kvdb.cli.runtime.console import size_text
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.session import Session, short_job
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
 from kvdb.client import lazy_model as model
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 
 DEFAULT_CHILDREN: Final = 20

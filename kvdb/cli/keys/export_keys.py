@@ -22,7 +22,6 @@ from typing import Any, BinaryIO
 import click
 from attrs import frozen
 
-from kvdb.cli.runtime.console import escaped, json_escape, printable
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
@@ -31,6 +30,7 @@ from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Compacted
 from kvdb.client.model import Page
 from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.escaping import escaped, json_escape, printable
 from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
 from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
 

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import click
 
-from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.moments import exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session, ShortJob
@@ -15,6 +14,7 @@ from kvdb.client.client import PAGE_KEYS
 from kvdb.client.errors import NotFound
 from kvdb.client.model import KeyChange
 from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 from kvdb.transfer.history_calls import changes_of
 

@@ -33,13 +33,14 @@ import click
 from attrs import asdict, define, field
 
 from kvdb.cli.keys.import_preview import show_change
-from kvdb.cli.runtime.console import DONE, REFUSED, escaped
+from kvdb.cli.runtime.console import DONE, REFUSED
 from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
+from kvdb.common.escaping import escaped
 from kvdb.store.commands import REVISION_STEP
 from kvdb.transfer.etcd_source import EtcdSource
 from kvdb.transfer.file_source import Selection

@@ -10,8 +10,8 @@ from __future__ import annotations
 from os.path import commonprefix
 from typing import Any, Final
 
-from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.session import Session
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 from kvdb.transfer.key_differences import Difference
 

@@ -9,10 +9,10 @@ import os
 import click
 from attrs import asdict
 
-from kvdb.cli.runtime.console import escaped
 from kvdb.cli.runtime.options import Count, Group, lease_argument
 from kvdb.cli.runtime.session import Session, reactor_job, short_job
 from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 
 _ID = click.argument("lease", metavar="ID", callback=lease_argument)

@@ -17,13 +17,14 @@ import click
 from attrs import frozen
 from rich.progress import BarColumn, MofNCompleteColumn, Progress
 
-from kvdb.cli.runtime.console import CONFLICT, DONE, FAILED, REFUSED, escaped
+from kvdb.cli.runtime.console import CONFLICT, DONE, FAILED, REFUSED
 from kvdb.cli.runtime.moments import Moment, MomentType, exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.client.errors import Compacted, OutcomeUnknown
 from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 from kvdb.transfer.history_calls import revision_at
 from kvdb.transfer.import_target import MAX_WRITE_KEYS

@@ -41,12 +41,11 @@ from kvdb.cli.runtime.console import (
     TERMINATED,
     USAGE,
     error_json,
-    json_escape,
     note_json,
-    printable,
 )
 from kvdb.cli.runtime.progress import label_column
 from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.common.escaping import json_escape, printable
 from kvdb.deploy.errors import DeployError
 from kvdb.offline.directory import UnusableDirectory
 from kvdb.server.config.options import parse_cluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rich.progress import TextColumn
 
-from kvdb.cli.runtime.console import printable
+from kvdb.common.escaping import printable
 
 
 def label_column(text: str) -> TextColumn:

@@ -14,9 +14,9 @@ from twisted.python.failure import Failure
 
 from kvdb.cli.runtime.console import INTERRUPTED
 from kvdb.cli.runtime.processes import ChildProcess
-from kvdb.cli.runtime.session import Readable
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client.network.resolver import Resolver
+from kvdb.transfer.caller import Readable
 
 
 @define(slots=True, eq=False)

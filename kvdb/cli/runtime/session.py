@@ -15,11 +15,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, Protocol, TextIO, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TextIO, TypeVar
 
 import click
 
-from kvdb.cli.runtime.console import escaped, json_escape, note, printable, table
+from kvdb.cli.runtime.console import note, table
+from kvdb.common.escaping import escaped, json_escape, printable
+from kvdb.transfer.caller import Readable
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -28,13 +30,6 @@ if TYPE_CHECKING:
     from kvdb.client.client import Client
 
 T = TypeVar("T")
-
-
-class Readable(Protocol):
-    """A source of bytes that a command can read, such as standard input."""
-
-    def read(self, size: int = -1, /) -> bytes:
-        """Read up to `size` bytes, or to the end."""
 
 
 class NotWritten(Exception):

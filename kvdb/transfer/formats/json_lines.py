@@ -21,7 +21,7 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
-from kvdb.cli.runtime.console import escaped
+from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
 from kvdb.common.saved_text import marked_encoding, syntax_hint
 from kvdb.transfer.formats.entries import InvalidInput, Located, from_base64, utf8

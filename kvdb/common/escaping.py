@@ -1,0 +1,44 @@
+"""Turns keys, values and names into text that is safe to print on a terminal."""
+
+from __future__ import annotations
+
+import json
+import unicodedata
+from collections.abc import Callable
+
+
+def escaped(data: bytes) -> str:
+    """
+    Return `data` as one line of text.  Control characters, backslashes and bytes that
+    are not UTF-8 are escaped as a backslash, `x` and two hexadecimal digits for each
+    byte.
+    """
+    text = data.decode("utf-8", "surrogateescape")
+    return "".join(
+        character if _is_plain(character) else _escape(character) for character in text
+    )
+
+
+def printable(text: str, escape: Callable[[str], str] | None = None) -> str:
+    """Return `text` with every character that is not printable escaped."""
+    if text.isprintable():
+        return text
+    escape = escape or _escape
+    return "".join(c if c.isprintable() else escape(c) for c in text)
+
+
+def json_escape(character: str) -> str:
+    """The escape of a character in JSON."""
+    return json.dumps(character)[1:-1]
+
+
+def _is_plain(character: str) -> bool:
+    if character == " ":
+        return True
+    return character != "\\" and unicodedata.category(character)[0] not in "CZ"
+
+
+def _escape(character: str) -> str:
+    is_byte = "\udc80" <= character <= "\udcff"
+    raw = character.encode("utf-8", "surrogateescape" if is_byte else "surrogatepass")
+    return "".join(f"\\x{byte:02x}" for byte in raw)
