@@ -8,25 +8,14 @@ from pkgutil import resolve_name
 import attrs
 import pytest
 
-from tests.support import ROOT
+from tests.support.limit_rows import ROWS, names_in
 
-PAGES = ("docs/operating/limits.md", "docs/internals/bounds.md")
-ROWS = [
-    line.strip("| ").split(" | ")
-    for page in PAGES
-    for line in (ROOT / page).read_text().splitlines()
-    if line.startswith("|") and not line.startswith(("| what |", "| --- |"))
-]
 UNITS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " ms": 0.001, "%": 0.01}
 
 
 def figures_in(cell: str) -> list[float]:
     found = re.findall(r"(\d[\d,]*(?:\.\d+)?)( [KMG]i?B| ms|%|)", cell)
     return [float(number.replace(",", "")) * UNITS[unit] for number, unit in found]
-
-
-def names_in(cell: str) -> list[str]:
-    return re.findall(r"`([\w.]+)`", cell)
 
 
 def values_of(name: str) -> tuple[float, ...]:

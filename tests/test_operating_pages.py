@@ -11,7 +11,7 @@ import pytest
 from kvdb.access.rights import Right
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.server.config.options import Options
-from tests.etcd.test_rights import USERS
+from tests.etcd.rights import USERS
 from tests.support import ROOT
 
 

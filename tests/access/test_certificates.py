@@ -23,9 +23,9 @@ from kvdb.rest.context import RestSettings
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.tls.reload import RealFiles
 from tests.etcd.streams import MemoryStream
-from tests.etcd.transports import test_rpc
-from tests.server.test_security import Machine, security
-from tests.server.test_service import Nodes
+from tests.etcd.transports import rpc_server
+from tests.server.machine import Machine, security
+from tests.server.nodes import Nodes
 from tests.support.access_files import Beside, access, cheap
 from tests.support.accounts import enable_accounts
 from tests.support.certificates import Authority
@@ -188,11 +188,14 @@ def test_pages_cannot_use_an_optional_certificate_in_grpc(are_optional, more, na
 
     clock = Clock()
     grpc = GrpcService(
-        {test_rpc.PUT: put}, clock, Turns(clock), certificates_are_optional=are_optional
+        {rpc_server.PUT: put},
+        clock,
+        Turns(clock),
+        certificates_are_optional=are_optional,
     )
     headers = [
         (b":method", b"POST"),
-        (b":path", b"/" + test_rpc.PUT.encode()),
+        (b":path", b"/" + rpc_server.PUT.encode()),
         (b"content-type", b"application/grpc"),
     ]
     handler = grpc.begin(MemoryStream(headers + more, certificate_name="ann"))

@@ -2,7 +2,7 @@
 
 from itertools import permutations
 
-from tests.access.test_guard import basic
+from tests.access.basic_header import basic
 from tests.support.access_files import Guarded, access
 from tests.support.local_database import Conversation, Server
 

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from kvdb.access.digest import digest_of
 from kvdb.access.rules import parse_access
-from tests.server.test_service import Nodes
+from tests.server.nodes import Nodes
 from tests.support.access_files import cheap
 from tests.support.timeouts import timed
 

@@ -27,13 +27,10 @@ from kvdb.access.guard import (
 from kvdb.access.rules import UNRESTRICTED, Access, Principal, User
 from kvdb.access.secrets import Hashed
 from kvdb.http.request import ApiRequest
+from tests.access.basic_header import basic
 from tests.support.access_files import Beside, Guarded, access
 
 HERE = "192.0.2.1"
-
-
-def basic(name: str, secret: str) -> bytes:
-    return b"Basic " + base64.b64encode(f"{name}:{secret}".encode())
 
 
 READER, WRONG = basic("reader", "reader"), basic("reader", "other")

@@ -22,7 +22,7 @@ from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.store.commands import Outcome, OutcomeStatus
 from tests.activity.observed import APIS, NOW, Observed, basic
 from tests.etcd.streams import call
-from tests.rest.test_endpoints import address
+from tests.rest.addresses import address
 from tests.support.access_files import cheap
 
 ETCD_APIS = ("grpc", "gateway")

@@ -13,19 +13,9 @@ import pytest
 from benchmarks import option_cost, wrk
 from benchmarks.goload import BUILD_SECONDS, ETCD_CLIENT
 from benchmarks.load import Kind, Load
+from tests.benchmarks.command import benchmarks
 from tests.support import ROOT
 from tests.support.processes import PATIENCE
-
-
-def benchmarks(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "benchmarks", *arguments],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=PATIENCE,
-    )
 
 
 @pytest.mark.skipif(wrk.absence() is not None, reason=wrk.absence() or "wrk is here")

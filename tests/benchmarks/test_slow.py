@@ -23,7 +23,7 @@ from benchmarks.slow.cells import Outcome
 from benchmarks.slow.client import LARGE_PUT_STEPS, Call, calls_at, error_of
 from benchmarks.slow.links import Link, Relay
 from kvdb.etcd.messages import LeaseKeepAliveResponse
-from tests.benchmarks.test_end_to_end import benchmarks
+from tests.benchmarks.command import benchmarks
 
 needs_strace = pytest.mark.skipif(bool(syncs.absence()), reason=str(syncs.absence()))
 

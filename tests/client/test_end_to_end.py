@@ -7,7 +7,6 @@ import os
 import select
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -20,10 +19,9 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from kvdb.client import Client, Conflict, NotFound, Put
+from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import PATIENCE, LocalCluster, local_cluster
 from tests.support.timeouts import timed
-
-KVDBCTL = str(Path(sys.executable).parent / "kvdbctl")
 
 WRITERS = 4
 COUNTERS = 2

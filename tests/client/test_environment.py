@@ -8,7 +8,7 @@ from twisted.internet import reactor
 from kvdb.cli.runtime.options import DEFAULT_ENDPOINTS
 from kvdb.client import TLS, Client, aio, sync
 from kvdb.client.environment import completed
-from tests.client.network.test_transport import identity
+from tests.support.identities import identity
 
 NOBODY = None, None, None
 

@@ -27,9 +27,9 @@ from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
 from kvdb.client.watch import SILENT_SECONDS
 from kvdb.etcd.version import VERSION as ETCD_VERSION
-from tests.cli.test_commands import Shell
 from tests.support import ROOT
 from tests.support.pages import PROGRAMS, python_blocks, section
+from tests.support.shell import Shell
 
 DOCS = ROOT / "docs/using"
 CLIENT_PAGE = "python-client.md"

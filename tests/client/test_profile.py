@@ -15,8 +15,8 @@ from kvdb.client import TLS, Client, aio, sync
 from kvdb.client import profile as profiles
 from kvdb.client.environment import completed
 from kvdb.client.profile import MAX_PROFILE_BYTES, ProfileError, read_profile
-from tests.client.network.test_transport import identity
-from tests.common.test_saved_text import every_form
+from tests.common.text_forms import every_form
+from tests.support.identities import identity
 
 ANN = """\
 endpoints = ["https://a:1", "https://b:1"]

@@ -10,9 +10,9 @@ import pytest
 from twisted.internet import reactor
 
 from kvdb.client import TLS, Client, Forbidden, Unauthorized, Unavailable
-from tests.client.test_end_to_end import KVDBCTL
-from tests.end_to_end.test_secured import Secured, secured
+from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import PATIENCE
+from tests.support.secured import Secured, secured
 from tests.support.timeouts import timed
 
 __all__ = ["secured"]  # a fixture

@@ -19,17 +19,8 @@ from kvdb.server.config.options import Options
 from kvdb.tls.files import load
 from kvdb.tls.reload import RealFiles
 from kvdb.transfer.etcd_file import EtcdFile
+from tests.common.text_forms import every_form
 from tests.support.certificates import Authority
-
-FORMS = {
-    "mark": lambda text: text.encode("utf-8-sig"),
-    "two marks": lambda text: f"\ufeff{text}".encode("utf-8-sig"),
-    "PowerShell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "big-endian": lambda text: f"\ufeff{text}".encode("utf-16-be"),
-    "CR": lambda text: text.replace("\n", "\r").encode(),
-    "CR CR LF": lambda text: text.replace("\n", "\r\r\n").encode(),
-}
-every_form = pytest.mark.parametrize("save", FORMS.values(), ids=list(FORMS))
 
 
 @pytest.fixture(autouse=True)

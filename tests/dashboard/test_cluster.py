@@ -7,33 +7,16 @@ import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.dashboard.browser import PATIENCE_MS, open_page, stop_clock
+from tests.dashboard.elements import event, expect, see
 from tests.dashboard.partition import parted_cluster
 from tests.dashboard.reports import BACKUP, FAILING_BACKUP, MARKUP, report_backup
 from tests.support.processes import Answer, LocalCluster, ask, local_cluster, until
 from tests.support.steady import steady_cluster
 
-expect: Any = pytest.importorskip("playwright.sync_api").expect
-
-
-def see(locator: Any, text: str | re.Pattern[str]) -> None:
-    """Wait until an element has this text."""
-    expect(locator).to_contain_text(text, timeout=PATIENCE_MS)
-
 
 def see_state(locator: Any, state: str) -> None:
     expect(locator).to_have_attribute("data-state", state, timeout=PATIENCE_MS)
-
-
-def event(page: Any, text: str) -> Any:
-    return page.locator("#events li", has_text=text).first
-
-
-def notification(page: Any) -> Any:
-    """The latest notification, even after the seconds for which it is shown."""
-    return page.get_by_role("status", include_hidden=True).and_(page.locator("#said"))
 
 
 def test_idle_cluster(calm: LocalCluster, page: Any) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard.browser import open_page, stop_clock
-from tests.dashboard.test_cluster import expect, notification, see
+from tests.dashboard.elements import expect, notification, open_key, row, see, visit
 from tests.support.processes import LocalCluster, Process, ask, until
 
 RENDER_MS, FOLLOW_MS, GONE_MS = 150, 500, 4000
@@ -35,26 +35,6 @@ NOTE_CHANGES = """
 @pytest.fixture
 def node(calm: LocalCluster) -> Process:
     return calm.nodes[1]
-
-
-def visit(page: Any, node: Process, prefix: str) -> None:
-    """Open a prefix, and wait until its changes are live."""
-    page.goto(node.url + "/_/ui/#/keys?prefix=" + prefix.replace("/", "%2F"))
-    see(page.locator("#live"), "Live")
-
-
-def open_key(page: Any, name: str) -> None:
-    page.locator("#keys").get_by_role("button", name=name, exact=True).click()
-    see(page.locator("#detail-title"), name)
-    expect(page.locator("#keys [data-open] button")).to_have_accessible_name(name)
-    expect(page.locator("#detail-facts")).to_contain_text(re.compile(r"Revision\d"))
-
-
-def row(page: Any, name: str) -> Any:
-    """The row of a key or prefix."""
-    return page.locator(
-        "#keys tr", has=page.get_by_role("button", name=name, exact=True)
-    )
 
 
 def named(row: Any, name: str) -> None:

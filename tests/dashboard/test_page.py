@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from tests.dashboard.browser import PATIENCE_MS, PHONE, open_page
+from tests.dashboard.elements import event, expect, see
 from tests.dashboard.reports import FAILING_BACKUP, TOP, report_backup
-from tests.dashboard.test_cluster import event, expect, see
 from tests.support.processes import LocalCluster, Process, until
 
 VIEWS = ["#/", "#/keys", "#/top"]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.dashboard.test_cluster import expect, notification, see
+from tests.dashboard.elements import expect, notification, see
 from tests.support.access_files import cheap
 from tests.support.processes import Process, ask, local_cluster
 from tests.support.steady import LONG_REQUESTS

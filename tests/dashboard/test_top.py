@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from tests.dashboard.browser import stop_clock
+from tests.dashboard.elements import expect, see
 from tests.dashboard.reports import MARKUP, TOP
-from tests.dashboard.test_cluster import expect, see
 from tests.support.processes import LocalCluster, until
 
 POLL_MS = 2000

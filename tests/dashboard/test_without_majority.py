@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.dashboard.test_cluster import expect, see
-from tests.dashboard.test_keys import open_key, row, visit
+from tests.dashboard.elements import expect, open_key, row, see, visit
 from tests.support.processes import ask, local_cluster, until
 
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import socket
 import subprocess
-import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -15,6 +13,7 @@ from typing import Any
 from kvdb.backup.file_format import BackupHeader, BackupReader
 from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.snapshots.snapshot import SnapshotReader
+from tests.support.kvdbctl import KVDBCTL, kvdbctl
 from tests.support.processes import (
     PATIENCE,
     LocalCluster,
@@ -24,21 +23,9 @@ from tests.support.processes import (
     until,
 )
 
-KVDBCTL = str(Path(sys.executable).parent / "kvdbctl")
 CHAINS = 3
 BACKUPS = 6
 STEP = 10**9
-
-
-def kvdbctl(*arguments: str | Path, status: int = 0) -> dict[str, Any]:
-    """Run a command; return its JSON output."""
-    words = [KVDBCTL, *map(str, arguments), "--json"]
-    done = subprocess.run(
-        words, capture_output=True, text=True, timeout=120, check=False
-    )
-    assert done.returncode == status, (words, done)
-    found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
-    return found
 
 
 def read(data: bytes) -> tuple[BackupHeader, dict[bytes, Any]]:

@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.test_mixed_versions import first_index
+from tests.end_to_end.measures import first_index
 from tests.support.processes import PATIENCE, Process, ask, local_cluster, until
 
 WRITES = 10_000

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.refused_start import run
 from tests.support.processes import (
     PATIENCE,
     TWISTD,
@@ -22,19 +23,6 @@ from tests.support.processes import (
     local_cluster,
     until,
 )
-
-
-def run(directory: Path, *options: str) -> tuple[int, str]:
-    """The status and output of a node that should not start."""
-    done = subprocess.run(
-        [TWISTD, "-n", "--pidfile=", "kvdb", *options],
-        cwd=directory,
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE,
-        check=False,
-    )
-    return done.returncode, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 
 from kvdb.client import ClientError, sync
 from kvdb.offline.backups.backup_store import open_backup
-from tests.end_to_end.test_backup import kvdbctl
+from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import LocalCluster, local_cluster, until
 from tests.support.s3 import S3Server
 

@@ -6,31 +6,13 @@ import signal
 import pytest
 
 from kvdb.server.systemd import ALIVE, READY
-from tests.server.test_systemd import a_path, listening
+from tests.end_to_end.joiners import prepare
+from tests.server.notifications import a_path, listening
 from tests.support.certificates import Authority
-from tests.support.processes import (
-    LocalCluster,
-    Process,
-    ask,
-    free_ports,
-    local_cluster,
-    until,
-)
+from tests.support.processes import LocalCluster, ask, local_cluster, until
 from tests.support.releases import code_of
 
 pytestmark = pytest.mark.slow
-
-
-def prepare(cluster, number, listed, *more, url=None, scheme="http"):
-    """Prepare a process with the data directory `number`, which is not its id."""
-    peer_port, port = free_ports(2)
-    url = url or f"{scheme}://127.0.0.1:{peer_port}"
-    options = ["--peer-url", url, "--cluster", ",".join(listed or [url])]
-    options += ["--port", str(port), "--data-dir", str(number), *more]
-    node = cluster.nodes[number] = Process(
-        number, port, url, cluster.directory, options
-    )
-    return node
 
 
 def add(through, node_id, url):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvdb.node.settings import NodeSettings
+from tests.end_to_end.measures import peak_mib, reactor_cpu
 from tests.support.processes import PATIENCE, Process
 from tests.support.steady import steady_cluster
 
@@ -28,23 +28,6 @@ def put(node: Process, number: int) -> int:
         return connection.getresponse().status
     finally:
         connection.close()
-
-
-def peak_mib(node: Process) -> int:
-    """The peak memory of a node."""
-    assert node.process is not None, "it was never started"
-    status = Path(f"/proc/{node.process.pid}/status").read_text()
-    [line] = [one for one in status.splitlines() if one.startswith("VmHWM:")]
-    return int(line.split()[1]) >> 10
-
-
-def reactor_cpu(node: Process) -> float:
-    """The CPU time of a node's main thread, in seconds."""
-    assert node.process is not None, "it was never started"
-    pid = node.process.pid
-    fields = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()
-    user, system = fields[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_for_a_heartbeat(leader: Process, nodes: list[Process]) -> float:

@@ -8,7 +8,6 @@ back before its last member, and then completed.
 import itertools
 import json
 import os
-import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -18,6 +17,7 @@ import pytest
 from kvdb.client import ClientError, txn
 from kvdb.client.sync import Client
 from kvdb.store.releases import MAX_VERSION, NEWEST_STORED_VERSION
+from tests.end_to_end.measures import first_index
 from tests.support.processes import PATIENCE, LocalCluster, ask, until
 from tests.support.releases import RELEASES, code_of
 
@@ -95,10 +95,6 @@ def restart(node, tree):
         lambda: all(m["connected"] is not False for m in node.status()["members"]),
         "it is connected",
     )
-
-
-def first_index(node):
-    return int(["0", *re.findall(r"it begins at index (\d+)", node.log)][-1])
 
 
 def check_features(node, protocol):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.test_joining import prepare
+from tests.end_to_end.joiners import prepare
 from tests.support.access_files import cheap
 from tests.support.certificates import Authority
 from tests.support.processes import PATIENCE, LocalCluster, free_ports, until

@@ -18,7 +18,7 @@ from kvdb.client.client import Client
 from kvdb.client.errors import NotFound
 from kvdb.client.network.transport import HTTPRequest, HTTPResponse
 from kvdb.client.testing import FakeCluster
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 KEYS = (
     *(b"foo", b"/foo", b"//foo", b"foo/", b"a/b?c%2F#", b"7", b"/7", b"..", b"/.."),

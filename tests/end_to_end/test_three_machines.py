@@ -16,8 +16,8 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.end_to_end.machines import Loopback, Namespaces, has_namespaces
-from tests.end_to_end.test_install import SCRIPT, built, environment_in, install
 from tests.support import ROOT
+from tests.support.installation import SCRIPT, built, environment_in, install
 from tests.support.processes import until
 
 ADMIN = "kvdbctl --profile kvdb-cluster/admin"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.test_large_values import peak_mib, reactor_cpu
+from tests.end_to_end.measures import peak_mib, reactor_cpu
 from tests.support.processes import PATIENCE, Process, ask, local_cluster, until
 from tests.support.steady import LONG_REQUESTS
 

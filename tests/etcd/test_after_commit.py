@@ -6,12 +6,9 @@ import json
 from random import Random
 
 import pytest
-from twisted.internet.task import Clock
-from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.database import OutcomeUnknown, Stopping, Unavailable
-from kvdb.etcd.calls import call_unary
 from kvdb.etcd.messages import (
     CampaignRequest,
     DeleteRangeRequest,
@@ -24,23 +21,19 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.services import range_stream
 from kvdb.etcd.services.elections import Elections
-from kvdb.etcd.services.kv import KV
 from kvdb.etcd.services.locks import Locks
-from kvdb.etcd.services.range_stream import RangeStream
 from kvdb.etcd.transactions import txn_response
-from kvdb.etcd.transactions.txn import Txn
 from kvdb.queries import deletion, range_query
 from kvdb.store import store_reads
-from kvdb.store.commands import Compact, Delete, GrantLease, Put
+from kvdb.store.commands import Delete, GrantLease, Put
 from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.history import history_key
 from kvdb.store.ranges import shared_views
 from kvdb.store.ranges.shared_views import MAX_HELD_VIEWS, REOPENED_FROM
 from kvdb.store.transaction import MAX_CHANGED_KEYS
-from tests.etcd.calling import CALLER, Stream, backend_of
-from tests.support.local_database import LocalDatabase, Server
+from tests.etcd.busy_member import QUEUE, Member
+from tests.support.local_database import Server
 
-QUEUE = {"key": b"lock/", "range_end": b"lock0"}
 OWNER = {
     "request_range": {
         **QUEUE,
@@ -50,66 +43,6 @@ OWNER = {
     }
 }
 BURST = MAX_HELD_VIEWS + 50
-
-
-class BusyClock(Clock):
-    """Time passes whenever it is read, so that reads take many turns."""
-
-    def seconds(self):
-        self.rightNow += 0.0002
-        return self.rightNow
-
-
-class Member:
-    """The services of a member whose calls are in flight together."""
-
-    def __init__(self):
-        self.clock = BusyClock()
-        self.database = LocalDatabase()
-        self.store = self.database.store
-        self.backend = backend_of(self.database, self.clock)
-        self.kv = KV(self.backend)
-        self.txn = Txn(self.kv).txn
-
-    def begin(self, service, request):
-        """A list that will contain the call's response or failure."""
-        result = []
-        call_unary(service, request, CALLER).addBoth(result.append)
-        return result
-
-    def turn(self):
-        call = self.clock.calls.pop(0)
-        call.called = 1
-        call.func(*call.args)
-
-    def finish(self):
-        while self.clock.calls:
-            self.turn()
-
-    def call(self, service, request):
-        result = self.begin(service, request)
-        self.finish()
-        return result[0].value if isinstance(result[0], Failure) else result[0]
-
-    def stream(self, request):
-        responses = Stream()
-        call = RangeStream(self.kv).range_stream(responses, CALLER)
-        call.received(request)
-        return responses
-
-    def fill(self, count, value=b""):
-        for number in range(count):
-            self.database.write(Put(b"lock/%05d" % number, value))
-
-    def add_slow_readers(self, count=MAX_HELD_VIEWS):
-        for _ in range(count):
-            self.database.write(Put(b"other", b""))
-            self.store.open_range().hold()
-
-    def discard_history(self):
-        self.database.write(Compact(self.store.revision))
-        while self.store.compact_slice(1000):
-            pass
 
 
 @pytest.fixture

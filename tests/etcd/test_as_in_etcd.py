@@ -8,43 +8,18 @@ from hypothesis import strategies as st
 
 from kvdb.database import NoLeader
 from kvdb.etcd.backend import shown_id
-from kvdb.etcd.calls import Caller, call_unary
-from kvdb.etcd.errors import Code, error_of
+from kvdb.etcd.calls import Caller
+from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import METHODS, RangeResponse
 from kvdb.store.commands import Compact, GrantLease, Put, SetAlarm
 from kvdb.store.membership.member_ids import ID_ROTATION
 from tests.etcd.calling import Stream, backend_of
-from tests.etcd.services.test_auth import Member
-from tests.etcd.test_rights import BY_NAME
+from tests.etcd.guarded_member import Member
+from tests.etcd.named_calls import ALL, call, with_keys
+from tests.etcd.rights import BY_NAME
 from tests.support.accounts import enable_accounts
 from tests.support.earlier_release import as_left_by_earlier_release
 from tests.support.local_database import Server
-
-ALL = {"key": b"\0", "range_end": b"\0"}
-
-
-def call(member, name, *requests):
-    method, made = METHODS[BY_NAME[name]], Stream()
-    service = member.services[method.name]
-    requests = [method.request(**one) for one in requests]
-    if method.server_streaming:
-        stream = service(made, Caller({}))
-        for request in requests:
-            stream.received(request)
-    else:
-        done = call_unary(service, *requests, Caller({}))
-        done.addCallbacks(made.send, lambda failure: made.fail(error_of(failure)))
-    member.server.clock.pump([0.01] * 5)
-    parse = method.response.FromString
-    made.sent[:] = [parse(x) if isinstance(x, bytes) else x for x in made.sent]
-    return made
-
-
-def with_keys(count):
-    member = Member()
-    for number in range(count):
-        member.database.write(Put(b"%05d" % number, b"v"))
-    return member
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import pytest
 from kvdb.etcd.messages import METHODS
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.streams import call
-from tests.node.health.test_health import settled
+from tests.node.health.conditions import settled
 from tests.node.served import KEY, Served, run_with_reports
 
 REQUIRED = {"hasleader": "true"}

@@ -21,7 +21,8 @@ from kvdb.store.access.account_change import (
 )
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
-from tests.etcd.services.test_auth import Member, basic, filled
+from tests.etcd.guarded_member import Member, basic, filled
+from tests.etcd.rights import BY_NAME, USERS
 from tests.support.accounts import enable_accounts
 
 OWN = with_prefix(b"/x")
@@ -32,28 +33,6 @@ GRANTS = {
     "both": [(KeyRight.READ_WRITE, OWN), (KeyRight.READ_WRITE, one_key(b"/z"))],
     "single": [(KeyRight.READ_WRITE, one_key(b"/k"))],
 }
-BY_NAME = {
-    name.rpartition("/")[2]: name
-    for name in METHODS
-    if not name.startswith("grpc.health")
-}
-
-RIGHTS = {
-    "nobody reader writer both": """
-        Authenticate LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases
-        MemberList Status Alarm AuthStatus""",
-    "reader both": "Range RangeStream Watch Leader Observe",
-    "writer both": "Put DeleteRange Unlock Proclaim Resign",
-    "both": "Txn Lock Campaign",
-    "": """
-        Compact MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash HashKV
-        Snapshot MoveLeader AuthEnable AuthDisable UserAdd UserGet UserList
-        UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet
-        RoleList RoleDelete RoleGrantPermission RoleRevokePermission""",
-}
-"""Who besides root may call which methods, with keys below /x."""
-
-USERS = {name: who.split() for who, names in RIGHTS.items() for name in names.split()}
 
 
 @pytest.fixture

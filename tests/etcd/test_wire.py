@@ -13,8 +13,8 @@ from kvdb.etcd.transactions.update import update_of
 from kvdb.etcd.wire import encode_counts, encode_kvs
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Delete, GrantLease, Put, SetAlarm
-from tests.etcd.services.test_auth import Member
-from tests.etcd.test_as_in_etcd import ALL, call
+from tests.etcd.guarded_member import Member
+from tests.etcd.named_calls import ALL, call
 
 EDGES = st.sampled_from([(1 << bits) - less for bits in (7, 14, 21) for less in (0, 1)])
 NUMBERS = EDGES | st.integers(1, 2**63 - 1)

@@ -18,7 +18,7 @@ from kvdb.http.compression import (
 )
 from kvdb.http.responses import Response
 from kvdb.http.turns import TURN_SECONDS, Turns
-from tests.http.test_unsent import Ticking
+from tests.http.ticking import Ticking
 from tests.support.local_database import Server
 
 

@@ -17,10 +17,10 @@ from kvdb.http.bounded_request import DRAIN_BYTES
 from kvdb.http.site import LINGER_SECONDS, ROOM_SECONDS, SERVER_IDLE_SECONDS
 from kvdb.rest.context import RestSettings
 from kvdb.store.commands import Outcome, OutcomeStatus, Put
-from tests.rest.test_access import authorization
+from tests.rest.credentials import authorization
 from tests.support.access_files import Guarded
 from tests.support.local_database import Conversation, Server, slow_path, undated
-from tests.tls.test_clients import Talk
+from tests.tls.talk import Talk
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 

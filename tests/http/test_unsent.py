@@ -28,8 +28,9 @@ from kvdb.rest import fast_path as lane_module
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.store.commands import Put
+from tests.http.ticking import Ticking
 from tests.support.local_database import Conversation, LocalDatabase, Server
-from tests.tls.test_clients import Talk
+from tests.tls.talk import Talk
 
 FULL_BYTES = 1 << 16
 """Bytes above which Twisted's transports pause their producer."""
@@ -378,18 +379,6 @@ class ManyConnections(SynchronousTestCase):
             listener.end_batch()
         for _, transport in connections:
             self.assertGreater(transport.unsent, len(VALUE))
-
-
-class Ticking:
-    """A clock that advances by `seconds` each time it is read."""
-
-    def __init__(self, clock: Any, step: float) -> None:
-        self.clock, self.step = clock, step
-        self.callLater = clock.callLater
-
-    def seconds(self) -> float:
-        self.clock.rightNow += self.step
-        return float(self.clock.rightNow)
 
 
 class TurnsTests(SynchronousTestCase):

@@ -34,11 +34,7 @@ from kvdb.http2.connection import (
     UNCOUNTED_STREAMS,
     UNREAD_SECONDS,
 )
-from kvdb.http2.engine import (
-    MAX_ACKNOWLEDGEMENTS,
-    MAX_HEADER_BYTES,
-    MAX_STREAMS,
-)
+from kvdb.http2.engine import MAX_ACKNOWLEDGEMENTS, MAX_HEADER_BYTES, MAX_STREAMS
 from kvdb.http2.stream import (
     CANCEL,
     CONNECTION_FULL_BYTES,
@@ -47,7 +43,7 @@ from kvdb.http2.stream import (
 )
 from kvdb.node.watches import MAX_WATCHES
 from kvdb.telemetry.limits import Limit
-from tests.http.test_unsent import Ticking
+from tests.http.ticking import Ticking
 from tests.http2.frames import PREFACE, Attacker, numbers, repeated
 from tests.http2.memory import (
     OK,

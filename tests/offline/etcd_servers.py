@@ -15,8 +15,8 @@ import grpc
 import pytest
 
 from kvdb.etcd.messages import METHODS
-from tests.cli.files.test_offline_commands import run, status
 from tests.support.grpc_methods import method
+from tests.support.offline_commands import run, status
 from tests.support.processes import LocalCluster, free_ports, until
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}

@@ -4,27 +4,13 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from kvdb.offline.directory import (
-    OfflineDisk,
-    UnusableDirectory,
-    real_disk,
-)
+from kvdb.offline.directory import UnusableDirectory, real_disk
 from kvdb.offline.files import real_filesystem
-from kvdb.offline.recover import Recovered, Survey, opened
-from kvdb.offline.recover import recover as recover_it
-from kvdb.raft.confchange import encode_conf_change
-from kvdb.raft.messages import (
-    ConfChangeSingle,
-    ConfChangeType,
-    ConfChangeV2,
-    Entry,
-    EntryType,
-)
-from kvdb.store.codecs.command_codec import encode_member_change
+from kvdb.offline.recover import Survey, opened
+from kvdb.raft.messages import ConfChangeType, Entry
 from kvdb.store.commands import Put
 from kvdb.wal.filesystem import DirectoryInUse, hold_lock
 from kvdb.wal.instance import InstanceFile, PartsDiffer
@@ -37,24 +23,16 @@ from tests.offline.member import (
     nothing,
     some_commands,
 )
+from tests.offline.recovering import BOOT, URL, change, recover
 from tests.support.entries import TIME_MS, entry
 from tests.support.stopped import read_directory
 
-URL = "http://127.0.0.1:9"
 STEP = 10**9
-BOOT = "this boot"
 
 
 def survey(directory: str) -> Survey:
     with opened(directory, BOOT) as survivor:
         return survivor.survey
-
-
-def recover(
-    disk: OfflineDisk, directory: str, *arguments: Any, **options: Any
-) -> Recovered:
-    with opened(directory, BOOT) as survivor:
-        return recover_it(disk, survivor, *arguments, **options)
 
 
 @pytest.mark.parametrize("applied", [0, 1, 30, None])
@@ -110,12 +88,6 @@ def test_uncommitted_entries_can_be_left_out(tmp_path: Path) -> None:
     )
     assert made.applied == 25
     assert made.digest == digest_of(backup_bytes(commands[:30]))
-
-
-def change(index: int, kind: ConfChangeType, node: int) -> Entry:
-    context = encode_member_change(9, index, TIME_MS, node, f"http://d:{node}", b"")
-    made = ConfChangeV2((ConfChangeSingle(kind, node),), context=context)
-    return Entry(1, index, EntryType.CONF_CHANGE_V2, encode_conf_change(made))
 
 
 def test_membership_changes_in_the_log(tmp_path: Path) -> None:

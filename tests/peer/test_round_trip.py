@@ -10,17 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.peer import round_trip
 from kvdb.peer.round_trip import round_trip_seconds
-
-
-class Over:
-    """A transport, possibly wrapped by another."""
-
-    def __init__(self, handle: object = None, below: Any = None) -> None:
-        self.handle = handle
-        self.transport = below
-
-    def getHandle(self) -> object:
-        return self.handle
+from tests.peer.transports import Over
 
 
 class FakeSocket(socket.socket):

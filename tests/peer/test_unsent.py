@@ -12,7 +12,7 @@ from zope.interface import directlyProvides
 from kvdb.peer import sockets
 from kvdb.peer.connection import PeerConnection
 from kvdb.peer.sockets import bound_unsent, socket_of
-from tests.peer.test_round_trip import Over
+from tests.peer.transports import Over
 
 
 def taken(bounded: bool) -> int:

@@ -13,7 +13,7 @@ from kvdb.raft.messages import (
     Message,
     MessageType,
 )
-from tests.raft.test_read_index import answered, change, deliver, hold, led_by_1, read
+from tests.raft.reading import answered, change, deliver, hold, led_by_1, read
 
 HEARTBEAT, RESPONSE = MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP
 

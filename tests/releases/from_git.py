@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from kvdb import __version__
-from tests.end_to_end.test_install import environment, environment_in, install, run
 from tests.support import ROOT
+from tests.support.installation import environment, environment_in, install, run
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
 URL = f"git+{ROOT.as_uri()}"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 from typing import Any
 
@@ -13,6 +12,7 @@ from kvdb.access.rules import parse_access
 from kvdb.common.key_range import with_prefix
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
+from tests.rest.credentials import authorization, basic
 from tests.support.access_files import Guarded, access
 from tests.support.accounts import enable_accounts
 from tests.support.local_database import Reply, Server, slow_path
@@ -115,18 +115,6 @@ PUT     /_/status               13333+1
 POST    /v3/nothing             +++++++
 GET     /_/                     13333+1
 """
-
-
-def basic(name: str, secret: str) -> str:
-    return "Basic " + base64.b64encode(f"{name}:{secret}".encode()).decode()
-
-
-def authorization(role: str) -> dict[str, str]:
-    if role == "anonymous":
-        return {}
-    if role == "wrong":
-        return {"Authorization": basic("admin", "guess")}
-    return {"Authorization": basic(role, role)}
 
 
 class Rows(SynchronousTestCase):

@@ -10,15 +10,9 @@ from kvdb.client.network.addresses import key_path
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
 from kvdb.rest.routes import API, label_of
+from tests.rest.addresses import address
 from tests.support import ROOT
 from tests.support.local_database import Server
-
-EXAMPLES = {"KEY": "a/b", "ID": "9", "FILE": "app.js", "CALL": "kv/range"}
-
-
-def address(row: Endpoint) -> str:
-    """A path that matches the row."""
-    return re.sub("KEY|ID|FILE|CALL", lambda name: EXAMPLES[name[0]], row.path)
 
 
 @pytest.mark.parametrize("row", ENDPOINTS, ids=lambda row: f"{row.method} {row.path}")

@@ -20,7 +20,7 @@ from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.rest.openapi.document import document
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
-from tests.rest.test_endpoints import address
+from tests.rest.addresses import address
 from tests.support.local_database import Server
 
 each_row = pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from kvdb.tls.reload import (
     InvalidFile,
     RealFiles,
 )
-from tests.server.test_security import Machine, security
+from tests.server.machine import Machine, security
 from tests.support.access_files import Beside, cheap
 
 SECRET = cheap(b"apple")

@@ -18,7 +18,7 @@ from kvdb.server.host import RealHost
 from kvdb.server.logs import queue as log_queue
 from kvdb.server.logs.destinations import Stream
 from kvdb.server.preflight import StartupError
-from tests.server.test_service import Nodes, with_nodes
+from tests.server.nodes import Nodes, with_nodes
 
 
 def records(path):

@@ -9,7 +9,7 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 from kvdb.access import secrets
 from kvdb.access.initial import MAX_INITIAL_USERS, parse_initial, render
 from kvdb.store.access.first_enabling import WAS_ENABLED
-from tests.server.test_service import Nodes
+from tests.server.nodes import Nodes
 from tests.support.timeouts import timed
 
 ROOT = "Basic " + base64.b64encode(b"root:apple").decode()

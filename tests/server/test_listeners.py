@@ -15,9 +15,9 @@ from twisted.python.usage import UsageError
 from kvdb.server.config.listen_urls import advertised_url, client_listeners
 from kvdb.server.preflight import StartupError, check
 from kvdb.wal.filesystem import OneThread
-from tests.server.config.test_options import settings
-from tests.server.test_security import Machine, put, security
-from tests.server.test_service import Nodes
+from tests.server.config.command_lines import settings
+from tests.server.machine import Machine, put, security
+from tests.server.nodes import Nodes
 from tests.support.certificates import Authority
 from tests.support.processes import PATIENCE, free_ports
 from tests.support.timeouts import timed

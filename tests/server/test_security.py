@@ -6,15 +6,14 @@ import json
 import resource
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from attrs import evolve
 from twisted.internet import reactor as default_reactor
-from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.task import Clock
+from twisted.internet.defer import Deferred
 from twisted.logger import (
     ILogObserver,
     LogEvent,
@@ -28,48 +27,15 @@ from zope.interface import provider
 from kvdb.server.config.listen_urls import is_loopback, is_unspecified
 from kvdb.server.host import RealHost
 from kvdb.server.preflight import StartupError, allow_open_files, check
-from kvdb.server.security import (
-    EXPIRY_SECONDS,
-    Security,
-    load_tls,
-)
+from kvdb.server.security import EXPIRY_SECONDS, load_tls
 from kvdb.server.service import Kvdb
 from kvdb.tls.settings import TLSFiles
-from tests.server.config.test_options import settings
-from tests.server.test_service import Nodes, with_nodes
+from tests.server.config.command_lines import settings
+from tests.server.machine import Machine, put, security
+from tests.server.nodes import Nodes, with_nodes
 from tests.support.certificates import DAY, NOW, Authority
 from tests.support.processes import free_ports
 from tests.support.timeouts import timed
-from tests.tls.test_files import Files
-
-
-class Machine(RealHost):
-    """A host with files and a clock controlled by the test."""
-
-    def __init__(self) -> None:
-        super().__init__(Clock(), None)
-        self.files = self.held = Files()
-        self.now = NOW.timestamp()
-
-    def time_of_day(self) -> float:
-        return self.now
-
-    def in_thread(self, work: Callable[[], Any]) -> Deferred[Any]:
-        return maybeDeferred(work)
-
-    def on_hangup(self, work: Callable[[], None]) -> None:
-        self.hang_up = work
-
-
-def security(
-    machine: Machine,
-    *words: str,
-    revoked: Callable[[str], None] = lambda why: None,
-    **more: Any,
-) -> Security:
-    found = Security(machine, evolve(settings(*words), **more), revoked)
-    found.startService()
-    return found
 
 
 @pytest.fixture
@@ -200,14 +166,6 @@ def test_what_forwards_connections_may_be_on_this_machine(machine: Machine) -> N
     other_urls = ["http://10.0.0.2:1"]
     assert list(found.warnings(other_urls)) == []
     found.stopService()
-
-
-def put(machine: Machine, authority: Authority, **dates: Any) -> TLSFiles:
-    """Create TLS files, in memory."""
-    pair = authority.issue("10.0.0.1", **dates)
-    for name, path in (("c", pair.cert), ("k", pair.key), ("ca", authority.path)):
-        machine.held.put(name, Path(path).read_bytes())
-    return TLSFiles(prefix="", cert="c", key="k", ca="ca", client_cert_auth=True)
 
 
 def test_no_warnings_with_protection(machine: Machine, tmp_path: Path) -> None:

@@ -5,9 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import tempfile
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +25,7 @@ from kvdb.server.systemd import (
     summary,
     watchdog_seconds,
 )
+from tests.server.notifications import a_path, listening
 from tests.support.local_database import LocalDatabase
 from tests.support.processes import (
     PATIENCE,
@@ -37,22 +35,6 @@ from tests.support.processes import (
     local_cluster,
     until,
 )
-
-
-@contextmanager
-def listening(address: str) -> Iterator[socket.socket]:
-    """A notification socket, as created by systemd."""
-    with closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)) as told:
-        told.bind(address)
-        told.settimeout(PATIENCE)
-        yield told
-
-
-@contextmanager
-def a_path() -> Iterator[str]:
-    """A path for a socket, which must be short."""
-    with tempfile.TemporaryDirectory() as directory:
-        yield f"{directory}/notify"
 
 
 def lines(told: socket.socket) -> set[str]:

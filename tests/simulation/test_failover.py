@@ -8,12 +8,10 @@ import pytest
 from attrs import evolve
 
 from kvdb.node.elections.failover import Failover
-from kvdb.node.settings import NodeSettings
-from kvdb.simulation.cluster import Cluster, Plan
 from kvdb.simulation.machine import Machine
 from kvdb.simulation.run import run
 from kvdb.simulation.swarm import draw_case
-from kvdb.simulation.workload.clients import Workload
+from tests.simulation.stable import cluster_of, wait_for_leader
 
 pytestmark = [pytest.mark.logs_errors, pytest.mark.no_cover]
 
@@ -29,25 +27,6 @@ OF_LINKS = frozenset(
         "reset connections",
     }
 )
-
-
-def cluster_of(seed: int, size: int) -> tuple[Cluster, Machine]:
-    """A cluster with a stable leader, and that leader."""
-    node = NodeSettings(segment_bytes=64 << 10)  # these disks are memory
-    plan = Plan(seed=seed, size=size, node=node, workload=Workload(clients=0))
-    cluster = Cluster(plan, lambda line: None)
-    for machine in list(cluster.machines.values()):
-        cluster.start(machine)
-    wait_for_leader(cluster)
-    cluster.run(cluster.timeline.now + 5.0)
-    return cluster, wait_for_leader(cluster)
-
-
-def wait_for_leader(cluster: Cluster) -> Machine:
-    cluster.run_until(lambda: cluster.leader() is not None, 20.0)
-    leader = cluster.leader()
-    assert leader is not None, "there is no leader"
-    return leader
 
 
 def term_of(machine: Machine) -> int:

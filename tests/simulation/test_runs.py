@@ -24,7 +24,7 @@ from kvdb.simulation.faults import Fault
 from kvdb.simulation.run import Case, RunReport, run, shrink
 from kvdb.simulation.swarm import draw_case, not_reached
 from kvdb.simulation.workload.clients import Workload
-from tests.simulation.test_failover import cluster_of
+from tests.simulation.stable import cluster_of
 
 pytestmark = pytest.mark.logs_errors
 

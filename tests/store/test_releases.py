@@ -8,27 +8,20 @@ from typing import Final, get_args
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.backup import file_format as backup
-from kvdb.common.key_range import ALL_KEYS, one_key
+from kvdb.common.key_range import one_key
 from kvdb.node.unreplicated import apply_now
 from kvdb.store import commands, releases, store, store_state, transaction
 from kvdb.store.access import account_change
-from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.codecs.command_codec import CommandType, encode_command
 from kvdb.store.commands import (
-    AdvanceLeaseClock,
-    AdvanceRevision,
     Command,
     Compact,
-    Delete,
     EndLease,
     GrantLease,
     Member,
     OutcomeStatus,
     Put,
     Reason,
-    RegisterInstance,
-    RenewLease,
-    RenewLeases,
     SetAlarm,
     SetMember,
 )
@@ -48,7 +41,6 @@ from kvdb.store.snapshots import snapshot
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     Compare,
-    DeleteKeys,
     Operation,
     PutKey,
     Relation,
@@ -56,30 +48,10 @@ from kvdb.store.transaction import (
     Transaction,
 )
 from kvdb.wal import log
+from tests.store.command_examples import EXAMPLES
 from tests.store.suite import StoreTestCase
 from tests.support.earlier_release import as_left_by_earlier_release
 from tests.support.entries import bootstrap
-
-EXAMPLES: Final[dict[type[Command], Command]] = {
-    type(command): command
-    for command in (
-        Put(b"k", b"v"),
-        Delete(b"k"),
-        Compact(1),
-        AdvanceRevision(9),
-        RegisterInstance(1, 2),
-        Transaction(success=[DeleteKeys(ALL_KEYS)]),
-        GrantLease(1, 60),
-        RenewLease(1),
-        RenewLeases((1, 2)),
-        EndLease(1),
-        AdvanceLeaseClock(1, 1),
-        ChangeAccounts(AccountChange.ADD_USER, b"u"),
-        SetMember(1, name="one"),
-        SetAlarm(1, is_active=True),
-    )
-}
-"""One command of each type."""
 
 NOT_IN_COMMANDS: Final = {OutcomeStatus, Reason}
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvdb.telemetry.limits import Limit
 from tests.support import ROOT
-from tests.test_limits_page import ROWS, names_in
+from tests.support.limit_rows import ROWS, names_in
 
 REFUSES = re.compile(
     r"`[45]\d\d`|status \d|too large|too many|\b(refused|closed|reset|ends)\b"

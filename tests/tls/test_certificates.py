@@ -12,7 +12,7 @@ from kvdb.client.tls import MAX_PEM_BYTES, TLS
 from kvdb.common.certificates import server_name, shown_names, valid_for
 from kvdb.tls.reload import RealFiles
 from kvdb.tls.settings import TLSFiles
-from tests.server.test_security import Machine, security
+from tests.server.machine import Machine, security
 from tests.support.certificates import CLIENT, DAY, NOW, SERVER, Authority
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "certificates.sh"

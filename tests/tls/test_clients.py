@@ -4,56 +4,16 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
-from twisted.internet.task import Clock
 
 from kvdb.http.site import ARRIVE_SECONDS, SERVER_IDLE_SECONDS
 from kvdb.rest.context import RestSettings
 from kvdb.server.security import _refuse_plain_client, _refuse_plain_peer
 from kvdb.tls.secured import TLS_CLOSE_SECONDS
-from tests.support.certificates import Authority
 from tests.support.local_database import Conversation, Server, undated
-from tests.tls.memory import End, Listening, carry, dialled, drop, material
-
-HOST = "n"
-
-
-class Talk:
-    """A client over TLS."""
-
-    def __init__(self, server: Server, directory: Path) -> None:
-        authority = Authority(directory)
-        found = material(authority.issue(HOST), authority)
-        self.site = server.site()
-        self.listening = Listening(
-            found,
-            wrapped=self.site,
-            plain_response=_refuse_plain_client,
-        )
-        self.listening.clock = self.listening.factory.clock = server.clock
-        self.found = found
-        self.client: End
-        self.server: End
-
-    def connect(self) -> Talk:
-        self.client = dialled(self.found, HOST, Clock())
-        self.server = self.listening.accept()
-        return self
-
-    def say(self, data: bytes) -> bytes:
-        """Send; return the response."""
-        within = self.client[0].within
-        before = len(within.heard)
-        self.client[0].write(data)
-        carry(self.client, self.server)
-        return bytes(within.heard[before:])
-
-    @property
-    def channel(self) -> Any:
-        return self.server[0].within
-
+from tests.tls.memory import carry, drop
+from tests.tls.talk import Talk
 
 PUT = b"PUT /k HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\n\r\nvalue"
 GET = b"GET /k HTTP/1.1\r\nHost: n\r\n\r\n"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import ssl
 import subprocess
 import sys
@@ -28,6 +27,7 @@ from kvdb.tls.settings import TLSFiles
 from tests.support import ROOT
 from tests.support.certificates import DAY, NOW, Authority, Pair
 from tests.support.processes import PATIENCE
+from tests.tls.memory_files import Files
 
 
 @pytest.fixture
@@ -109,28 +109,6 @@ def test_oversized_file(tmp_path: Path) -> None:
     path.write_bytes(bytes(MAX_FILE_BYTES + 1))
     with pytest.raises(InvalidFile, match="is longer than"):
         read_file(RealFiles(), str(path), "--x")
-
-
-class Files:
-    """Files in memory."""
-
-    def __init__(self) -> None:
-        self.held: dict[str, bytes] = {}
-        self.stamps: dict[str, int] = {}
-
-    def put(self, path: str, data: bytes) -> None:
-        self.held[path] = data
-        self.stamps[path] = self.stamps.get(path, 0) + 1
-
-    def stamp(self, path: str) -> object:
-        if path not in self.held:
-            raise OSError(errno.ENOENT, "not there")
-        return self.stamps[path]
-
-    def read(self, path: str) -> bytes:
-        if path not in self.held:
-            raise OSError(errno.ENOENT, "not there")
-        return self.held[path]
 
 
 class Number:

@@ -2,7 +2,7 @@
 
 from kvdb.tls.secured import Secured
 from kvdb.tls.transport import HANDSHAKE_SECONDS
-from tests.common.test_lanes import HERD, assert_spread, slow_down
+from tests.common.herds import HERD, assert_spread, slow_down
 from tests.support.certificates import Authority
 from tests.tls.memory import Listening, carry, dialled, material
 

@@ -21,7 +21,7 @@ from kvdb.server.host import RealHost
 from kvdb.server.security import Security
 from kvdb.tls.settings import TLSFiles
 from tests.peer.network import heartbeat
-from tests.peer.test_sockets import STEADY, Node, until
+from tests.peer.socket_nodes import STEADY, Node, until
 from tests.support.certificates import CLIENT, SERVER, Authority, Pair
 from tests.support.timeouts import timed
 

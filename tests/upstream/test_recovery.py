@@ -8,7 +8,7 @@ from kvdb.offline.directory import real_disk
 from kvdb.raft.messages import ConfChangeType, ConfState
 from kvdb.store.commands import Put
 from tests.offline.member import make_member, nothing, some_commands
-from tests.offline.test_recover import URL, change, recover
+from tests.offline.recovering import URL, change, recover
 from tests.support.stopped import read_directory
 
 

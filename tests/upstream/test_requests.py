@@ -4,7 +4,7 @@ import pytest
 
 from kvdb.etcd.messages import PutRequest
 from tests.etcd.streams import TYPE, Call, MemoryStream
-from tests.etcd.transports.test_rpc import PUT, Server
+from tests.etcd.transports.rpc_server import PUT, Server
 from tests.upstream.members import single
 
 

@@ -11,8 +11,8 @@ from kvdb.cli.cluster.member_changes import DAMAGE, _check_replacement
 from kvdb.client.errors import Refused
 from kvdb.client.model import Member
 from kvdb.health import Condition
-from tests.cli.test_commands import Shell, _of_no_shell  # noqa: F401
-from tests.server.config.test_options import settings
+from tests.server.config.command_lines import settings
+from tests.support.shell import Shell, _of_no_shell  # noqa: F401
 
 THIRD = "http://member3.test:12379"
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.cli.cluster.top import merge
 from kvdb.client.model import SlowWatcher, Top, Traffic, top_of
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 @pytest.fixture

@@ -11,13 +11,10 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import click
 import pytest
-from click.testing import CliRunner, Result
 
-from kvdb.cli.commands import tree
 from kvdb.cli.files import recover
 from kvdb.cli.runtime import console, offline_command
 from kvdb.offline import disk
@@ -28,31 +25,9 @@ from kvdb.store.commands import Put
 from kvdb.store.engine.rocks import RocksEngine
 from kvdb.wal.filesystem import DirectoryInUse, hold_lock
 from tests.offline.member import backup_bytes, backup_of, make_member, some_commands
+from tests.support.offline_commands import CLUSTER, run, status
 from tests.support.processes import PATIENCE, until
 from tests.support.stopped import read_directory
-
-CLUSTER = "1=http://127.0.0.1:1,2=http://127.0.0.1:2"
-
-
-def run(*arguments: str | Path, stdin: str | None = None, obj: Any = None) -> Result:
-    """Run a command, mounted in another command group."""
-    runner = CliRunner()
-    return runner.invoke(
-        tree,
-        [str(one) for one in arguments],
-        input=stdin,
-        obj=obj,
-        standalone_mode=False,
-    )
-
-
-def status(result: Result) -> int:
-    if isinstance(result.exception, SystemExit):
-        return int(result.exception.code or 0)
-    if result.exception is not None:
-        raise result.exception
-    value: Any = result.return_value
-    return int(value or 0)
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.offline.backups.backup_store import open_backup
 from kvdb.offline.directory import read_store
 from tests.backup.shipped import Shipped, state_of
-from tests.cli.files.test_offline_commands import CLUSTER, run, status
+from tests.support.offline_commands import CLUSTER, run, status
 from tests.support.processes import PATIENCE
 from tests.support.s3 import S3Server
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvdb.client import client
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.client.testing import FakeCluster
 from tests.backup.shipped import Shipped
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 def new_shell():

@@ -6,7 +6,7 @@ import click
 import pytest
 
 from kvdb.cli.runtime.moments import MomentType, exact_utc
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 @pytest.fixture

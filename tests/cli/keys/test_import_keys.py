@@ -24,9 +24,9 @@ from kvdb.etcd.messages import METHODS
 from kvdb.transfer.etcd_source import EtcdSource
 from kvdb.transfer.import_target import MAX_WRITE_KEYS
 from kvdb.transfer.key_source import SourceKey, SourcePage
-from tests.cli.test_commands import Shell
 from tests.etcd.real_etcd import etcd_member
 from tests.support.processes import PATIENCE
+from tests.support.shell import Shell
 from tests.support.timeouts import timed
 
 CLOCK: Any = reactor

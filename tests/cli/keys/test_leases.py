@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.cli.keys.locks import TAKEN_SECONDS
 from kvdb.cli.main import Asked, StandardStreams, perform, read
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from kvdb.client import txn
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.store.commands import Delete, EndLease, GrantLease, Put
 from kvdb.transfer.rollback_writer import Writer
-from tests.cli.test_commands import Shell
 from tests.support.access_files import ROLES, cheap
 from tests.support.processes import PATIENCE
+from tests.support.shell import Shell
 
 LEASE = 2**63 + 5  # negative in etcd's API
 

@@ -8,7 +8,7 @@ from kvdb.cli.runtime.command_client import CommandClient
 from kvdb.client import testing
 from kvdb.client.errors import Unavailable
 from kvdb.client.testing import FakeCluster
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from kvdb.client.errors import Unauthorized, Unavailable
 from kvdb.client.profile import DEFAULT_ENDPOINTS, ProfileError
 from kvdb.server.config.listen_urls import advertised_url
 from kvdb.server.config.options import Options
-from tests.client.network.test_transport import identity
 from tests.support import ROOT
+from tests.support.identities import identity
 from tests.support.processes import PATIENCE
 
 CLUSTER = 'cluster = ["http://a:1", "http://b:1"]\n'

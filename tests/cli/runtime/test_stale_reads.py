@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.test_commands import Shell
+from tests.support.shell import Shell
 
 
 def lose_majority(shell):

@@ -16,8 +16,8 @@ from kvdb.store.access.account_change import (
     KeyRight,
 )
 from kvdb.store.access.accounts import AccountTable
-from tests.access.test_guard import basic
-from tests.etcd.services.test_auth import Member
+from tests.access.basic_header import basic
+from tests.etcd.guarded_member import Member
 from tests.support.access_files import cheap
 from tests.support.accounts import enable_accounts
 

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 from pathlib import Path
-from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
 
 from kvdb.access import secrets
-from kvdb.access.guard import Guard
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Unavailable
 from kvdb.etcd import backend, permissions
 from kvdb.etcd.calls import Caller, call_unary
-from kvdb.etcd.errors import Code, EtcdError
+from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import (
     METHODS,
     AuthenticateRequest,
@@ -33,14 +30,12 @@ from kvdb.etcd.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from kvdb.etcd.server import make_services
-from kvdb.http.turns import Turns
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
-from tests.support.access_files import Beside, access
+from tests.etcd.guarded_member import Member, basic, filled
+from tests.support.access_files import access
 from tests.support.accounts import Grants, account_changes, enable_accounts
-from tests.support.local_database import Server
 
 CALLS = Path(__file__).with_name("auth_calls.jsonl")
 """
@@ -54,47 +49,6 @@ GRANTS: Grants = {
     "ann": [(BOTH, with_prefix(b"/a/")), (KeyRight.READ, one_key(b"/b"))],
     "bob": [],
 }
-
-
-class Member:
-    """A member with its own guard, and the services of etcd's API."""
-
-    def __init__(self, rules: Any = None) -> None:
-        self.beside = Beside()
-        self.server = Server()
-        clock = self.server.clock
-        self.guard = Guard(
-            rules, clock, self.beside.run, os.urandom, revoked=lambda why: None
-        )
-        self.server.guard = self.guard
-        self.server.site()  # enforces the accounts
-        self.database = self.server.database
-        self.services: Any = make_services(
-            self.database, clock, Turns(clock), self.guard
-        )
-
-    def call(self, name: str, request: Any, **more: Any) -> Any:
-        """The response, or the error."""
-        token = more.pop("token", None)
-        metadata = {} if token is None else {"token": token}
-        caller = Caller(metadata, "192.0.2.1", **more)
-        try:
-            made = self.services[f"etcdserverpb.{name}"](request, caller)
-        except EtcdError as error:
-            return error
-        if not isinstance(made, Deferred):
-            return made
-        found: list[Any] = []
-        made.addBoth(found.append)
-        self.server.clock.pump([0.01] * 5)
-        [result] = found
-        if isinstance(result, bytes):
-            return METHODS[f"etcdserverpb.{name}"].response.FromString(result)
-        return getattr(result, "value", result)
-
-    def token(self, name: str) -> str:
-        request = AuthenticateRequest(name=name, password=name)
-        return str(self.call("Auth/Authenticate", request).token)
 
 
 @pytest.fixture(autouse=True)
@@ -241,11 +195,6 @@ def test_the_status(member: Member) -> None:
 
 
 # All APIs.
-
-
-def basic(name: str) -> dict[str, Any]:
-    shown = base64.b64encode(f"{name}:{name}".encode()).decode()
-    return {"Authorization": f"Basic {shown}"}
 
 
 def test_keys_are_protected_from_http_clients(member: Member) -> None:
@@ -418,31 +367,6 @@ def test_the_keys_of_a_lease_are_checked_in_slices(
     request = LeaseTimeToLiveRequest(ID=5, keys=True)
     assert member.call("Lease/LeaseTimeToLive", request, token=ann).HasField("header")
     assert sum(counts) >= 10 and max(counts) == 3
-
-
-def filled(kind: Any, depth: int = 3) -> Any:
-    """A request with something in its fields, so that it is not refused as empty."""
-    message = kind()
-    for field in kind.DESCRIPTOR.fields:
-        is_repeated = field.default_value == []
-        value: Any = {field.TYPE_BYTES: b"/x", field.TYPE_STRING: "x"}.get(field.type)
-        if field.name == "peerURLs":
-            value = "http://h:9"
-        elif field.message_type is not None and depth:
-            value = filled(field.message_type._concrete_class, depth - 1)
-        if value is None or field.name in (
-            "range_end",
-            "hashedPassword",
-            "request_txn",
-        ):
-            continue
-        if is_repeated:
-            getattr(message, field.name).append(value)
-        elif field.message_type is not None:
-            getattr(message, field.name).CopyFrom(value)
-        else:
-            setattr(message, field.name, value)
-    return message
 
 
 @pytest.mark.parametrize("name", sorted(Member().services))

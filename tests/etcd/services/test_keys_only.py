@@ -5,7 +5,7 @@ import pytest
 from kvdb.etcd.messages import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from kvdb.etcd.transactions import txn_response
 from kvdb.queries import range_query
-from tests.etcd.test_after_commit import QUEUE, Member
+from tests.etcd.busy_member import QUEUE, Member
 
 
 @pytest.fixture

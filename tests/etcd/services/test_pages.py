@@ -10,7 +10,7 @@ from kvdb.queries import range_query
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.memory import MemoryView
 from kvdb.store.ranges import block_cache, key_blocks, key_index, range_part
-from tests.etcd.test_as_in_etcd import ALL, call, with_keys
+from tests.etcd.named_calls import ALL, call, with_keys
 
 
 def page(member, **request):

@@ -17,7 +17,7 @@ from kvdb.database import (
     TooLong,
     Unavailable,
 )
-from kvdb.etcd.calls import Caller, LongResponse, Responses
+from kvdb.etcd.calls import LongResponse
 from kvdb.etcd.errors import Code, EtcdError, key_not_found
 from kvdb.etcd.messages import (
     LeaseKeepAliveRequest,
@@ -35,64 +35,8 @@ from kvdb.etcd.transports.rpc import DEADLINE_POLL_SECONDS, WHOLE_BYTES, GrpcSer
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL
 from kvdb.telemetry.limits import Limit
-from tests.etcd.streams import Call, Noted, call
-
-PUT, RANGE = "etcdserverpb.KV/Put", "etcdserverpb.KV/Range"
-KEEP, SNAPSHOT = (
-    "etcdserverpb.Lease/LeaseKeepAlive",
-    "etcdserverpb.Maintenance/Snapshot",
-)
-
-
-class Echo(Noted):
-    """Answers each request."""
-
-    def received(self, message: Any) -> None:
-        self.seen.append("received")
-        if isinstance(message, SnapshotRequest):
-            self.responses.send(SnapshotResponse(blob=b"all"))
-        elif message.ID < 0:
-            raise key_not_found()
-        else:
-            self.responses.send(LeaseKeepAliveResponse(ID=message.ID))
-
-    def half_closed(self) -> None:
-        super().half_closed()
-        self.responses.finish()
-
-
-class Server:
-    """
-    @ivar answer: of KV/Put, or what it raises.
-    @ivar callers: of KV/Put.
-    @ivar streams: that have begun.
-    """
-
-    def __init__(self) -> None:
-        self.clock = Clock()
-        self.answer: Any = PutResponse()
-        self.callers: list[Caller] = []
-        self.streams: list[Echo] = []
-        services: Any = {
-            PUT: self.put,
-            RANGE: lambda request, caller: self.answer,
-            KEEP: self.stream,
-            SNAPSHOT: self.stream,
-        }
-        self.grpc = GrpcService(services, self.clock, Turns(self.clock))
-
-    def put(self, request: PutRequest, caller: Caller) -> Any:
-        self.callers.append(caller)
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        return self.answer
-
-    def stream(self, responses: Responses, caller: Caller) -> Echo:
-        self.streams.append(Echo(responses, caller))
-        return self.streams[-1]
-
-    def call(self, name: str, **headers: str) -> Call:
-        return call(self.grpc.begin, name, **headers)
+from tests.etcd.streams import call
+from tests.etcd.transports.rpc_server import KEEP, PUT, RANGE, SNAPSHOT, Server
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
 from kvdb.health import EFFECTS, Condition, Unhealthy, from_bits, to_bits
 from kvdb.node.health.disk_health import DiskHealth
-from kvdb.node.health.health_monitor import HealthMonitor
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
 from kvdb.peer.handshake import Refusal, RefusalCode
@@ -20,6 +19,7 @@ from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
 from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
 from tests.node.cluster import Cluster, Wire
+from tests.node.health.conditions import force, settled
 from tests.node.served import KEY, Served, exchange_reports, run_with_reports
 from tests.support import ROOT
 from tests.support.accounts import account_changes
@@ -40,29 +40,8 @@ def table_of_the_manual():
     return {row[0]: dict(zip(heads, row, strict=True)) for row in rows}
 
 
-def settled(size=3):
-    """A cluster with the key /k whose members are ready; its leader, and the others."""
-    cluster = Cluster(size)
-    leader = cluster.leader()
-    cluster.put(leader, b"/k", b"v")
-    cluster.settle()
-    cluster.until(lambda: all(node.is_ready() for node in cluster.nodes()))
-    return cluster, leader, *(node for node in cluster.nodes() if node is not leader)
-
-
 def machine_of(cluster, node):
     return cluster.machines[node.pump.node_id]
-
-
-def force(monkeypatch, node, condition):
-    """Put a member into one condition, without its cause and without any other."""
-    real = HealthMonitor._conditions
-    forced = [(condition, f"the reason for {condition.value}")]
-    monkeypatch.setattr(
-        HealthMonitor,
-        "_conditions",
-        lambda monitor: forced if monitor is node.monitor else real(monitor),
-    )
 
 
 def served_or_refused(statuses):

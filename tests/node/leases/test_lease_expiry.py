@@ -12,7 +12,6 @@ from kvdb.node.leases.lease_expiry import (
     GRACE_SECONDS,
     LEASE_POLL_SECONDS,
 )
-from kvdb.node.node import Node
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import (
@@ -27,6 +26,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.leases import MAX_CLOCK_STEP_MS
 from tests.node.cluster import Cluster
+from tests.node.leases.writing import write
 from tests.support.local_database import LocalDatabase
 
 TTL = 10
@@ -39,11 +39,6 @@ def cluster() -> Cluster:
     cluster = Cluster(3, tick=0.1)
     cluster.leader()
     return cluster
-
-
-def write(cluster: Cluster, command: Command, node: Node | None = None) -> None:
-    outcome = cluster.result((node or cluster.leader()).write(command))
-    assert outcome.status is OutcomeStatus.DONE, command
 
 
 def grant(cluster: Cluster, ttl: int = TTL) -> None:

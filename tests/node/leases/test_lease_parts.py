@@ -15,7 +15,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.transaction import PutKey, Transaction
 from tests.node.cluster import Cluster
-from tests.node.leases.test_lease_expiry import write
+from tests.node.leases.writing import write
 
 LEASE = 7
 PART = 3

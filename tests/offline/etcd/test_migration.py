@@ -12,8 +12,8 @@ import os
 import grpc
 import pytest
 
-from tests.cli.files.test_offline_commands import run, status
 from tests.offline.etcd_servers import Etcd, restored_member, write_history
+from tests.support.offline_commands import run, status
 from tests.support.processes import ask
 
 pytestmark = pytest.mark.slow

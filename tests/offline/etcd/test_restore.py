@@ -35,7 +35,7 @@ from kvdb.store.engine import rocks
 from kvdb.store.engine.rocks import RocksEngine
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
-from tests.cli.files.test_offline_commands import CLUSTER, run, status
+from tests.support.offline_commands import CLUSTER, run, status
 from tests.support.stopped import read_directory
 
 U64 = struct.Struct(">Q")

@@ -14,7 +14,7 @@ from kvdb.rest.monitoring import (
 )
 from kvdb.rest.server import make_site
 from kvdb.store.commands import SetAlarm
-from tests.node.health.test_health import force, settled
+from tests.node.health.conditions import force, settled
 from tests.node.served import Served
 from tests.support.local_database import Conversation
 

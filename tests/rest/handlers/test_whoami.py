@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.access.guard import Guard
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.store.access.account_change import KeyRight
-from tests.rest.test_access import authorization
+from tests.rest.credentials import authorization
 from tests.support.access_files import Guarded
 from tests.support.accounts import enable_accounts
 from tests.support.local_database import Server

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.server.config.config_file import MAX_CONFIG_BYTES, ConfigError, read_config
 from kvdb.server.config.options import Options
-from tests.end_to_end.test_command_line import run
+from tests.end_to_end.refused_start import run
 from tests.support.processes import ask, free_ports, local_cluster
 
 URLS = ("http://a:1", "http://b:2", "http://c:3")

@@ -9,17 +9,8 @@ from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.node.settings import NodeSettings
-from kvdb.server.config.options import Options, ignored_variables, parse_cluster
-from kvdb.server.config.settings import Settings
-
-THREE = "http://127.0.0.1:1,http://127.0.0.1:2,http://127.0.0.1:3"
-
-
-def settings(*words: str) -> Settings:
-    """The settings for a command line."""
-    options = Options()
-    options.parseOptions(list(words))
-    return options.settings()
+from kvdb.server.config.options import ignored_variables, parse_cluster
+from tests.server.config.command_lines import THREE, settings
 
 
 class OptionsTests(SynchronousTestCase):

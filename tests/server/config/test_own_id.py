@@ -8,7 +8,7 @@ from twisted.python.usage import UsageError
 from kvdb.embed.options import parse_options
 from kvdb.embed.reports import StartError
 from kvdb.server.preflight import StartupError, check
-from tests.server.config.test_options import THREE, settings
+from tests.server.config.command_lines import THREE, settings
 
 SECOND, OTHER = "http://127.0.0.1:2", "http://[::1]:9"
 

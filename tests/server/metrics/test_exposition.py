@@ -15,7 +15,7 @@ from kvdb.database import NodeStatus
 from kvdb.rest.routes import label_of
 from kvdb.store.commands import Delete, Put
 from kvdb.telemetry.histogram import BOUNDS, Histogram, quantile
-from tests.server.test_service import Nodes, with_nodes
+from tests.server.nodes import Nodes, with_nodes
 from tests.support import ROOT
 from tests.support.local_database import Server
 from tests.support.processes import ask, local_cluster, until

@@ -10,7 +10,7 @@ from kvdb.store.membership.member_ids import ID_ROTATION, KEEP_IDS, ROTATE_IDS
 from kvdb.store.pair_kinds import KINDS, all_taken_over, kind_of
 from kvdb.store.releases import NEWEST, RECORD_FORMATS, STORE_FORMATS
 from kvdb.store.store import Store
-from tests.store.test_releases import EXAMPLES
+from tests.store.command_examples import EXAMPLES
 from tests.support.earlier_release import as_left_by_earlier_release
 
 DIGEST_OF_0_2_0 = "210fce82f53a57c1114a81bed1a0ec3bd329dd3d132bcddf7d3973522bded052"

@@ -1,0 +1,35 @@
+"""Recovers a cluster from the data directory of one member, on a disk in memory."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvdb.offline.directory import OfflineDisk
+from kvdb.offline.recover import Recovered, opened
+from kvdb.offline.recover import recover as recover_it
+from kvdb.raft.confchange import encode_conf_change
+from kvdb.raft.messages import (
+    ConfChangeSingle,
+    ConfChangeType,
+    ConfChangeV2,
+    Entry,
+    EntryType,
+)
+from kvdb.store.codecs.command_codec import encode_member_change
+from tests.support.entries import TIME_MS
+
+URL = "http://127.0.0.1:9"
+BOOT = "this boot"
+
+
+def recover(
+    disk: OfflineDisk, directory: str, *arguments: Any, **options: Any
+) -> Recovered:
+    with opened(directory, BOOT) as survivor:
+        return recover_it(disk, survivor, *arguments, **options)
+
+
+def change(index: int, kind: ConfChangeType, node: int) -> Entry:
+    context = encode_member_change(9, index, TIME_MS, node, f"http://d:{node}", b"")
+    made = ConfChangeV2((ConfChangeSingle(kind, node),), context=context)
+    return Entry(1, index, EntryType.CONF_CHANGE_V2, encode_conf_change(made))

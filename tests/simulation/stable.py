@@ -1,0 +1,27 @@
+"""Simulated clusters that have elected a leader."""
+
+from __future__ import annotations
+
+from kvdb.node.settings import NodeSettings
+from kvdb.simulation.cluster import Cluster, Plan
+from kvdb.simulation.machine import Machine
+from kvdb.simulation.workload.clients import Workload
+
+
+def cluster_of(seed: int, size: int) -> tuple[Cluster, Machine]:
+    """A cluster with a stable leader, and that leader."""
+    node = NodeSettings(segment_bytes=64 << 10)  # these disks are memory
+    plan = Plan(seed=seed, size=size, node=node, workload=Workload(clients=0))
+    cluster = Cluster(plan, lambda line: None)
+    for machine in list(cluster.machines.values()):
+        cluster.start(machine)
+    wait_for_leader(cluster)
+    cluster.run(cluster.timeline.now + 5.0)
+    return cluster, wait_for_leader(cluster)
+
+
+def wait_for_leader(cluster: Cluster) -> Machine:
+    cluster.run_until(lambda: cluster.leader() is not None, 20.0)
+    leader = cluster.leader()
+    assert leader is not None, "there is no leader"
+    return leader
