@@ -40,6 +40,7 @@ from kvdb.cli.runtime.session import Job, NotWritten, Session, ShortJob
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
 from kvdb.common.saved_text import lookalike_hint
+from kvdb.former_names import keep_former_names
 from kvdb.transfer.caller import Readable
 
 if TYPE_CHECKING:
@@ -99,10 +100,6 @@ class ParsedCommand(NamedTuple):
 
     job: Job
     kept: dict[str, Any]
-
-
-Asked = ParsedCommand
-"""The former name of `ParsedCommand`."""
 
 
 def read(arguments: Sequence[str], streams: StandardStreams) -> ParsedCommand | int:
@@ -352,3 +349,6 @@ def _run_in_reactor(asked: ParsedCommand, streams: StandardStreams) -> int:
     return running.run(
         lambda: perform(asked, reactor, streams, _make_client, running.start)
     )
+
+
+keep_former_names(__name__)

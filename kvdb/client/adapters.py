@@ -23,6 +23,7 @@ from kvdb.client.recipes.queue import Job
 from kvdb.client.recipes.registration import Registration
 from kvdb.client.tls import TLS
 from kvdb.client.watch import Watch
+from kvdb.former_names import keep_former_names
 
 T = TypeVar("T")
 
@@ -108,10 +109,6 @@ async def next_items(items: AsyncIterator[T], most: int) -> Sequence[T]:
         if len(taken) == most:
             break
     return taken
-
-
-take = next_items
-"""The former name of `next_items`, kept for compatibility."""
 
 
 class Block(Protocol):
@@ -317,3 +314,6 @@ async def keep_job(claim: Awaitable[Job | None], jobs: list[Job]) -> None:
     """
     if (job := await claim) is not None:
         jobs.append(job)
+
+
+keep_former_names(__name__)

@@ -13,10 +13,7 @@ import sys
 from typing import Final
 
 from kvdb.common.api_limits import MAX_REVISION
-from kvdb.common.api_limits import MAX_TTL as MAX_TTL  # noqa: PLC0414
-
-MAX_NUMBER: Final = MAX_REVISION
-"""The former name of `MAX_REVISION`, kept for compatibility."""
+from kvdb.former_names import keep_former_names
 
 LOCK_SECONDS: Final = 10
 """The default time to live of a lock's lease, in seconds, as in `etcdctl`."""
@@ -182,3 +179,6 @@ def idempotency_key(value: object) -> str:
 
 def _type(value: object) -> str:
     return type(value).__name__
+
+
+keep_former_names(__name__)

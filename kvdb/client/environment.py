@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from kvdb.client import arguments
 from kvdb.client.network.addresses import endpoint_urls
-from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
 from kvdb.client.profile import Credentials, choose_profile
 from kvdb.client.tls import TLS
 from kvdb.common.saved_text import read_secret_file, typed_path
+from kvdb.former_names import keep_former_names
 
 _LOGINS: Final = {"KVDB_USER", "KVDB_TOKEN", "KVDB_TOKEN_FILE", "KVDB_CERT", "KVDB_KEY"}
 _PASSWORDS: Final = {"KVDB_PASSWORD", "KVDB_PASSWORD_FILE"}
@@ -123,3 +123,6 @@ def _secret(variables: Mapping[str, str], name: str) -> str | None:
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else error
         raise ValueError(f"{name}_FILE: {path} cannot be read: {why}") from None
+
+
+keep_former_names(__name__)

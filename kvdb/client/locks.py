@@ -24,7 +24,6 @@ from typing import Any, Final, Literal, Protocol
 from twisted.internet.defer import Deferred
 
 from kvdb.client import arguments, txn
-from kvdb.client.arguments import LOCK_SECONDS as LOCK_SECONDS  # noqa: PLC0414
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import (
     ClientError,
@@ -38,6 +37,7 @@ from kvdb.client.leases import KeptLease
 from kvdb.client.model import Delete, KeyValue
 from kvdb.client.recipes.tasks import is_discarded
 from kvdb.client.txn import Compare, Put
+from kvdb.former_names import keep_former_names
 
 CONTENDERS_IN_PAGE: Final = 1000
 
@@ -303,3 +303,6 @@ async def owner_of(client: Any, name: bytes) -> KeyValue | None:
     """
     owner: KeyValue | None = await client.owner(name)
     return owner
+
+
+keep_former_names(__name__)

@@ -15,11 +15,8 @@ from typing import TYPE_CHECKING, Any, Generic
 from attrs import frozen
 
 from kvdb.client.errors import UnexpectedResponse
-from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.json_fields import parse_json
-
-MAX_ID = MAX_MEMBER_ID
-"""The former name of `MAX_MEMBER_ID`, kept for compatibility."""
+from kvdb.former_names import keep_former_names
 
 # The type of a listed value: `bytes` if values were requested.  Only type checkers need
 # the default, which `typing.TypeVar` accepts from Python 3.13 on.
@@ -763,3 +760,6 @@ def health_of(value: Any, endpoint: str) -> Health:
     return Health(
         fields.anything("health") in ("true", True), fields.maybe_text("reason") or ""
     )
+
+
+keep_former_names(__name__)

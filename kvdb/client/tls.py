@@ -33,10 +33,9 @@ from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvdb.client.logs import logger
-from kvdb.common.certificates import MAX_SHOWN_BYTES as MAX_SHOWN_BYTES  # noqa: PLC0414
-from kvdb.common.certificates import MAX_SHOWN_NAMES as MAX_SHOWN_NAMES  # noqa: PLC0414
 from kvdb.common.certificates import server_name, shown_names, valid_for
 from kvdb.common.saved_text import pem_hint, plain_pem, typed_path
+from kvdb.former_names import keep_former_names
 
 MAX_PEM_BYTES: Final = 1 << 20
 """Maximum size of a file with certificates or a key.  A bundle of all public CAs has a
@@ -291,3 +290,6 @@ def _own(cert: bytes | None, key: bytes | None) -> PrivateCertificate | None:
             + (pem_hint(cert) or pem_hint(key or b""))
         ) from None
     return made
+
+
+keep_former_names(__name__)

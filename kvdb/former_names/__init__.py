@@ -8,17 +8,16 @@ Rules:
 
 * a module that has moved is the same object under both paths, so a program that
   patches it under the former path still affects kvdb;
-* a module that has lost a name, or has become a package, calls `keep_former_names`.
+* a module that has lost a name or a submodule, or has become a package, calls
+  `keep_former_names`.  Such a name can be read at its former place, but patching it
+  there does not affect kvdb.
 """
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 
 
 class _Finder:
@@ -39,11 +38,19 @@ def find_former_modules() -> None:
     sys.meta_path.append(_Finder())
 
 
+def _is_submodule(module: str, name: str) -> bool:
+    path = vars(sys.modules[module]).get("__path__", [])
+    return PathFinder.find_spec(f"{module}.{name}", path) is not None
+
+
 def keep_former_names(module: str) -> None:
     """Let the module named `module` still offer the names that have moved out of it."""
 
     def former_attribute(name: str) -> object:
-        if name.startswith("__"):  # the import system asks for these
+        # The import system asks for special names, and for a submodule before it loads
+        # it.  Only `from module import *` asks for `__all__`.
+        is_special = name.startswith("__") and name != "__all__"
+        if is_special or _is_submodule(module, name):
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
         resolution = import_module("kvdb.former_names.resolution")
         return resolution.former_attribute(module, name)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 MODULES: Final = {
+    "kvdb.access.__main__": "kvdb.cli.access.former_hash",
     "kvdb.api_limits": "kvdb.common.api_limits",
     "kvdb.certificates": "kvdb.common.certificates",
     "kvdb.cli.account_calls": "kvdb.cli.access.account_calls",
@@ -253,6 +254,56 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.cli.main": {
+        "Asked": "kvdb.cli.main:ParsedCommand",
+    },
+    "kvdb.cli.runtime.options": {
+        "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
+    },
+    "kvdb.client.adapters": {
+        "take": "kvdb.client.adapters:next_items",
+    },
+    "kvdb.client.arguments": {
+        "MAX_TTL": "kvdb.common.api_limits:MAX_TTL",
+        "MAX_NUMBER": "kvdb.common.api_limits:MAX_REVISION",
+    },
+    "kvdb.client.environment": {
+        "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
+    },
+    "kvdb.client.locks": {
+        "LOCK_SECONDS": "kvdb.client.arguments:LOCK_SECONDS",
+    },
+    "kvdb.client.model": {
+        "MAX_ID": "kvdb.common.api_limits:MAX_MEMBER_ID",
+    },
+    "kvdb.client.network.exchange": {
+        "MAX_ANSWER_BYTES": "kvdb.client.network.exchange:MAX_RECEIVED_BYTES",
+    },
+    "kvdb.client.network.transport": {
+        "MAX_ANSWER_BYTES": "kvdb.client.network.exchange:MAX_RECEIVED_BYTES",
+    },
+    "kvdb.client.tls": {
+        "MAX_SHOWN_BYTES": "kvdb.common.certificates:MAX_SHOWN_BYTES",
+        "MAX_SHOWN_NAMES": "kvdb.common.certificates:MAX_SHOWN_NAMES",
+    },
+    "kvdb.etcd.services.watch": {
+        "Kept": "kvdb.etcd.services.watch:EventOptions",
+    },
+    "kvdb.http.compression": {
+        "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",
+    },
+    "kvdb.node.pump": {
+        "NO_LEADER": "kvdb.node.explanations:NO_LEADER",
+        "NOT_ADDED": "kvdb.node.explanations:NOT_ADDED",
+        "REMEDIES": "kvdb.node.explanations:REMEDIES",
+        "RETRY": "kvdb.node.explanations:RETRY",
+    },
+    "kvdb.rest.openapi": {
+        "get": "kvdb.rest.endpoints:get_openapi",
+    },
+    "kvdb.rest.openapi.document": {
+        "document": "kvdb.rest.endpoints:openapi_document",
+    },
     "kvdb.cli.runtime.console": {
         "escaped": "kvdb.common.escaping:escaped",
         "json_escape": "kvdb.common.escaping:json_escape",
@@ -264,7 +315,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
 }
 """
 By module, the place (`module:name`) of each name that has moved out of it or was
-renamed.  A name that a module's successor still has needs no row.
+renamed.  A name that a module's successor still has needs no row.  A module that
+has also moved is listed under today's path, so that it stays one object under both.
 """
 
 VALUES: Final[dict[str, dict[str, object]]] = {}

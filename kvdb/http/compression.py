@@ -19,6 +19,7 @@ from typing import Any, Final
 from attrs import define, evolve
 from twisted.internet.defer import Deferred, inlineCallbacks
 
+from kvdb.former_names import keep_former_names
 from kvdb.http.responses import VARY, Response
 from kvdb.http.turns import Turns
 
@@ -32,8 +33,6 @@ Between steps, compression pauses if the reactor should first run other work."""
 MAX_CONCURRENT_COMPRESSIONS: Final = 16
 """How many responses are compressed at the same time; each takes 256 KiB for zlib."""
 
-MAX_TOGETHER: Final = MAX_CONCURRENT_COMPRESSIONS
-"""The former name of `MAX_CONCURRENT_COMPRESSIONS`, kept for existing imports."""
 
 LEVEL: Final = 1
 """The zlib compression level, which is the fastest.  On lists of keys, the highest
@@ -92,3 +91,6 @@ class Compression:
             self.running -= 1
         headers = {**response.headers, b"content-encoding": b"gzip", b"vary": VARY}
         return evolve(response, body=b"".join(parts), headers=headers)
+
+
+keep_former_names(__name__)

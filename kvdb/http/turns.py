@@ -17,8 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from attrs import define, field
 
-from kvdb.common.lanes import Lane
-from kvdb.common.lanes import Waiting as Waiting  # noqa: PLC0414
+from kvdb.common.lanes import Lane, Waiting
 
 TURN_SECONDS: Final = 0.001
 """How long one iteration ("turn") of the reactor's event loop may spend on bulk work.

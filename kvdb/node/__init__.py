@@ -23,3 +23,7 @@ with `pump`, and then read `node`.
 
 Rule: the rules of the Raft paper are in `kvdb.raft`, and none are here.
 """
+
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)

@@ -22,8 +22,6 @@ Rules:
 * a violated invariant stops the node: `stop` is called, and nothing is retried.
 """
 
-# ruff: noqa: PLC0414 - the texts in `explanations` stay importable from this module
-
 from __future__ import annotations
 
 import random
@@ -45,12 +43,9 @@ from kvdb.database import (
     TooLong,
     Unavailable,
 )
+from kvdb.former_names import keep_former_names
 from kvdb.health import Ability, Health
 from kvdb.node.elections.election_timer import ElectionTimer
-from kvdb.node.explanations import NO_LEADER as NO_LEADER
-from kvdb.node.explanations import NOT_ADDED as NOT_ADDED
-from kvdb.node.explanations import REMEDIES as REMEDIES
-from kvdb.node.explanations import RETRY as RETRY
 from kvdb.node.explanations import log_fatal_error, timeout_error
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.outbox import Outbox
@@ -872,3 +867,6 @@ class Pump:
         for node, messages in outgoing.items():
             self.outbox.send(node, messages)
         self._after_event()
+
+
+keep_former_names(__name__)

@@ -18,3 +18,7 @@ The HTTP API.  Begin with `endpoints`, and then read `handlers/keys.py`.
     handlers/            one module for each group of endpoints
     openapi/             the OpenAPI description
 """
+
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)

@@ -15,7 +15,8 @@ it was sent.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final
+from functools import cache
+from typing import Any, Final
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -27,11 +28,11 @@ from kvdb.http.checks import (
     IDEMPOTENCY_KEY,
     IF_MATCH,
     IF_NONE_MATCH,
+    check_query,
 )
 from kvdb.http.request import ApiRequest
-from kvdb.http.responses import Response
+from kvdb.http.responses import Response, json_response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.rest import openapi
 from kvdb.rest.context import Context
 from kvdb.rest.handlers import (
     backup,
@@ -91,6 +92,25 @@ def _dashboard(context: Context, request: ApiRequest) -> Handled:
 
 def _gateway(context: Context, request: ApiRequest) -> Handled:
     return context.gateway.post(request)
+
+
+def openapi_document() -> dict[str, Any]:
+    """Return the OpenAPI 3.1 document that describes all endpoints."""
+    # Imported here, so that a member's start does not pay for the descriptions.
+    from kvdb.rest.openapi.document import describe
+
+    return describe(ENDPOINTS)
+
+
+def get_openapi(context: Context, request: ApiRequest) -> Response:
+    """Serve `GET /_/openapi.json`: return the description of the HTTP API."""
+    check_query(request.args, ())
+    return _openapi_response()
+
+
+@cache
+def _openapi_response() -> Response:
+    return json_response(200, openapi_document())
 
 
 def key_in_path(request: ApiRequest) -> KeyRange:
@@ -193,7 +213,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/version", _NOTHING, "version", members.version),
     Endpoint("GET", "/metrics", Right.METRICS, "metrics", _in_turn(members.metrics)),
     Endpoint("GET", "/_/rates", Right.METRICS, "rates", _in_turn(members.rates)),
-    Endpoint("GET", "/_/openapi.json", _NOTHING, "openapi", openapi.get),
+    Endpoint("GET", "/_/openapi.json", _NOTHING, "openapi", get_openapi),
     Endpoint("GET", "/_/ui", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/FILE", _NOTHING, "ui", _dashboard),

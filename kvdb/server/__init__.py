@@ -19,3 +19,7 @@ The process of a member.  Begin with `service`.
     logs/                 the format and the destinations of the log
     metrics/              the metrics for Prometheus and the dashboard
 """
+
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)

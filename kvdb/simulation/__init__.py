@@ -14,3 +14,7 @@ Deterministic simulation: whole clusters in virtual time, driven by a seed
     workload/                the simulated clients
     checks/                  what must hold during and after every run
 """
+
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)

@@ -2,14 +2,19 @@
 
 import ast
 import io
+import os
+import pickle
 import subprocess
 import sys
+import sysconfig
 import tarfile
 from importlib import import_module
+from importlib.util import module_from_spec
 from types import ModuleType
 
 import pytest
 
+from kvdb.former_names.resolution import former_module
 from kvdb.former_names.table import MODULES, NAMES, VALUES
 from tests.support import ROOT
 
@@ -99,3 +104,60 @@ def test_what_never_existed_is_still_an_error():
         import_module("kvdb.continuous.file_format")
     with pytest.raises(ImportError):
         from kvdb.server.logs import nothing  # noqa: F401
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("kvdb.key_range", "KeyRange"),  # has moved
+        ("kvdb.server.logs", "json_line"),  # has become a package
+        ("kvdb.interfaces", "Audience"),  # was merged
+        ("kvdb.client.transport", "MAX_ANSWER_BYTES"),  # has moved, and lost the name
+        ("kvdb.client.transport", "HTTPTransport"),
+    ],
+)
+def test_importing_all_names_gives_the_former_ones(module, name):
+    names = {}
+    exec(f"from {module} import *", names)
+    assert names[name] is getattr(import_module(module), name)
+
+
+def test_a_pickle_finds_its_class_at_the_former_path():
+    from kvdb.common.key_range import KeyRange
+
+    assert pickle.loads(b"ckvdb.key_range\nKeyRange\n.") is KeyRange
+
+
+def test_a_former_submodule_is_an_attribute_of_its_package():
+    script = "import kvdb.store; print(kvdb.store.members.__name__)"
+    assert run(script).strip() == "kvdb.store.membership.members"
+
+
+def test_importing_a_submodule_from_its_package_does_not_load_the_table():
+    script = "import sys; from kvdb.server.logs import queue; print(*sys.modules)"
+    assert "kvdb.former_names.table" not in run(script).split()
+
+
+def test_a_thread_that_meets_a_half_imported_former_module_finds_its_names():
+    unfinished = module_from_spec(former_module("kvdb.key_range"))
+    assert unfinished.KeyRange is import_module("kvdb.common.key_range").KeyRange
+
+
+def test_the_client_alone_lacks_the_former_modules_of_the_server(tmp_path):
+    for name in ("__init__.py", "client", "common", "former_names"):
+        (tmp_path / "kvdb").mkdir(exist_ok=True)
+        (tmp_path / "kvdb" / name).symlink_to(ROOT / "kvdb" / name)
+    script = """
+import kvdb.key_range, kvdb.client.addresses
+for name in ("kvdb.interfaces", "kvdb.continuous"):
+    try:
+        __import__(name)
+    except ModuleNotFoundError as error:
+        print(error.name)
+"""
+    # Without `site`, an editable installation cannot supply the server.
+    packages = [str(tmp_path), sysconfig.get_path("purelib")]
+    command = [sys.executable, "-S", "-c", script]
+    environment = {"PYTHONPATH": os.pathsep.join(packages)}
+    found = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
+    assert found.split() == ["kvdb.interfaces", "kvdb.continuous"]

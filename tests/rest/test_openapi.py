@@ -16,8 +16,7 @@ from kvdb.access.rights import Right
 from kvdb.database import BackupStatus, MemberStatus, NodeStatus
 from kvdb.http.checks import check_query
 from kvdb.rest import routes
-from kvdb.rest.endpoints import ENDPOINTS
-from kvdb.rest.openapi.document import document
+from kvdb.rest.endpoints import ENDPOINTS, openapi_document
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
 from tests.rest.addresses import address
@@ -40,7 +39,7 @@ def test_every_row_has_one_description():
     assert sorted([*DESCRIPTIONS, *MERGED_ROWS]) == sorted(rows), (
         "describe each endpoint in kvdb/rest/openapi/operations.py"
     )
-    paths = document()["paths"].values()
+    paths = openapi_document()["paths"].values()
     names = {one["operationId"] for methods in paths for one in methods.values()}
     assert len(names) == len(DESCRIPTIONS)
 
@@ -98,7 +97,7 @@ def test_the_status_has_the_described_fields(name, kind):
 def test_the_document_is_served_and_its_references_resolve():
     reply = Server().ask("GET", "/_/openapi.json")
     served = json.loads(reply.body)
-    assert (reply.status, served) == (200, document())
+    assert (reply.status, served) == (200, openapi_document())
     references = re.findall(r'"#/components/(\w+)/(\w+)"', reply.body.decode())
     assert set(references) == {
         (kind, name)
@@ -108,7 +107,7 @@ def test_the_document_is_served_and_its_references_resolve():
 
 
 def test_security_follows_from_the_permission():
-    paths = document()["paths"]
+    paths = openapi_document()["paths"]
     for row in ENDPOINTS:
         if row.path in paths:
             operation = paths[row.path][row.method.lower()]
@@ -133,4 +132,4 @@ def test_a_key_may_be_encoded_as_generated_clients_do(key):
 def test_the_server_does_not_load_the_description():
     program = "import sys, kvdb.rest.server; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert [name for name in loaded if "openapi" in name] == ["kvdb.rest.openapi"]
+    assert [name for name in loaded if "openapi" in name] == []

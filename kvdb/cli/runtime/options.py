@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from kvdb.client.arguments import lease_id
-from kvdb.client.profile import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414
 from kvdb.client.profile import (
     Credentials,
     Environment,
@@ -26,6 +25,7 @@ from kvdb.client.profile import (
     system_directory,
 )
 from kvdb.common.saved_text import read_secret_file, typed_path
+from kvdb.former_names import keep_former_names
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -416,3 +416,6 @@ class Invocation(dict[str, Any]):
 
     def __init__(self, main: Callable[[], object]) -> None:
         self.main = main
+
+
+keep_former_names(__name__)

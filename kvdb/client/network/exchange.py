@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
+from kvdb.former_names import keep_former_names
+
 CONNECT_SECONDS: Final = 2.0
 """The timeout for connecting to an endpoint, in seconds."""
 
@@ -37,9 +39,6 @@ REASONS: Final = {
 MAX_RECEIVED_BYTES: Final = 64 << 20
 """The maximum size of a response that is not streamed: a page of keys with values of
 8 MiB, in JSON."""
-
-MAX_ANSWER_BYTES: Final = MAX_RECEIVED_BYTES
-"""The former name of `MAX_RECEIVED_BYTES`, kept for compatibility."""
 
 
 class NoResponse(Exception):
@@ -134,3 +133,6 @@ class Transport(Protocol):
 
     def close(self) -> Awaitable[Any]:
         """Close the idle connections."""
+
+
+keep_former_names(__name__)

@@ -61,8 +61,8 @@ from kvdb.client.network.exchange import (
     NoResponse,
     TooLong,
 )
-from kvdb.client.network.exchange import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
 from kvdb.client.tls import TLS, Untrusted
+from kvdb.former_names import keep_former_names
 
 IDLE_CONNECTIONS: Final = 32
 """The maximum number of idle connections that are kept for each endpoint."""
@@ -441,3 +441,6 @@ def _words(error: object) -> str:
             return "it does not use TLS (use http://)"
         return f"TLS failed: {why}"
     return " ".join((str(error) or type(error).__name__).split())
+
+
+keep_former_names(__name__)

@@ -42,6 +42,7 @@ from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
 from kvdb.client.recipes.tasks import Flag, is_discarded
 from kvdb.client.txn import Compare, Delete, Get, Operation, Put
+from kvdb.common.api_limits import MAX_TTL
 
 CANDIDATES: Final = 16
 """How many of the first waiting jobs, or of the idle workers, one request lists."""
@@ -257,7 +258,7 @@ class WorkQueue:
         self._context = context
         self._client = context.client
         self._keys = _Keys(context, arguments.key_of("name", name))
-        self._ttl = arguments.number("ttl", ttl, 1, arguments.MAX_TTL)
+        self._ttl = arguments.number("ttl", ttl, 1, MAX_TTL)
         self._next_check = 0.0
 
     async def put(

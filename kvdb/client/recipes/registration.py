@@ -19,6 +19,7 @@ from kvdb.client.recipes.context import Context, wait_unless_lost
 from kvdb.client.recipes.service import Service
 from kvdb.client.recipes.tasks import Flag, is_discarded
 from kvdb.client.txn import Compare, Put
+from kvdb.common.api_limits import MAX_TTL
 
 
 class Registration(Service):
@@ -35,7 +36,7 @@ class Registration(Service):
         super().__init__(context)
         self.key = arguments.key_of("key", key)
         self._value = arguments.value_bytes(value)
-        self._ttl = arguments.number("ttl", ttl, 1, arguments.MAX_TTL)
+        self._ttl = arguments.number("ttl", ttl, 1, MAX_TTL)
         self._lease: KeptLease | None = None  # while the key is attached to it
         self._revision = 0  # of this registration's last write
 

@@ -60,6 +60,7 @@ from kvdb.etcd.messages import (
     WatchResponse,
 )
 from kvdb.etcd.services.kv import key_value_of
+from kvdb.former_names import keep_former_names
 from kvdb.health import Ability
 from kvdb.telemetry.limits import Limit, LimitHits
 
@@ -100,9 +101,6 @@ EventOptions = tuple[bool, bool, bool]
 Whether a watch gets puts, whether it gets deletions, and whether its events include the
 previous records.
 """
-
-Kept = EventOptions
-"""An earlier name of `EventOptions`."""
 
 
 def keys_of(request: WatchCreateRequest) -> KeyRange:
@@ -618,3 +616,6 @@ class OneWatch:
 
     def ended(self, error: DatabaseError) -> None:
         self._stream.ended(self, error)
+
+
+keep_former_names(__name__)

@@ -17,7 +17,8 @@ from typing import Final
 from attrs import define
 from twisted.logger import Logger
 
-from kvdb.node.pump import NOT_ADDED, Pump, PumpObserver
+from kvdb.node.explanations import NOT_ADDED
+from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.messages import NO_NODE
 
 log = Logger(namespace="kvdb.node")

@@ -52,8 +52,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvdb.common.lanes import Lane
-from kvdb.node.leases.working_time import CLOCK_SECONDS as CLOCK_SECONDS  # noqa: PLC0414
-from kvdb.node.leases.working_time import RealTime
+from kvdb.node.leases.working_time import CLOCK_SECONDS, RealTime
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     Command,

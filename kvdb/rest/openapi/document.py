@@ -8,12 +8,12 @@ A row's method and permission determine its security requirements and its usual 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Final, Protocol
 
 from kvdb.access.rights import Right
 from kvdb.common.version import __version__
-from kvdb.rest.endpoints import ENDPOINTS, Endpoint
+from kvdb.former_names import keep_former_names
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS, PROBLEM
 from kvdb.rest.openapi.schemas import SCHEMAS
 from kvdb.rest.openapi.vocabulary import (
@@ -100,10 +100,26 @@ _ERRORS_OF_ACCESS: Final = (401, 403, 429)
 _ERRORS_OF_WRITES: Final = (403, 409, 413, 415, 422, 504, 507)
 
 
-def document() -> Json:
-    """Return the OpenAPI 3.1 document that describes all endpoints."""
+class Row(Protocol):
+    """The attributes of a `kvdb.rest.endpoints.Endpoint` that the document shows."""
+
+    @property
+    def method(self) -> str: ...
+
+    @property
+    def path(self) -> str: ...
+
+    @property
+    def right(self) -> Right: ...
+
+    @property
+    def label(self) -> str: ...
+
+
+def describe(endpoints: Iterable[Row]) -> Json:
+    """Return the OpenAPI 3.1 document that describes `endpoints`."""
     paths: dict[str, Json] = {}
-    for row in ENDPOINTS:
+    for row in endpoints:
         if (row.method, row.path) not in MERGED_ROWS:
             operation = DESCRIPTIONS[row.method, row.path]
             methods = paths.setdefault(template_of(row.path, operation), {})
@@ -130,7 +146,7 @@ def template_of(path: str, operation: Operation) -> str:
     return re.sub("[A-Z]+", lambda _: f"{{{names.pop(0)}}}", path)
 
 
-def _operation_object(row: Endpoint, operation: Operation) -> Json:
+def _operation_object(row: Row, operation: Operation) -> Json:
     errors = {*_ERRORS_OF_ALL, *operation.errors}
     sentences = [operation.description]
     if row.right is not Right.NOTHING:
@@ -159,3 +175,6 @@ def _operation_object(row: Endpoint, operation: Operation) -> Json:
         # The empty requirement makes credentials optional: access control may be off.
         made["security"] = [*({name: []} for name in _SECURITY_SCHEMES), {}]
     return made
+
+
+keep_former_names(__name__)
