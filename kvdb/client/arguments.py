@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 import sys
+from datetime import datetime
 from typing import Final
 
 from kvdb.common.api_limits import MAX_REVISION
@@ -104,6 +105,26 @@ def seconds(name: str, value: object) -> float:
     if not 0 < value <= sys.float_info.max:
         raise ValueError(f"{name}: {value} is not a positive, finite number of seconds")
     return float(value)
+
+
+def timestamp(name: str, value: object) -> str:
+    """
+    Validate that the argument called `name` is a point in time, and return it as the
+    HTTP API takes it: in seconds since 1970, rounded down to milliseconds.
+
+    @raise TypeError, ValueError: `value` is neither seconds since 1970, nor a
+        `datetime` with a time zone.
+    """
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:  # a guess could be hours off
+            raise ValueError(f"{name}: {value} has no time zone")
+        value = value.timestamp()
+    if not isinstance(value, (int, float)) or isinstance(value, bool):
+        raise TypeError(f"{name}: requires seconds or a datetime, not {_type(value)}")
+    if not 0 <= value <= sys.float_info.max:
+        raise ValueError(f"{name}: {value} is not a number of seconds since 1970")
+    # Round to microseconds first: a float may lie just below its millisecond.
+    return f"{value:z.6f}"[:-3]
 
 
 def text(name: str, value: object) -> str:

@@ -37,9 +37,11 @@ from kvdb.client import lazy_model as model
 from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.cluster_calls import ClusterCalls
 from kvdb.client.errors import (
+    ClientError,
     Compacted,
     NotFound,
     OutcomeUnknown,
+    Refused,
     UnexpectedResponse,
     revision_of_etag,
 )
@@ -56,9 +58,12 @@ from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.version import __version__
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from twisted.web.iweb import IAgent
 
     from kvdb.client.locks import Lock
+    from kvdb.client.network.gateway import Effect
     from kvdb.client.recipes.context import Caller, Context
     from kvdb.client.recipes.counter import Counter
     from kvdb.client.recipes.leadership import Leadership
@@ -643,6 +648,75 @@ class Client(LeaseCalls, ClusterCalls):
         value = model.json_of(response.body, "a transaction", response.endpoint)
         return model.txn_of(value, response.endpoint)
 
+    async def history(
+        self,
+        key: Key,
+        *,
+        before: int | None = None,
+        page_changes: int = PAGE_KEYS,
+        stale: bool = False,
+    ) -> AsyncIterator[model.KeyChange]:
+        """
+        Yield the changes of a key that have not been compacted, newest first.
+
+        @param before: begin with the newest change before this revision.
+        @param page_changes: how many changes to request at a time, 1 to 1000.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
+        """
+        if before is not None:
+            before = arguments.number("before", before, 1)
+        parameters: dict[str, bytes | str | int | None] = {
+            "key": key_of("key", key),
+            "before": before,
+            "limit": arguments.number("page_changes", page_changes, 1, MAX_PAGE_KEYS),
+            "consistency": "stale" if arguments.flag("stale", stale) else None,
+        }
+        while True:
+            request = HTTPRequest("GET", "/_/history" + query(parameters))
+            response = await self._calls.call(request)
+            value = model.json_of(response.body, "the history", response.endpoint)
+            changes, following = model.history_of(value, response.endpoint)
+            for change in changes:
+                yield change
+            if following is None:
+                return
+            if before is not None and following >= before:
+                raise UnexpectedResponse(
+                    "the next page would begin before this one",
+                    endpoint=response.endpoint,
+                )
+            parameters["before"] = before = following
+
+    async def revision_at(self, time: float | datetime, *, stale: bool = False) -> int:
+        """
+        Return the revision that the cluster had at a time, by its members' clocks.
+
+        @param time: seconds since 1970, or a `datetime` that has a time zone.
+        @param stale: read the local state of one member, which may be out of date,
+            without asking a majority.
+        @raise Compacted: the history does not reach back to that time.
+        @raise Refused: the member's release cannot do this; `status` is then 404.
+        """
+        parameters = {
+            "time": arguments.timestamp("time", time),
+            "consistency": "stale" if arguments.flag("stale", stale) else None,
+        }
+        request = HTTPRequest("GET", "/_/revision" + query(parameters))
+        try:
+            response = await self._calls.call(request)
+        except ClientError as error:
+            if error.status != 404:
+                raise
+            raise Refused(
+                "this member's release cannot find the revision at a time",
+                endpoint=error.endpoint,
+                hint="Upgrade it.",
+                status=error.status,
+            ) from error
+        value = model.json_of(response.body, "the history", response.endpoint)
+        return model.revision_of(value, response.endpoint)
+
     async def compact(self, revision: int, *, advance: bool = False) -> None:
         """
         Discard the history before `revision`.  Current values are kept.
@@ -698,6 +772,30 @@ class Client(LeaseCalls, ClusterCalls):
         watch = Watch(self._calls.for_watch(), parameters, since, self._reactor.seconds)
         self._watches.add(watch)
         return watch
+
+    async def call_etcd(
+        self, path: str, fields: Mapping[str, Any], *, effect: Effect = "once"
+    ) -> dict[str, Any]:
+        """
+        Make a call of etcd's JSON API, for what only that API offers, such as accounts.
+
+        @param path: what follows `/v3/`, such as `auth/user/list`; not a stream.
+        @param fields: the request.  Bytes in it are sent as Base64.
+        @param effect: `read` if the call changes nothing, `repeatable` if it may be
+            applied twice, or `once`: it is not sent again if it may have been applied.
+        @return: the JSON of the response.
+        @raise OutcomeUnknown: a change may have been applied, or may yet be.
+        """
+        from kvdb.client.network.gateway import call_gateway
+
+        words = arguments.text("path", path).split("/")
+        if not all(
+            word.isascii() and word.replace("-", "").isalpha() for word in words
+        ):
+            raise ValueError(f"path: {path!r} is not a call such as auth/user/list")
+        if not isinstance(fields, Mapping):
+            raise TypeError(f"fields: requires a dict, not {type(fields).__name__}")
+        return await call_gateway(self._calls, path, fields, effect)
 
     # Locks and elections.
 

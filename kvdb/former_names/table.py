@@ -41,7 +41,7 @@ MODULES: Final = {
     "kvdb.cli.formats.toml_document": "kvdb.transfer.formats.toml_document",
     "kvdb.cli.gateway_calls": "kvdb.transfer.gateway_calls",
     "kvdb.cli.history": "kvdb.cli.keys.history",
-    "kvdb.cli.history_calls": "kvdb.transfer.history_calls",
+    "kvdb.cli.history_calls": "kvdb.former_names.transfer",
     "kvdb.cli.import_keys": "kvdb.cli.keys.import_keys",
     "kvdb.cli.import_preview": "kvdb.cli.keys.import_preview",
     "kvdb.cli.import_sources": "kvdb.transfer.import_sources",
@@ -72,7 +72,7 @@ MODULES: Final = {
     "kvdb.cli.role": "kvdb.cli.access.role",
     "kvdb.cli.rollback": "kvdb.cli.keys.rollback",
     "kvdb.cli.rollback_plan": "kvdb.transfer.rollback_plan",
-    "kvdb.cli.rollback_writer": "kvdb.transfer.rollback_writer",
+    "kvdb.cli.rollback_writer": "kvdb.transfer.writer",
     "kvdb.cli.session": "kvdb.cli.runtime.session",
     "kvdb.cli.signals": "kvdb.cli.runtime.signals",
     "kvdb.cli.snapshot_continuous": "kvdb.cli.files.snapshot_continuous",
@@ -254,6 +254,14 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.cli.import_target": {
+        "ImportTarget": "kvdb.former_names.transfer:ImportTarget",
+        "MAX_WRITE_KEYS": "kvdb.transfer.writer:MAX_WRITE_KEYS",
+    },
+    "kvdb.cli.keys.import_keys": {
+        "MAX_LISTED_KEYS": "kvdb.transfer.importer:MAX_LISTED_KEYS",
+        "MAX_LISTED_SURPLUS": "kvdb.transfer.importer:MAX_LISTED_SURPLUS",
+    },
     "kvdb.cli.main": {
         "Asked": "kvdb.cli.main:ParsedCommand",
     },
@@ -312,6 +320,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Audience": "kvdb.database:BatchListener",
         "Caller": "kvdb.database:Completion",
     },
+    "kvdb.transfer.rollback_plan": {
+        "MAX_NAMED_KEYS": "kvdb.transfer.writer:MAX_NAMED_KEYS",
+        "WRITES": "kvdb.transfer.writer:WRITES",
+    },
 }
 """
 By module, the place (`module:name`) of each name that has moved out of it or was
@@ -319,5 +331,7 @@ renamed.  A name that a module's successor still has needs no row.  A module tha
 has also moved is listed under today's path, so that it stays one object under both.
 """
 
-VALUES: Final[dict[str, dict[str, object]]] = {}
+VALUES: Final[dict[str, dict[str, object]]] = {
+    "kvdb.cli.import_target": {"MAX_DELETE_KEYS": 50},
+}
 """By module, the last value of each constant that kvdb no longer uses."""

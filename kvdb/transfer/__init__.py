@@ -1,21 +1,27 @@
 """
 Reads, compares and writes many keys, for `kvdbctl import`, `export` and `rollback`.
-Begin with `key_source`, and then read `key_differences`.
+Begin with `key_source`, and then read `importer`.
 
 ::
 
+    importer          makes the cluster's keys match those of a source
+    exporter          writes the keys of a source as JSON Lines
+    rollback_plan     decides what a rollback does with each key
+    writer            writes many keys, under rules for leases and conflicts
+
     key_source        the interface of every source: pages of keys, in order
     import_sources    opens the source that a path or URL names
-    file_source       sources in text files and directories
-    formats/          the readers of those files, and the writer of an export
+    file_source       validates a file's keys before the first is written
+    formats/          a reader for each format of text files and directories
     backup_source     a backup of kvdb as a source
     etcd_file         a snapshot of etcd as a source
     etcd_source       a running etcd as a source
-    sorted_keys       sorts more keys than fit in memory
+
     key_differences   compares a source with the keys of a cluster
-    import_target     reads and writes the keys of the cluster
-    rollback_plan     decides what a rollback does with each key
-    rollback_writer   writes the plan of a rollback
-    gateway_calls     requests to etcd's JSON gateway
-    history_calls     requests for the history of keys
+    import_target     reads those keys, and tries the cluster's limits
+    sorted_keys       sorts more keys than fit in memory
+    gateway_calls     long values and leases, through etcd's API of the cluster
+    caller            what this package needs from the program that uses it
+
+Rule: this package prints nothing and parses no arguments; `kvdb.cli.keys` does both.
 """

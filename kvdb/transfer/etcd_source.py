@@ -5,6 +5,9 @@ Reads the keys of a server of etcd's v3 API, through its JSON gateway.
 
     POST /v3/kv/range --> {"header": {"revision": "7"}, "kvs": [...], "more": true}
 
+That server is not the cluster.  It has its own login, and its gateway may be at an
+older path, so its requests do not go through a `Client`.
+
 Rules:
 
 * All pages show the revision of the first one.
@@ -14,9 +17,8 @@ Rules:
 
 from __future__ import annotations
 
-import json
 import math
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
@@ -37,8 +39,8 @@ from kvdb.client.network.exchange import (
     NoResponse,
     TooLong,
 )
+from kvdb.client.network.gateway import gateway_content, gateway_request
 from kvdb.client.network.transport import HTTPTransport
-from kvdb.common.json_fields import parse_json
 from kvdb.common.key_range import with_prefix
 from kvdb.transfer.key_source import SourceKey, SourcePage
 
@@ -103,8 +105,8 @@ class EtcdSource:
         revision, limit = 0, FIRST_PAGE_KEYS
         while True:
             request = {
-                "key": _base64(start),
-                "range_end": _base64(end),
+                "key": start,
+                "range_end": end,
                 "limit": limit,
                 "revision": revision,
             }
@@ -159,13 +161,11 @@ class EtcdSource:
 
     async def _post(self, path: str, request: dict[str, Any]) -> HTTPResponse:
         """Post a request to etcd, trying each path at which its JSON gateway may be."""
-        body = json.dumps(request).encode()
-        headers = {"Content-Type": "application/json"}
+        headers = {}
         if self._token and path != "auth/authenticate":
             headers["Authorization"] = self._token
         for address in (self._address,) if self._address else ADDRESSES:
-            target = f"{address}/{path}"
-            response = await self._ask(HTTPRequest("POST", target, body, headers))
+            response = await self._ask(gateway_request(path, request, headers, address))
             if response.status != 404:
                 self._address = address
                 return response
@@ -213,11 +213,8 @@ class EtcdSource:
             elif self.user is None and "user name is empty" in why:
                 hint = "Set --source-user and --source-password-file."
             raise kind(why, endpoint=self.endpoint, hint=hint, status=response.status)
-        try:
-            content = parse_json(response.body)
-        except (ValueError, RecursionError):
-            content = None
-        if not isinstance(content, dict):
+        content = gateway_content(response)
+        if content is None:
             raise self._unexpected("the response is not one of etcd")
         return content
 
@@ -246,17 +243,10 @@ def _page_of(response: dict[str, Any], revision: int) -> SourcePage:
 
 def _error_in(response: HTTPResponse) -> tuple[int, str]:
     """Return the gRPC status code and the message in an error response from etcd."""
-    try:
-        content = parse_json(response.body)
-    except (ValueError, RecursionError):
-        content = None
-    if isinstance(content, dict):
+    content = gateway_content(response)
+    if content is not None:
         text = content.get("message") or content.get("error") or content.get("detail")
         code = content.get("code")
         if isinstance(text, str):
             return code if isinstance(code, int) else 0, text
     return 0, f"the server responded with status {response.status}"
-
-
-def _base64(data: bytes) -> str:
-    return b64encode(data).decode("ascii")

@@ -1,35 +1,19 @@
 """
-The calls of etcd's JSON API that `rollback` makes.
+What `import` and `rollback` ask of the cluster through etcd's JSON API.
 
-Only that API admits the longest values.  It also names the leases of listed keys in
-every release, whereas an earlier release's HTTP API omits them, so that a lock would
-look like a permanent key.
+Only that API admits the longest values: its limit is higher by default, and the largest
+secrets of Kubernetes lie between the two limits.  It also names the leases of listed
+keys in every release, whereas an earlier release's HTTP API omits them, so that a lock
+would look like a permanent key.
 """
 
 from __future__ import annotations
 
-import json
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from typing import Any
 
-from kvdb.client import model
 from kvdb.client.client import Client
-from kvdb.client.errors import (
-    BadRequest,
-    Compacted,
-    Conflict,
-    UnexpectedResponse,
-)
-from kvdb.client.network.calls import Attempts
-from kvdb.client.network.exchange import HTTPRequest
-
-
-class _ReadAttempts(Attempts):
-    """The attempts of a POST that only reads, and so never has an unknown outcome."""
-
-    @property
-    def changes(self) -> bool:
-        return False
+from kvdb.client.errors import BadRequest, Compacted, Conflict, UnexpectedResponse
 
 
 async def leases_between(
@@ -41,10 +25,10 @@ async def leases_between(
 
     @raise Compacted: that revision was compacted.
     """
-    keys = {"key": _base64(first), "range_end": _base64(last + b"\0")}
-    request = _request("kv/range", {**keys, "revision": revision, "keys_only": True})
+    keys = {"key": first, "range_end": last + b"\0"}
+    fields = {**keys, "revision": revision, "keys_only": True}
     try:
-        response = await client._calls.call(request, _ReadAttempts(request))
+        found = await client.call_etcd("kv/range", fields, effect="read")
     except BadRequest as error:
         # etcd's API has no HTTP status of its own for this error.
         if "compacted" not in str(error):
@@ -52,7 +36,6 @@ async def leases_between(
         raise Compacted(
             f"revision {revision} has been compacted", endpoint=error.endpoint
         ) from error
-    found = model.json_of(response.body, "keys", response.endpoint)
     try:
         # etcd's ids are signed, and those of the HTTP API are not.
         return {
@@ -61,26 +44,31 @@ async def leases_between(
             if int(record.get("lease", 0))
         }
     except (AttributeError, KeyError, TypeError, ValueError):
-        raise UnexpectedResponse(
-            "invalid response for the leases of keys", endpoint=response.endpoint
-        ) from None
+        raise UnexpectedResponse("invalid response for the leases of keys") from None
 
 
 async def put_long_value(
-    client: Client, key: bytes, value: bytes, lease: int, if_revision: int
+    client: Client, key: bytes, value: bytes, lease: int, if_revision: int | None
 ) -> None:
     """
-    Write a key if it was last changed at `if_revision`, or is absent and that is 0.
+    Write a key whose value is too long for the HTTP API.
 
+    @param if_revision: only if the key was last changed at this revision; 0: only if
+        it is absent; None: in any case.
     @raise Conflict: the condition does not hold.
+    @raise BadRequest: the value is too long for etcd's API too.
     """
-    signed_lease = lease - (lease >> 63 << 64)
-    put = {"key": _base64(key), "value": _base64(value), "lease": str(signed_lease)}
-    compare = {"key": _base64(key), "target": "MOD", "mod_revision": str(if_revision)}
+    put: dict[str, Any] = {"key": key, "value": value}
+    if lease:
+        put["lease"] = str(lease - (lease >> 63 << 64))
+    if if_revision is None:
+        # A retry may write the value twice, which leaves the same value.
+        await _send_value(client, "kv/put", put, len(value))
+        return
+    compare = {"key": key, "target": "MOD", "mod_revision": str(if_revision)}
     fields = {"compare": [compare], "success": [{"request_put": put}]}
-    response = await client._calls.call(_request("kv/txn", fields))
-    result = model.json_of(response.body, "a transaction", response.endpoint)
-    if isinstance(result, dict) and result.get("succeeded") is True:
+    result = await client.call_etcd("kv/txn", fields, effect="repeatable")
+    if result.get("succeeded") is True:
         return
     # etcd's API has no idempotency keys, so a retry fails the condition if an earlier
     # attempt has written the value.
@@ -89,10 +77,32 @@ async def put_long_value(
         raise Conflict("the key has changed", 0 if found is None else found.revision)
 
 
-def _request(call: str, fields: dict[str, Any]) -> HTTPRequest:
-    headers = {"Content-Type": "application/json"}
-    return HTTPRequest("POST", f"/v3/{call}", json.dumps(fields).encode(), headers)
+async def try_long_value(client: Client, key: bytes, length: int) -> None:
+    """
+    Have the cluster validate a put of `length` bytes.  The put is in the failure branch
+    of a transaction without conditions, so it is never applied.
+
+    @raise BadRequest: an unconditional `put_long_value` would be refused.
+    """
+    from kvdb.etcd.messages import TxnRequest  # slow to import, and rarely needed
+
+    # etcd's API counts the framing of a transaction, but not that of a single put.
+    request = TxnRequest()
+    put = request.failure.add().request_put
+    put.key, put.value = key, bytes(length)
+    framing = request.ByteSize() - len(key) - length
+    fields = {"key": key, "value": bytes(max(length - framing, 0))}
+    await _send_value(client, "kv/txn", {"failure": [{"request_put": fields}]}, length)
 
 
-def _base64(data: bytes) -> str:
-    return b64encode(data).decode()
+async def _send_value(
+    client: Client, path: str, fields: dict[str, Any], length: int
+) -> None:
+    """Make a call with a value of `length` bytes, and explain a refusal."""
+    try:
+        await client.call_etcd(path, fields, effect="repeatable")
+    except BadRequest as error:
+        raise BadRequest(
+            f"the value has {length} bytes, more than the cluster accepts",
+            hint="The limit is the server's --max-request-bytes.",
+        ) from error

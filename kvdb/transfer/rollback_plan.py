@@ -13,7 +13,6 @@ Rules:
 
 from __future__ import annotations
 
-import enum
 import struct
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
@@ -23,82 +22,20 @@ from attrs import define, field, frozen
 from kvdb.client.client import MAX_PAGE_KEYS, Client
 from kvdb.client.errors import Forbidden, NotFound
 from kvdb.client.model import KeyValue
+from kvdb.former_names import keep_former_names
 from kvdb.transfer.gateway_calls import leases_between
 from kvdb.transfer.key_differences import Difference, Kind, differences
 from kvdb.transfer.key_source import SourceKey
 from kvdb.transfer.sorted_keys import SortedKeys
+from kvdb.transfer.writer import MAX_WRITE_KEYS, Fate, Step, Tally
 
-MAX_NAMED_KEYS: Final = 1000
-"""The number of keys of each kind that `rollback` names.  The others are counted."""
+keep_former_names(__name__)
 
 MAX_KNOWN_LEASES: Final = 10_000
 """The number of leases for which a plan remembers whether they have ended."""
 
 _HEADER: Final = struct.Struct(">?QQ")
 """What precedes a stored step's value: whether it deletes, its condition, its lease."""
-
-
-class Fate(enum.Enum):
-    """What a rollback does with a key that differs.  The value is its name in JSON."""
-
-    CREATE = "create"
-    UPDATE = "update"
-    DELETE = "delete"
-    LEASE_ENDED = "lease_ended"
-    LEASE_LIVE = "lease_live"
-    CONFLICT = "conflict"
-    REFUSED = "refused"
-
-
-WRITES: Final = (Fate.CREATE, Fate.UPDATE, Fate.DELETE)
-"""The fates of the keys that a rollback changes."""
-
-
-@define(slots=True)
-class Tally:
-    """The number of keys with each fate, and the first `MAX_NAMED_KEYS` of them."""
-
-    counts: dict[Fate, int] = field(factory=lambda: dict.fromkeys(Fate, 0))
-    keys: dict[Fate, list[bytes]] = field(factory=lambda: {fate: [] for fate in Fate})
-
-    def add(self, fate: Fate, key: bytes) -> None:
-        """Count a key."""
-        self.counts[fate] += 1
-        if len(self.keys[fate]) < MAX_NAMED_KEYS:
-            self.keys[fate].append(key)
-
-    def merge(self, fate: Fate, other: Tally) -> None:
-        """Count the keys that have `fate` in `other` too."""
-        self.counts[fate] += other.counts[fate]
-        self.keys[fate] = (self.keys[fate] + other.keys[fate])[:MAX_NAMED_KEYS]
-
-    @property
-    def writes(self) -> int:
-        """The number of keys that are created, updated or deleted."""
-        return sum(self.counts[fate] for fate in WRITES)
-
-
-@frozen(slots=True)
-class Step:
-    """
-    One conditional write of a rollback.
-
-    @ivar value: the value to write; None to delete the key.
-    @ivar if_revision: the key's last change at the preview; 0 if it did not exist.
-    @ivar lease: the lease to attach the key to; 0 for none.
-    """
-
-    key: bytes
-    value: bytes | None
-    if_revision: int
-    lease: int = 0
-
-    @property
-    def fate(self) -> Fate:
-        """Whether the step creates, updates or deletes its key."""
-        if self.value is None:
-            return Fate.DELETE
-        return Fate.UPDATE if self.if_revision else Fate.CREATE
 
 
 @define(slots=True)
@@ -120,6 +57,14 @@ class Plan:
         header = _HEADER.pack(step.value is None, step.if_revision, step.lease)
         self._steps.put(SourceKey(step.key, header + (step.value or b""), False))
         self.tally.add(step.fate, step.key)
+
+    def may_compact(self, revision: int, compacted: int) -> bool:
+        """
+        Whether the plan's own writes may push `revision` out of a history that now
+        begins at the revision `compacted`.
+        """
+        transactions = self.tally.writes // MAX_WRITE_KEYS
+        return compacted > 1 and revision - compacted <= transactions
 
     def __iter__(self) -> Iterator[Step]:
         for stored in self._steps:
@@ -238,3 +183,9 @@ class Planner:
             except Forbidden:
                 pass  # it is live, and has keys that this user may not read
         return not self._is_live[lease]
+
+
+async def current_revision(client: Client, prefix: bytes) -> int:
+    """Return the cluster's revision, by a linearizable read."""
+    page = await anext(client.pages(prefix, page_keys=1, keys_only=True))
+    return page.revision

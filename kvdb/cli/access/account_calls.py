@@ -8,7 +8,6 @@ too, so that the commands have the same exit statuses as all others.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -24,9 +23,7 @@ from kvdb.client.errors import (
     Unauthorized,
     UnexpectedResponse,
 )
-from kvdb.client.network.calls import Attempts
-from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
-from kvdb.common.json_fields import parse_json
+from kvdb.client.network.gateway import Effect
 
 ROOT_NAME: Final = "root"
 """The name of the role that has every permission, and of the user that must have it."""
@@ -36,9 +33,6 @@ NO_PASSWORD: Final = (
     "Delete the user, and add it again.",
 )
 """The text and the hint of the error for a password that cannot be changed."""
-
-_HEADERS: Final = {"Content-Type": "application/json", "Kvdb-Require-Password": "1"}
-"""The second header makes `user/changepw` fail for a user without a password."""
 
 
 class UsesAccessFile(Refused):
@@ -101,31 +95,6 @@ _ERRORS: Final[Mapping[str, tuple[type[ClientError], str, str]]] = {
 }
 """By the text of an error of etcd's API: the client's error, its text and its hint."""
 
-_MAY_BE_APPLIED: Final = (b"request timed out", b"changes may have been made")
-"""The texts of those responses with status 503 after which a change may be applied."""
-
-
-@dataclass(eq=False, repr=False)
-class _GatewayAttempts(Attempts):
-    """The attempts of a call to etcd's JSON API, where reads are POST requests too."""
-
-    is_change: bool = True
-
-    @property
-    def changes(self) -> bool:
-        return self.is_change
-
-    def not_done(self, response: HTTPResponse) -> None:
-        if response.status == 429 and b"etcdserver: too many requests" in response.body:
-            raise Refused(
-                "the limit on users, roles or a role's permissions is reached",
-                endpoint=response.endpoint,
-                hint="Delete some; see docs/operating/limits.md.",
-            )
-        if any(text in response.body for text in _MAY_BE_APPLIED):
-            response = response._replace(status=504)
-        super().not_done(response)
-
 
 @dataclass(frozen=True)
 class Accounts:
@@ -141,14 +110,14 @@ class Accounts:
 
     async def read(self, path: str, **fields: Any) -> dict[str, Any]:
         """Make the call `/v3/auth/PATH`, which changes nothing; return the response."""
-        return await self._call(path, fields, is_change=False)
+        return await self._call(path, fields, "read")
 
     async def change(self, path: str, **fields: Any) -> None:
         """
         Make the call `/v3/auth/PATH`.  It is not repeated if it may have been applied,
         because the repetition would be refused, or undo somebody else's change.
         """
-        await self._call(path, fields, is_change=True)
+        await self._call(path, fields, "once")
 
     async def names(self, path: str, field: str, **fields: Any) -> list[str]:
         """Return the list of names in `field` of the response to a read."""
@@ -162,14 +131,12 @@ class Accounts:
         return (await self.read("status")).get("enabled") is True
 
     async def _call(
-        self, path: str, fields: Mapping[str, Any], is_change: bool
+        self, path: str, fields: Mapping[str, Any], effect: Effect
     ) -> dict[str, Any]:
-        body = json.dumps(fields).encode()
-        request = HTTPRequest("POST", f"/v3/auth/{path}", body, dict(_HEADERS))
-        attempts = _GatewayAttempts(request, repeatable=False, is_change=is_change)
         try:
-            # The client library has no public methods for accounts.
-            response = await self.session.client._calls.call(request, attempts)
+            return await self.session.client.call_etcd(
+                f"auth/{path}", fields, effect=effect
+            )
         except ClientError as error:
             known = _ERRORS.get(str(error).removeprefix("etcdserver: "))
             if known is None:
@@ -177,17 +144,6 @@ class Accounts:
             kind, text, hint = known
             text = text.format(user=self.user, role=self.role)
             raise kind(text, endpoint=error.endpoint, hint=hint) from None
-        try:
-            value = parse_json(response.body)
-        except (ValueError, RecursionError):
-            value = None
-        if not isinstance(value, dict) or "header" not in value:
-            raise UnexpectedResponse(
-                "the response is not one of etcd's API",
-                endpoint=response.endpoint,
-                hint="Check that the endpoint is a kvdb member.",
-            )
-        return value
 
 
 def name_argument(

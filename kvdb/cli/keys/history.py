@@ -10,13 +10,12 @@ from kvdb.cli.runtime.moments import exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session, ShortJob
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
-from kvdb.client.client import PAGE_KEYS
+from kvdb.client.client import MAX_PAGE_KEYS, PAGE_KEYS
 from kvdb.client.errors import NotFound
 from kvdb.client.model import KeyChange
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
-from kvdb.transfer.history_calls import changes_of
 
 MAX_SHOWN_VALUE_BYTES: Final = 200
 """The bytes of each value that `history` shows on a terminal."""
@@ -39,10 +38,13 @@ def history(key: str, limit: int | None, before: int | None, stale: bool) -> Job
 
     async def job(session: Session) -> None:
         # One change beyond the limit shows whether there are older ones.
-        page = PAGE_KEYS if limit is None else limit + 1
+        page = PAGE_KEYS if limit is None else min(limit + 1, MAX_PAGE_KEYS)
+        changes = session.client.history(
+            raw, before=before, page_changes=page, stale=stale
+        )
         count = oldest = 0
         with stale_reads(session, stale):
-            async for change in changes_of(session.client, raw, before, page, stale):
+            async for change in changes:
                 if count == limit:
                     session.note(
                         f"there are older changes: continue with --before {oldest}",

@@ -1,66 +1,37 @@
 """
 `import`: copies the keys of a file, a directory, a backup or an etcd into the cluster.
 
-::
-
-    import_sources, etcd_source --+                    +--> import_target
-                                  +--> key_differences +
-    import_target (listing) ------+                    +--> import_preview
-
-Rules:
-
-* Only keys whose value differs are written, so the command can be repeated, and a
-  repetition after an interruption goes on where it is needed.
-* Nothing is changed at the source.
-* Surplus keys are deleted only with `--delete`, and only after the whole source has
-  been read and has had at least one key.  A key that the source has is never surplus,
-  even if it is not copied.
-* Keys of etcd that keep their names get revisions far beyond etcd's, and older ones
-  count as compacted: programs that resume a watch here are told to list again.  No
-  other source affects the cluster's history.
-* Keys of etcd that the cluster refuses as too long are left out, and listed at the end.
-  Any other source is validated whole before the first write.
+This module has the options and the report.  `kvdb.transfer.importer` does the copying,
+and states its rules.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import Any, Final
 
 import click
-from attrs import asdict, define, field
+from attrs import asdict
 
 from kvdb.cli.keys.import_preview import show_change
 from kvdb.cli.runtime.console import DONE, REFUSED
 from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.runtime.session import Job, Session
-from kvdb.client.errors import BadRequest, Forbidden, Refused, Unauthorized
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
 from kvdb.common.escaping import escaped
-from kvdb.store.commands import REVISION_STEP
+from kvdb.former_names import keep_former_names
 from kvdb.transfer.etcd_source import EtcdSource
 from kvdb.transfer.file_source import Selection
 from kvdb.transfer.formats.detection import Format
 from kvdb.transfer.import_sources import find_stored, is_server, open_stored
-from kvdb.transfer.import_target import MAX_DELETE_KEYS, Batch, ImportTarget, Listing
-from kvdb.transfer.key_differences import Difference, Kind, differences, next_or_none
-from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
-from kvdb.transfer.sorted_keys import SortedKeys, sorted_keys
+from kvdb.transfer.importer import Summary, run_import
+from kvdb.transfer.key_source import KeySource
 
-MAX_LISTED_KEYS: Final = 1000
-"""
-How many refused keys `import` names in its summary.  Further ones are only counted.
-"""
-
-MAX_LISTED_SURPLUS: Final = 20
-"""
-How many of the surplus keys that remain `import` names in its summary.  Further ones
-are only counted.
-"""
+keep_former_names(__name__)
 
 IMPORT_PROGRESS_SECONDS: Final = 5.0
 """Seconds between two progress lines of `import`."""
@@ -69,54 +40,6 @@ _DELETE_NEEDS_PREFIX: Final = (
     "--delete requires the prefix that is to match the source: give --prefix or"
     " --dest-prefix, or --prefix '' for all keys"
 )
-
-
-@define(slots=True, kw_only=True)
-class Summary:
-    """
-    The counts and problems of one run of `import`.
-
-    @ivar revision: the revision at which the source was read; 0 if it has none.
-    @ivar leased: keys that were not copied, as they have a lease.
-    @ivar left_out: keys that the cluster refused.
-    @ivar surplus: keys with the prefix that the cluster has and the source lacks; None
-        if the cluster's keys were not listed.
-    @ivar deleted: surplus keys that were deleted; None without `--delete`.
-    @ivar remaining: the first surplus keys that were not deleted.
-    @ivar reasons: the first refused keys, each with the reason.
-    @ivar hint: what to do about the last refusal.
-    @ivar dry_run: whether the counts are of changes that were only shown.
-    """
-
-    revision: int = 0
-    written: int = 0
-    unchanged: int = 0
-    leased: int = 0
-    left_out: int = 0
-    surplus: int | None = 0
-    deleted: int | None = None
-    remaining: list[bytes] = field(factory=list)
-    reasons: list[str] = field(factory=list)
-    hint: str = ""
-    dry_run: bool = False
-
-    @property
-    def read(self) -> int:
-        """The number of keys that were read from the source of the import."""
-        return self.written + self.unchanged + self.leased + self.left_out
-
-    def count_writes(self, count: int, refused: dict[bytes, BadRequest]) -> None:
-        """Count a batch of `count` writes, including those that were `refused`."""
-        self.written += count - len(refused)
-        self.left_out += len(refused)
-        for key, error in refused.items():
-            self.hint = error.hint
-            if len(self.reasons) < MAX_LISTED_KEYS:
-                self.reasons.append(f"{escaped(key)}: {error}")
-
-    def name_remaining(self, keys: Sequence[bytes]) -> None:
-        """Remember surplus keys that are not deleted, as far as they will be listed."""
-        self.remaining += keys[: MAX_LISTED_SURPLUS - len(self.remaining)]
 
 
 @click.command("import", cls=Command)
@@ -269,167 +192,32 @@ async def copy_keys(
     find_surplus: bool = True,
 ) -> Summary:
     """
-    Copy all keys that begin with `prefix` from `source` into the cluster, replacing
-    that prefix by `of_copy`.
+    Call `run_import` with the `Selection` of `prefix`, `of_copy` and `leased`, and
+    print its progress.
 
-    @param leased: also copy keys that have a lease, without the lease.
-    @param advance: first advance the cluster's revision beyond the source's.
-    @param delete: afterwards delete the keys with `of_copy` that the source lacks.
     @param dry_run: print the changes instead of making them.
-    @param find_surplus: list the cluster's keys with `of_copy`, as `delete` requires.
-    @raise Refused: `delete` is set and the source has no key with `prefix`.
     """
-    target = ImportTarget(session.client)
-    pages = source.pages(prefix)
-    first = await anext(pages)
-    copies = _renamed(first, pages, Selection(prefix, of_copy, leased))
-    done = Summary(revision=first.revision, dry_run=dry_run)
-    listing: Listing | None = None
-    try:
-        listing = await target.listing(of_copy) if find_surplus else None
-    except (Forbidden, Unauthorized):
-        if delete:
-            raise
-        # A user needs permissions only for the keys that the source has.
-        session.note("surplus keys are not reported: this user may not list the prefix")
-    if listing is None:
-        found, done.surplus = target.look_up(copies), None
-    else:
-        found = differences(copies, listing.entries)
-        if delete and not first.entries and not listing.is_empty:
-            # A wrong URL or a mistyped prefix is more likely than the wish for this.
-            raise Refused(
-                "the source has no keys to import, so --delete would delete every key"
-                + (f" that begins with {escaped(of_copy)}" if of_copy else ""),
-                hint="Check the source and --prefix, or use kvdbctl delete --prefix.",
-            )
-    if dry_run:
-        await _preview(session, found, leased, delete, done)
-        if advance:
-            session.note(
-                "the import would advance the revision beyond etcd's, which discards"
-                " the cluster's history; --keep-history prevents that"
-            )
-        return done
-    if advance:
-        await _advance(session, first.revision)
-    found = _with_progress(session, found, done, first.left)
-    if listing is None or not delete:
-        await _write(target, found, leased, done, None)
-        return done
-    with sorted_keys() as surplus:
-        await _write(target, found, leased, done, surplus)
-        await _delete(target, surplus, listing.revision, done)
-    return done
+    printed_at: float | None = None
 
+    def progress(read: int, total: int) -> None:
+        nonlocal printed_at
+        now = session.reactor.seconds()
+        if printed_at is None:
+            printed_at = now
+        elif now - printed_at >= IMPORT_PROGRESS_SECONDS:
+            printed_at = now
+            session.note(f"{read} of {total} keys")
 
-async def _renamed(
-    first: SourcePage, later: AsyncIterator[SourcePage], selection: Selection
-) -> AsyncIterator[SourceKey]:
-    """Yield the keys of all pages, under the names that they get in the cluster."""
-    page: SourcePage | None = first
-    while page is not None:
-        for one in page.entries:
-            yield selection.renamed(one)
-        page = await next_or_none(later)
-
-
-async def _with_progress(
-    session: Session, found: AsyncIterator[Difference], done: Summary, total: int
-) -> AsyncIterator[Difference]:
-    """Pass `found` on, and print now and then how many of `total` keys are done."""
-    printed_at = session.reactor.seconds()
-    async for difference in found:
-        yield difference
-        if session.reactor.seconds() - printed_at >= IMPORT_PROGRESS_SECONDS:
-            printed_at = session.reactor.seconds()
-            session.note(f"{done.read} of {total} keys")
-
-
-async def _preview(
-    session: Session,
-    found: AsyncIterator[Difference],
-    leased: bool,
-    delete: bool,
-    done: Summary,
-) -> None:
-    """Print the changes that `_write` and `_delete` would make, and count each key."""
-    deleted = 0
-    async for difference in found:
-        if difference.source is None:
-            done.surplus = (done.surplus or 0) + 1
-            if delete and difference.target and difference.target.lease is None:
-                deleted += 1
-                show_change(session, difference)
-            else:
-                done.name_remaining([difference.key])
-        elif difference.source.has_lease and not leased:
-            done.leased += 1
-        elif difference.kind is Kind.SAME:
-            done.unchanged += 1
-        else:
-            done.written += 1
-            show_change(session, difference)
-    done.deleted = deleted if delete else None
-
-
-async def _write(
-    target: ImportTarget,
-    found: AsyncIterator[Difference],
-    leased: bool,
-    done: Summary,
-    to_delete: SortedKeys | None,
-) -> None:
-    """
-    Write the keys that are missing or changed, and count every key in `done`.
-
-    @param to_delete: receives the surplus keys; None if they are to remain.
-    """
-    batch = Batch()
-    async for difference in found:
-        if difference.source is None:
-            done.surplus = (done.surplus or 0) + 1
-            if to_delete is None:
-                done.name_remaining([difference.key])
-            else:
-                to_delete.put(SourceKey(difference.key, b"", False))
-        elif difference.source.has_lease and not leased:
-            done.leased += 1
-        elif difference.kind is Kind.SAME:
-            done.unchanged += 1
-        elif full := batch.add(difference.source):
-            done.count_writes(len(full), await target.write(full))
-    rest = batch.take()
-    done.count_writes(len(rest), await target.write(rest))
-
-
-async def _delete(
-    target: ImportTarget, surplus: SortedKeys, revision: int, done: Summary
-) -> None:
-    """Delete the `surplus` keys that have no lease and no change after `revision`."""
-
-    async def delete(entries: Sequence[SourceKey]) -> int:
-        kept = await target.delete([one.key for one in entries], revision)
-        done.name_remaining(kept)
-        return len(entries) - len(kept)
-
-    done.deleted = 0
-    batch = Batch(MAX_DELETE_KEYS)
-    for entry in surplus:
-        done.deleted += await delete(batch.add(entry))
-    done.deleted += await delete(batch.take())
-
-
-async def _advance(session: Session, of_source: int) -> None:
-    # Rounded, so that a repetition discards no history again.
-    revision = (of_source // REVISION_STEP + 2) * REVISION_STEP
-    try:
-        await session.client.compact(revision, advance=True)
-    except (BadRequest, Forbidden, Refused, Unauthorized) as error:
-        session.note(
-            f"the revision is not advanced ({error}): programs that resume a watch here"
-            f" miss changes, until an admin runs kvdbctl compact --advance {revision}"
-        )
+    return await run_import(
+        session,
+        source,
+        Selection(prefix, of_copy, leased),
+        advance=advance,
+        delete=delete,
+        find_surplus=find_surplus,
+        preview=partial(show_change, session) if dry_run else None,
+        progress=progress,
+    )
 
 
 def tell(session: Session, done: Summary) -> int:

@@ -2,7 +2,7 @@
 `rollback`: returns the keys with a prefix to their values at an earlier revision.
 
 The command plans (`kvdb.transfer.rollback_plan`), shows the plan, asks, and then writes
-(`kvdb.transfer.rollback_writer`).  It keeps no state between runs: a second run finds
+(`kvdb.transfer.writer`).  It keeps no state between runs: a second run finds
 only the keys that still differ, which is how an interrupted rollback continues.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from http import HTTPStatus
 from typing import Any, Final
 
 import click
@@ -22,15 +23,13 @@ from kvdb.cli.runtime.moments import Moment, MomentType, exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
-from kvdb.client.errors import Compacted, OutcomeUnknown
+from kvdb.client.errors import Compacted, OutcomeUnknown, Refused
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
-from kvdb.transfer.history_calls import revision_at
-from kvdb.transfer.import_target import MAX_WRITE_KEYS
-from kvdb.transfer.rollback_plan import WRITES, Fate, LeasePolicy, Plan, Planner, Tally
-from kvdb.transfer.rollback_writer import Writer
+from kvdb.transfer.rollback_plan import LeasePolicy, Plan, Planner, current_revision
 from kvdb.transfer.sorted_keys import sorted_keys
+from kvdb.transfer.writer import IF_UNCHANGED, WRITES, Fate, Tally, Writer
 
 MAX_PREVIEW_KEYS: Final = 20
 """The number of keys of each kind that the preview lists without `--json`."""
@@ -46,6 +45,10 @@ _HEADINGS: Final = {
     Fate.LEASE_LIVE: "left alone (a live lease, perhaps of a lock; --live-leases"
     " includes them)",
 }
+
+_WITHOUT_TIMES: Final = (
+    'Upgrade it, or use --revision: "kvdbctl history KEY" shows times.'
+)
 
 _FROM_A_BACKUP: Final = (
     'Only a backup has that state: "kvdbctl import" copies its keys into this cluster,'
@@ -160,7 +163,7 @@ async def _roll_back(session: Session, options: _Options) -> int:
             session.note("nothing changed")
             return FAILED
         # Read again, so that an undo keeps what others wrote while the user decided.
-        undo = await _current_revision(session, options.prefix)
+        undo = await current_revision(session.client, options.prefix)
         writer = await _write(session, plan, revision, undo)
     return _report(session, summary, plan, writer, undo)
 
@@ -171,7 +174,7 @@ async def _make_plan(
     """Fill `plan`, and return the earlier and the current revision that it compares."""
     try:
         revision = await _target_revision(session, options.target)
-        current = await _current_revision(session, options.prefix)
+        current = await current_revision(session.client, options.prefix)
         with _progress(session, "comparing", None) as advance:
             planner = Planner(session.client, options.policy, plan)
             await planner.compare(options.prefix, revision, current, lambda: advance(1))
@@ -191,15 +194,14 @@ async def _target_revision(session: Session, target: int | Moment) -> int:
             f"--time: {exact_utc(time_ms)} is in the future: it is now"
             f" {exact_utc(int(now * 1000))}"
         )
-    revision = await revision_at(session.client, time_ms)
+    try:
+        revision = await session.client.revision_at(time_ms / 1000)
+    except Refused as error:
+        if error.status == HTTPStatus.NOT_FOUND:
+            error.hint = _WITHOUT_TIMES
+        raise
     session.note(f"at {exact_utc(time_ms)}, the cluster was at revision {revision}")
     return revision
-
-
-async def _current_revision(session: Session, prefix: bytes) -> int:
-    """Return the cluster's revision, by a linearizable read."""
-    page = await anext(session.client.pages(prefix, page_keys=1, keys_only=True))
-    return page.revision
 
 
 def _preview(
@@ -232,7 +234,7 @@ def _list_keys(
 async def _warn_of_compaction(session: Session, plan: Plan, revision: int) -> None:
     """Warn if the rollback's own writes may push `revision` out of the history."""
     compacted = (await session.client.status()).compacted_revision
-    if compacted > 1 and revision - compacted <= plan.tally.writes // MAX_WRITE_KEYS:
+    if plan.may_compact(revision, compacted):
         session.note(
             f"WARNING: the history begins at revision {compacted}.  This run holds all"
             f" values that it needs, but if it is interrupted, revision {revision} may"
@@ -259,7 +261,7 @@ def _confirmed(session: Session, options: _Options, plan: Plan) -> bool:
 
 
 async def _write(session: Session, plan: Plan, revision: int, undo: int) -> Writer:
-    writer, total = Writer(session.client), plan.tally.writes
+    writer, total = Writer(session.client, IF_UNCHANGED), plan.tally.writes
     try:
         with _progress(session, "writing", total) as advance:
             await writer.write(plan, advance)

@@ -591,7 +591,10 @@ class Client(Settings):
     delete_prefix = _call(twisted.Client.delete_prefix)
     txn = _call(twisted.Client.txn)
     txn_json = _call(twisted.Client.txn_json)
+    history = _items(twisted.Client.history)
+    revision_at = _call(twisted.Client.revision_at)
     compact = _call(twisted.Client.compact)
+    call_etcd = _call(twisted.Client.call_etcd)
     watch = _block(twisted.Client.watch, Watch)
 
     create_lease = _call(twisted.Client.create_lease)

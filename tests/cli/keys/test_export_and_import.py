@@ -59,9 +59,7 @@ def arbitrary(chance, least):
 @pytest.mark.parametrize("seed", range(12))
 def test_export_followed_by_import_reproduces_any_keys(shell, seed, monkeypatch):
     chance = random.Random(seed)
-    monkeypatch.setattr(
-        "kvdb.cli.keys.export_keys.MAX_PAGE_KEYS", chance.randint(1, 20)
-    )
+    monkeypatch.setattr("kvdb.transfer.exporter.MAX_PAGE_KEYS", chance.randint(1, 20))
     monkeypatch.setattr(
         "kvdb.transfer.key_source.FILE_PAGE_KEYS", chance.randint(1, 20)
     )
@@ -109,7 +107,7 @@ def after_the_first_page(shell, monkeypatch, action):
         if actions:
             await actions.pop()(session.client)
 
-    monkeypatch.setattr("kvdb.cli.keys.export_keys.MAX_PAGE_KEYS", 1)
+    monkeypatch.setattr("kvdb.transfer.exporter.MAX_PAGE_KEYS", 1)
     monkeypatch.setattr("kvdb.cli.runtime.session.Session.sleep", sleep)
 
 

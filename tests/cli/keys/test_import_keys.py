@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from twisted.internet import reactor
 
-from kvdb.cli.keys.import_keys import MAX_LISTED_SURPLUS, Summary, copy_keys, tell
+from kvdb.cli.keys.import_keys import copy_keys, tell
 from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import (
     Compacted,
@@ -22,8 +22,9 @@ from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
 from kvdb.etcd.messages import METHODS
 from kvdb.transfer.etcd_source import EtcdSource
-from kvdb.transfer.import_target import MAX_WRITE_KEYS
+from kvdb.transfer.importer import MAX_LISTED_SURPLUS, Summary
 from kvdb.transfer.key_source import SourceKey, SourcePage
+from kvdb.transfer.writer import MAX_WRITE_KEYS
 from tests.etcd.real_etcd import etcd_member
 from tests.support.processes import PATIENCE
 from tests.support.shell import Shell

@@ -18,7 +18,7 @@ from kvdb.cli.runtime.reactor_run import Input, Run
 from kvdb.client import txn
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.store.commands import Delete, EndLease, GrantLease, Put
-from kvdb.transfer.rollback_writer import Writer
+from kvdb.transfer.writer import Writer
 from tests.support.access_files import ROLES, cheap
 from tests.support.processes import PATIENCE
 from tests.support.shell import Shell

@@ -1,0 +1,93 @@
+"""
+Writes the keys of a source, such as the cluster, as JSON Lines.
+
+Rules:
+
+* All keys are those of one revision.
+* Only one page of keys is in memory, and pages are bounded in bytes.
+* An export that fails lacks its last line, so that `import` refuses it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Iterable
+from functools import partial
+from typing import Any
+
+from attrs import frozen
+
+from kvdb.client.client import MAX_PAGE_KEYS, Client
+from kvdb.client.errors import Compacted
+from kvdb.client.model import Page
+from kvdb.common.escaping import json_escape, printable
+from kvdb.transfer.caller import Caller
+from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
+from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
+
+
+@frozen(slots=True)
+class ClusterSource:
+    """The keys of the cluster as of a revision, by default the current one."""
+
+    _client: Client
+    _revision: int | None
+    _stale: bool = False
+
+    async def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
+        """
+        Yield the keys that begin with `prefix` in pages, without their number.
+
+        @raise Compacted: the revision is compacted, or was compacted meanwhile.
+        """
+        read = partial(
+            self._client.pages, prefix, page_keys=MAX_PAGE_KEYS, stale=self._stale
+        )
+        first = await anext(read(revision=self._revision))
+        yield _source_page(first)
+        if first.next is None:
+            return
+        try:
+            async for page in read(start=first.next, revision=first.revision):
+                yield _source_page(page)
+        except Compacted as error:
+            raise Compacted(
+                f"revision {first.revision} was compacted during the export, which is"
+                " incomplete",
+                hint="Retry, or run kvdbctl snapshot save FILE and export --from FILE.",
+            ) from error
+
+
+def _source_page(page: Page[bytes]) -> SourcePage:
+    entries = [SourceKey(e.key, e.value, e.lease is not None) for e in page.entries]
+    return SourcePage(page.revision, 0, entries)
+
+
+async def write_export(
+    caller: Caller,
+    source: KeySource,
+    prefix: bytes,
+    write: Callable[[bytes], object],
+    on_terminal: bool,
+) -> tuple[int, int]:
+    """
+    Write an export, and return its revision and its number of keys.
+
+    @param on_terminal: whether to escape all characters that are not printable.
+    """
+
+    def write_lines(objects: Iterable[dict[str, Any]]) -> None:
+        lines = (json.dumps(fields, ensure_ascii=False) for fields in objects)
+        if on_terminal:
+            lines = (printable(line, json_escape) for line in lines)
+        write("".join(f"{line}\n" for line in lines).encode())
+
+    revision = count = 0
+    async for page in source.pages(prefix):
+        # The header waits for the first page, so that a refused export prints nothing.
+        header = [] if count else [header_fields(prefix)]
+        write_lines([*header, *map(key_fields, page.entries)])
+        revision, count = page.revision, count + len(page.entries)
+        await caller.sleep(0)  # a backup is read without waiting, so admit Ctrl-C here
+    write_lines([END_FIELDS])
+    return revision, count
