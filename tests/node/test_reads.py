@@ -115,8 +115,18 @@ class ReadsTests(SynchronousTestCase):
         self.assertNoResult(later)
 
     def test_unexpected_responses_are_ignored(self) -> None:
-        self.reads.confirm(ReadState(4, b"of another life"))
+        asked = self.submit(0.0)
+        context = self.ask()
+        gathered = self.submit(0.0)
+        for unexpected in (b"", b"of another life", bytes(len(context))):
+            self.reads.confirm(ReadState(4, unexpected))
+            self.reads.applied_to(4)
+            self.assertNoResult(asked)
+            self.assertNoResult(gathered)
+        self.reads.confirm(ReadState(4, context))
         self.reads.applied_to(4)
+        self.successResultOf(asked)
+        self.assertNoResult(gathered)
 
     def test_timeouts_at_every_stage(self) -> None:
         confirmed = self.submit(0.0)
