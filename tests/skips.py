@@ -49,8 +49,8 @@ ALLOWED: Final = (
         why="Debian has no goreman, and README's tour also runs the Procfile",
     ),
     AllowedSkip(
-        "tests/raft/test_conformance.py::SharedCases::",
-        "takes a checkout of etcd-io/raft",
+        "tests/raft/test_conformance.py::LibraryCases::",
+        "RAFT_CASES names no directory",
         why="etcd's test cases are neither in this repository nor in a package",
     ),
 )

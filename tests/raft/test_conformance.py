@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -30,11 +31,12 @@ from tests.raft.casefile import Argument, MalformedCase, parse_command_line, rea
 from tests.raft.datadriven import find_files, main, run_file, without_logs
 from tests.raft.descriptions import describe_message, describe_ready, quote
 
-ROOT = Path(__file__).parent.parent.parent
-SHARED = ROOT.parent / "shared" / "raft-conformance"
+LIBRARY = os.environ.get("RAFT_CASES")
+"""The directory with the cases of etcd's raft library, if they are to be run."""
+
 OWN = Path(__file__).parent / "cases"
 
-SHARED_FILES = (
+LIBRARY_FILES = (
     "confchange/joint_autoleave",
     "confchange/joint_idempotency",
     "confchange/joint_safety",
@@ -63,7 +65,7 @@ SHARED_FILES = (
     "quorum/majority_commit",
     "quorum/majority_vote",
 )
-"""The files copied from etcd; a missing file is an error."""
+"""The files that `RAFT_CASES` must have; a missing file is an error."""
 
 
 TestClass = TypeVar("TestClass", bound=type[SynchronousTestCase])
@@ -85,11 +87,6 @@ def one_test_for_each(
 
 def _file_test(path: Path) -> Callable[[SynchronousTestCase], None]:
     def test(self: SynchronousTestCase) -> None:
-        if not path.exists():
-            raise SkipTest(
-                f"{path} not found: make conformance RAFT=DIR takes a checkout of"
-                " etcd-io/raft"
-            )
         # Only our own cases have the log lines in our wording.
         result = run_file(path, ignore_logs=OWN not in path.parents)
         self.assertEqual((result.error, "\n".join(result.diffs)), ("", ""))
@@ -99,11 +96,20 @@ def _file_test(path: Path) -> Callable[[SynchronousTestCase], None]:
     return test
 
 
-@one_test_for_each(
-    SHARED, [*(SHARED / f"{name}.txt" for name in SHARED_FILES), *SHARED.rglob("*.txt")]
-)
-class SharedCases(SynchronousTestCase):
-    """The cases of etcd, in `../shared/raft-conformance`."""
+class LibraryCases(SynchronousTestCase):
+    """The cases of etcd's raft library, in the directory that `RAFT_CASES` names."""
+
+    def test_no_file_is_missing(self) -> None:
+        if not LIBRARY:
+            raise SkipTest("RAFT_CASES names no directory with cases of etcd-io/raft")
+        paths = [Path(LIBRARY, f"{name}.txt") for name in LIBRARY_FILES]
+        self.assertEqual([path for path in paths if not path.is_file()], [])
+
+
+if LIBRARY:
+    # Absolute, because trial changes the working directory before it runs tests.
+    LIBRARY = os.path.abspath(LIBRARY)
+    one_test_for_each(Path(LIBRARY), Path(LIBRARY).rglob("*.txt"))(LibraryCases)
 
 
 @one_test_for_each(OWN, find_files(OWN))
