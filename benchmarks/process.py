@@ -8,18 +8,20 @@ a condition with a timeout.
 from __future__ import annotations
 
 import os
-import random
 import resource
 import shutil
 import signal
 import socket
 import subprocess
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, TypeVar
 
 from attrs import define, field, frozen
+
+from kvdb.embed.ports import reserve_port
 
 PATIENCE_SECONDS: Final = 30.0
 """Default timeout of a condition."""
@@ -28,12 +30,12 @@ POLL_SECONDS: Final = 0.01
 """Interval between two checks of a condition."""
 
 LOOPBACK: Final = "127.0.0.1"
-FIRST_PORT: Final = 20000
-LAST_PORT: Final = 32000
-"""Below the kernel's ephemeral ports, so that a restarted member finds its port
-free."""
 
-PORT_DRAWS: Final = 1000
+MAX_RESERVED_PORTS: Final = 128
+"""The most ports that stay reserved: more than the clusters that run at one time have,
+and few enough to leave the file descriptors to a load's connections."""
+
+_RESERVED: Final[deque[socket.socket]] = deque()
 _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 _LOG_TAIL_BYTES: Final = 4096
 
@@ -63,20 +65,13 @@ def until(
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that are currently free."""
-    found: list[int] = []
-    for _ in range(PORT_DRAWS):
-        port = random.randrange(FIRST_PORT, LAST_PORT)
-        with socket.socket() as one:
-            try:
-                one.bind((LOOPBACK, port))
-            except OSError:
-                continue
-        if port not in found:
-            found.append(port)
-        if len(found) == count:
-            return found
-    raise Failed(f"no {count} free ports between {FIRST_PORT} and {LAST_PORT}")
+    """Reserve free ports, so that a restarted member still finds its own free."""
+    sockets = [reserve_port(LOOPBACK) for _ in range(count)]
+    ports = [one.getsockname()[1] for one in sockets]
+    _RESERVED.extend(sockets)
+    while len(_RESERVED) > MAX_RESERVED_PORTS:
+        _RESERVED.popleft().close()
+    return ports
 
 
 def clean_environment(*prefixes: str) -> dict[str, str]:

@@ -15,6 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.support.processes import end_with_tests
+
 
 class NotInstalled(Exception):
     """A program is missing, so its judge is skipped; the text says how to get it."""
@@ -85,6 +87,7 @@ def running(
             command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options
         )
     try:
+        end_with_tests(process.pid)
         yield process
     finally:
         process.kill()

@@ -1,12 +1,17 @@
 """
 Real nodes: twistd processes, sockets on the loopback, and disks.
 
+Unlike `kvdb.testing.Cluster`, these nodes take a command line of their own, can run
+another release, and start as forks (`tests.support.forks`), which is much faster.  The
+reservation of ports and the janitor are those of `kvdb.testing`.
+
 Rules: it waits for conditions, never for fixed times, and ends every process by its id.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import signal
@@ -22,6 +27,8 @@ from typing import Any
 
 from attrs import define, field
 
+from kvdb.embed.ports import reserve_port
+from kvdb.testing.janitor import Janitor
 from tests.support.forks import Fork, start_twistd
 
 TWISTD = str(Path(sys.executable).parent / "twistd")
@@ -81,13 +88,23 @@ def free_ports(count: int) -> list[int]:
     Reserve ports for the processes of this test: until this process ends, the system
     assigns them to no other socket or connection.
     """
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        # The server sets the same option, so it can bind the port as well.
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        one.bind(("127.0.0.1", 0))
+    sockets = [reserve_port("127.0.0.1") for _ in range(count)]
     _HELD.extend(sockets)
     return [one.getsockname()[1] for one in sockets]
+
+
+@functools.cache
+def _janitor() -> Janitor:
+    """The janitor of this process.  It is never closed, and ends after this process."""
+    return Janitor()
+
+
+def end_with_tests(pid: int) -> None:
+    """
+    Have the process `pid` killed when this process ends, even without any cleanup, as
+    after the timeout of a test.
+    """
+    _janitor().adopt(pid)
 
 
 @define
@@ -124,17 +141,18 @@ class Process:
         path = self.directory / f"{self.number}.log"
         if self.tree is None:
             self.process = start_twistd(arguments, self.directory, path, environment)
-            return
-        environment["PYTHONPATH"] = str(self.tree)
-        with path.open("ab") as log:
-            self.process = subprocess.Popen(
-                [TWISTD, *arguments],
-                cwd=self.directory,
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                env=environment,
-            )
+        else:
+            environment["PYTHONPATH"] = str(self.tree)
+            with path.open("ab") as log:
+                self.process = subprocess.Popen(
+                    [TWISTD, *arguments],
+                    cwd=self.directory,
+                    stdout=log,
+                    stderr=log,
+                    stdin=subprocess.DEVNULL,
+                    env=environment,
+                )
+        end_with_tests(self.process.pid)
 
     def ready(self) -> bool:
         """Whether it is ready."""
