@@ -5,6 +5,7 @@ PYTHON ?= $(eval PYTHON := $(shell python3 scripts/choose_python.py))$(PYTHON)
 ENV := .venv
 BIN := $(ENV)/bin
 RUNS := $(ENV)/.runs
+QUICK := $(ENV)/.quick
 TESTS := $(ENV)/.tests
 ALL := $(ENV)/.has-all
 N ?=
@@ -28,7 +29,8 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
 
-# Each stamp stands for what is installed: to run a cluster; to test; for everything else.
+# Each stamp stands for what is installed: to run a cluster; to run the quick tests; to check
+# style and types too; for everything else.
 # The environment takes pip from the one that makes it, where that is new enough, and
 # compiles a file when it is first imported: most never are.
 PIP = $(shell $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)' \
@@ -56,17 +58,23 @@ $(RUNS): pyproject.toml | $(BIN)/python
 	@$(COMPILE)
 	@touch $@
 
+$(QUICK): pyproject.toml | $(BIN)/python
+	@echo "Installing what the quick tests need in $(ENV)/ (once, about 20 seconds)."
+	@$(INSTALL) pip -e '.[quick]'
+	@$(COMPILE)
+	@touch $(RUNS) $@
+
 $(TESTS): pyproject.toml | $(BIN)/python
 	@echo "Installing what tests need in $(ENV)/ (once, about half a minute)."
 	@$(INSTALL) pip -e '.[test]'
 	@$(COMPILE)
-	@touch $(RUNS) $@
+	@touch $(RUNS) $(QUICK) $@
 
 $(ALL): pyproject.toml | $(BIN)/python
 	@echo "Installing all tools of development in $(ENV)/ (once, about a minute)."
 	@$(INSTALL) pip -e '.[dev]'
 	@$(COMPILE)
-	@touch $(RUNS) $(TESTS) $@
+	@touch $(RUNS) $(QUICK) $(TESTS) $@
 
 env: $(RUNS)  ## Install kvdb in .venv/, without starting anything.
 
@@ -113,8 +121,8 @@ types: $(TESTS)  ## Check the types of the source.
 unit: $(ALL)  ## Run all tests, or those of one package: make unit PKG=tests/store.
 	@$(PYTEST) -n 3 $(PKG)
 
-quick: $(TESTS)  ## Run the quick tests: no real nodes, no browser.
-	@$(PYTEST) -n 3 -m "not slow" --ignore=tests/readme
+quick: $(QUICK)  ## Run the quick tests, or those of one package: make quick PKG=tests/store.
+	@$(PYTEST) -n 3 -m "not slow" --ignore=tests/readme $(PKG)
 
 conformance: $(ALL)  ## Run the test cases of etcd-io/raft: make conformance RAFT=CHECKOUT.
 	@test -n "$(RAFT)" || { echo "requires a checkout of github.com/etcd-io/raft: make conformance RAFT=DIR"; exit 2; }
