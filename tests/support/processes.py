@@ -28,7 +28,6 @@ from typing import Any
 from attrs import define, field
 
 from kvdb.embed.ports import reserve_port
-from kvdb.testing.janitor import Janitor
 from tests.support.forks import Fork, start_twistd
 
 TWISTD = str(Path(sys.executable).parent / "twistd")
@@ -94,8 +93,11 @@ def free_ports(count: int) -> list[int]:
 
 
 @functools.cache
-def _janitor() -> Janitor:
+def _janitor() -> Any:
     """The janitor of this process.  It is never closed, and ends after this process."""
+    # Not at the top: some judges import this module without the client's dependencies.
+    from kvdb.testing.janitor import Janitor
+
     return Janitor()
 
 
