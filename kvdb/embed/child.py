@@ -21,7 +21,7 @@ from typing import Any
 from kvdb.embed.lifeline import end_with_application, wait_for_previous_member
 from kvdb.embed.reports import Exit, StartError
 from kvdb.embed.values import PlainOptions
-from kvdb.server.entry import terminate
+from kvdb.server.termination import terminate
 
 
 def main() -> int:

@@ -13,6 +13,7 @@ The process of a member.  Begin with `service`.
     listeners, unix_socket  the ports and sockets for clients
     preflight             checks before the start
     host, process, reactor  the machine, the process, and the reactor of a member
+    termination           ends a starting member at a signal
     systemd               notifications for systemd
     config/               the options, and the files and variables that give them
     etcd_command/         `kvdb etcd`, which accepts etcd's flags

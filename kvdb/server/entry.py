@@ -14,6 +14,8 @@ import sys
 from io import TextIOWrapper
 from typing import Final, NoReturn
 
+from kvdb.server.termination import terminate
+
 _ONLY_PRINTING: Final = frozenset({"h", "help", "version"})
 """The options, without their dashes, that print a text instead of starting a member."""
 
@@ -49,11 +51,3 @@ def _run(program: str, arguments: list[str]) -> None:
         from kvdb.server.foreground import run
 
         run(arguments)
-
-
-def terminate(number: int, _: object) -> NoReturn:
-    """Handle a signal by ending the process as the signal's default action does."""
-    signal.signal(number, signal.SIG_DFL)
-    signal.raise_signal(number)
-    # Only process 1 of a container gets here: the kernel does not terminate it.
-    os._exit(128 + number)

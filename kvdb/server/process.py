@@ -15,8 +15,8 @@ import time
 from typing import Any, Final
 
 from kvdb.client.network.resolver import Resolver
-from kvdb.server.entry import terminate
 from kvdb.server.reactor import global_reactor
+from kvdb.server.termination import terminate
 
 SWITCH_SECONDS: Final = 0.0005
 """
