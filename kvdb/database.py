@@ -6,8 +6,6 @@ show what happened to a request: after `Unavailable` and `NoSpace` nothing was d
 after `OutcomeUnknown` the request may still be applied.
 """
 
-# ruff: noqa: PLC0414 - the errors of the store are part of this interface
-
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,10 +17,41 @@ from twisted.internet.defer import Deferred
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.health import Health
 from kvdb.store.commands import Command, Member, Outcome, Record
-from kvdb.store.errors import CompactedRevision as CompactedRevision
-from kvdb.store.errors import DatabaseError as DatabaseError
-from kvdb.store.errors import Unavailable as Unavailable
+from kvdb.store.errors import CompactedRevision, DatabaseError, Unavailable
 from kvdb.store.store_reads import StoreReads
+
+__all__ = [
+    "Backup",
+    "BackupStatus",
+    "BatchListener",
+    "CallHandler",
+    "Change",
+    "CompactedRevision",
+    "Completion",
+    "Database",
+    "DatabaseError",
+    "LeaderResponse",
+    "MemberStatus",
+    "MembershipRefused",
+    "NoLeader",
+    "NoSpace",
+    "NodeStatus",
+    "NotCapable",
+    "OutcomeUnknown",
+    "Position",
+    "QuorumAtRisk",
+    "Revoked",
+    "Selection",
+    "SlowWatch",
+    "Stopping",
+    "TimedOut",
+    "TooLong",
+    "Unavailable",
+    "UnknownCredentials",
+    "UnknownMember",
+    "Watch",
+    "WatchListener",
+]
 
 Told_contra = TypeVar("Told_contra", contravariant=True)
 

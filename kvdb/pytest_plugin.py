@@ -16,6 +16,14 @@ import pytest
 if TYPE_CHECKING:
     from kvdb.testing import Cluster, Member
 
+__all__ = [
+    "kvdb_cluster",
+    "kvdb_member",
+    "kvdb_options",
+    "pytest_configure",
+    "pytest_runtest_makereport",
+]
+
 REPORTED_LOG_LINES: Final = 100
 """The most lines of each member's log that the report of a failed test shows."""
 

@@ -77,6 +77,19 @@ from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
 from kvdb.store.store_state import STORE_FORMAT
 
+__all__ = [
+    "CATCH_UP_SECONDS",
+    "CLUSTER_ID",
+    "LEADERLESS_SECONDS",
+    "MAX_VIRTUAL_SECONDS",
+    "TICK_SECONDS",
+    "ClockCluster",
+    "FakeCluster",
+    "FakeMember",
+    "MemoryCluster",
+    "NeverFinished",
+]
+
 T = TypeVar("T")
 
 CLUSTER_ID: Final = 0xC1

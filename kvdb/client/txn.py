@@ -26,6 +26,8 @@ from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.network.addresses import Key
 from kvdb.common.json_fields import text_field
 
+__all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "document_of"]
+
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 
 

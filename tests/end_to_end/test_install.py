@@ -159,10 +159,7 @@ def follow_the_unit_file(release: Path, directory: Path) -> None:
     run([directory / "environment" / command, "--version"], directory)
 
 
-KVDB_MODULES = (
-    "['api_limits', 'certificates', 'client', 'host_endpoint', 'json_fields',"
-    " 'saved_text']\n"
-)
+KVDB_MODULES = "['client', 'common', 'former_names']\n"
 IMPORT_ALL = """
 import pkgutil, sys
 import kvdb.client

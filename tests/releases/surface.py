@@ -25,19 +25,19 @@ import click
 from twisted.python.usage import UsageError
 
 import kvdb
+from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, local_cluster
 
 FILE = Path(__file__).with_name("surface.txt")
 
-MODULES = (
-    "kvdb.client",
-    "kvdb.client.aio",
-    "kvdb.client.aio.testing",
-    "kvdb.client.sync",
-    "kvdb.client.sync.testing",
-    "kvdb.client.testing",
-    "kvdb.client.txn",
-)
+PAGE = ROOT / "docs/using/public-interfaces.md"
+MODULES = {
+    module: re.findall(r"`(\w+)`", names)
+    for module, names in re.findall(
+        r"(?m)^\| `(kvdb[\w.]*)` \|[^|\n]*\|([^|\n]*)\|$", PAGE.read_text()
+    )
+}
+"""The documented names of each public module."""
 
 TRANSACTION = {
     "if": [{"key": "/k", "version": 0}],
@@ -143,6 +143,47 @@ def options(directory):
     yield from (f"kvdb ${call.args[0]}" for call in asked.call_args_list)
 
 
+def etcd_flags():
+    """The flags that `kvdb etcd` knows, and those of them that have an effect."""
+    from kvdb.server.etcd_command.flags import ETCD_FLAGS, Translated
+
+    for name, flag in ETCD_FLAGS.items():
+        yield f"kvdb etcd --{name}"
+        if isinstance(flag, Translated):
+            yield f"kvdb etcd --{name} is supported, and takes {flag.kind.name}"
+
+
+def formats():
+    """The versions of each kind of file that can be read; samples/ has such files."""
+    from kvdb.backup import file_format, owner, segment
+    from kvdb.store import releases
+    from kvdb.transfer.formats.json_lines import EXPORT_FORMAT
+
+    for kind, numbers in {
+        "store": releases.STORE_FORMATS,
+        "log": releases.LOG_FORMATS,
+        "snapshot": releases.SNAPSHOT_FORMATS,
+        f"backup {file_format.BACKUP_MAGIC.decode()}": releases.BACKUP_FORMATS,
+        f"segment {segment.BACKUP_SEGMENT_MAGIC.decode()}": range(
+            1, segment.BACKUP_SEGMENT_FORMAT + 1
+        ),
+        "continuous backup": range(1, owner.LAYOUT_FORMAT + 1),
+        "export": range(1, EXPORT_FORMAT + 1),
+    }.items():
+        yield from (f"format {kind} {number}" for number in numbers)
+
+
+def defined_metrics():
+    """Also those that a lone, healthy member has no sample of."""
+    from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
+    from kvdb.server.metrics.table import METRICS
+
+    for row in (*METRICS, *ETCD_METRICS):
+        name = row.name + ("_total" if row.kind == "counter" else "")
+        yield f"metric {name} {row.kind}"
+        yield from (f"metric {name}{{{label}}}" for label in row.labels)
+
+
 def access_file():
     """The keys of each table, as the error for an unknown one lists them."""
     from kvdb.access.rules import parse_access
@@ -198,19 +239,20 @@ def _command(command, path):
 
 def library():
     """Names and signatures."""
+    from kvdb.embed.in_process import MemberService
+
     for module in map(import_module, MODULES):
-        own = [
-            name
-            for name, found in vars(module).items()
-            if inspect.isclass(found) and found.__module__ == module.__name__
-        ]
-        if module.__name__.endswith("testing"):
-            own = ["FakeCluster"]
-        for name in getattr(module, "__all__", own):
+        for name in module.__all__:
             path, found = f"{module.__name__}.{name}", getattr(module, name)
             yield path
-            if inspect.isclass(found) and not name.startswith("_"):
+            if module.__name__ == "kvdb.pytest_plugin":
+                continue  # pytest calls these functions, and supplies their arguments
+            if inspect.isclass(found) and issubclass(found, Exception):
                 yield from _class(found, path)
+            elif module.__name__ != "kvdb.database":  # programs use only its errors
+                is_class = inspect.isclass(found)
+                yield from (_class if is_class else _signature)(found, path)
+    yield from _class(MemberService, "kvdb.embed.service()")
 
 
 def _class(kind, path):
@@ -351,6 +393,7 @@ def surface(directory):
     """All lines."""
     found = {*options(directory), *access_file(), *command_line()}
     found |= {*library(), *log_events(), *etcd_api()}
+    found |= {*etcd_flags(), *formats(), *defined_metrics()}
     with local_cluster(directory, 1, "--request-timeout", "60") as cluster:
         node = cluster.nodes[1]
         found |= {*routes(node.url), *results(node.url, directory)}

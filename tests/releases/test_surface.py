@@ -2,9 +2,10 @@
 
 import os
 import re
+from importlib import import_module
 
 from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
-from tests.releases.surface import FILE, REQUESTS, surface
+from tests.releases.surface import FILE, MODULES, REQUESTS, surface
 from tests.support import ROOT
 
 
@@ -28,6 +29,18 @@ def test_nothing_is_missing(tmp_path):
     assert released and not missing, "keep an alias for:\n" + "\n".join(missing)
     if os.environ.get("RELEASE") and not list(ROOT.glob("changes/+*")):
         assert found <= set(released), "run python -m tests.releases.surface"
+
+
+def test_each_public_module_exports_the_documented_names():
+    exported = {name: sorted(import_module(name).__all__) for name in MODULES}
+    assert exported == MODULES
+
+
+def test_the_manual_and_the_examples_import_only_public_modules():
+    pages = [*ROOT.glob("docs/[uo]*/*.md"), *ROOT.glob("examples/**/*.py")]
+    text = "\n".join(page.read_text() for page in (ROOT / "README.md", *pages))
+    shown = set(re.findall(r"(?m)^ *(?:from|import) (kvdb[\w.]*)", text))
+    assert "kvdb.client" in shown and shown <= set(MODULES)
 
 
 def test_each_endpoint_is_asked():

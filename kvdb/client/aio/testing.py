@@ -30,6 +30,8 @@ from kvdb.client.aio.client import Client
 from kvdb.client.aio.shared_time import LoopTimers, SharedTime
 from kvdb.client.testing import FakeMember, MemoryCluster
 
+__all__ = ["FakeCluster"]
+
 
 @frozen(slots=True)
 class _LoopProtocol:

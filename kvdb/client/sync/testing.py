@@ -24,6 +24,8 @@ from kvdb.client.sync.client import Client
 from kvdb.client.sync.loop_thread import Runner, begun, leave
 from kvdb.client.testing import ClockCluster
 
+__all__ = ["FakeCluster"]
+
 T = TypeVar("T")
 
 
