@@ -24,7 +24,8 @@ print(*sorted(set(sys.modules) - before))
 
 def test_loading_the_plugin_imports_nothing_else():
     output = subprocess.check_output([sys.executable, "-c", IMPORTS], cwd=ROOT)
-    assert output.split() == [b"kvdb", b"kvdb.pytest_plugin"]
+    of_the_package = ["kvdb", "kvdb.common", "kvdb.common.version", "kvdb.former_names"]
+    assert output.decode().split() == [*of_the_package, "kvdb.pytest_plugin"]
 
 
 def processes_that_use(directory):

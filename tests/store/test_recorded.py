@@ -83,7 +83,12 @@ class CheckApplyTests(SynchronousTestCase):
 
     def test_all_applying_modules_are_checked(self) -> None:
         files = check_apply().files()
-        for name in ("store/store", "store/peer_urls", "raft/confchange"):
+        for name in (
+            "store/store",
+            "store/membership/peer_urls",
+            "store/ranges/past_blocks",
+            "raft/confchange",
+        ):
             self.assertIn(f"kvdb/{name}.py", files)
 
     def test_the_code_base_passes(self) -> None:

@@ -16,7 +16,14 @@ REFUSES = re.compile(
 )
 """Matches the cell "beyond the limit" of a row that does more than delay something."""
 
-CLIENT_SIDE = ("bolt.reader.", "cli.", "client.", "offline.", "saved_text.")
+CLIENT_SIDE = (
+    "bolt.reader.",
+    "cli.",
+    "client.",
+    "offline.",
+    "transfer.",
+    "common.saved_text.",
+)
 
 COUNTED = {
     "store.transaction.MAX_CHANGED_KEYS": Limit.TRANSACTION_KEYS,
@@ -25,27 +32,27 @@ COUNTED = {
     "wal.records.MAX_ENTRY_BYTES": Limit.COMMAND_SIZE,
     "store.leases.MAX_LEASES": Limit.LEASES,
     "store.commands.MAX_IDEMPOTENCY_KEY_BYTES": Limit.IDEMPOTENCY_KEY_SIZE,
-    "rest.transaction_json.MAX_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
+    "rest.handlers.transaction_json.MAX_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
     "rest.body_limits.MIN_TRANSACTION_BODY_BYTES": Limit.BODY_SIZE,
     "rest.body_limits.MAX_OTHER_BODY_BYTES": Limit.BODY_SIZE,
     "node.watches.MAX_WATCHES": Limit.WATCHES,
-    "node.backups.MAX_BACKUPS": Limit.BACKUPS,
-    "rest.backup.BACKUP_STALL_SECONDS": Limit.BACKUP_STALL,
+    "node.backup.online.MAX_BACKUPS": Limit.BACKUPS,
+    "rest.handlers.backup.BACKUP_STALL_SECONDS": Limit.BACKUP_STALL,
     "etcd.backend.MAX_REQUEST_BYTES": Limit.REQUEST_SIZE,
-    "etcd.framing.MAX_MESSAGE_BYTES": Limit.REQUEST_SIZE,
-    "etcd.gateway.MAX_OBJECTS": Limit.JSON_OBJECTS,
-    "etcd.txn_plan.MAX_ALL_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
-    "etcd.txn_response.MAX_RESPONSE_BYTES": Limit.RESPONSE_SIZE,
+    "etcd.transports.framing.MAX_MESSAGE_BYTES": Limit.REQUEST_SIZE,
+    "etcd.transports.gateway.MAX_OBJECTS": Limit.JSON_OBJECTS,
+    "etcd.transactions.txn_plan.MAX_ALL_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
+    "etcd.transactions.txn_response.MAX_RESPONSE_BYTES": Limit.RESPONSE_SIZE,
     "queries.range_query.MAX_SORTED_BYTES": Limit.SORTED_RANGE_SIZE,
     "queries.range_query.MAX_ALL_SORTED_BYTES": Limit.SORT_MEMORY,
-    "store.shared_views.MAX_HELD_VIEWS": Limit.HELD_VIEWS,
+    "store.ranges.shared_views.MAX_HELD_VIEWS": Limit.HELD_VIEWS,
     "store.store_reads.MAX_OPEN_RANGES": Limit.OPEN_RANGES,
     "etcd.calls.UNREAD_SECONDS": Limit.UNREAD_TIME,
-    "etcd.rpc.MAX_HELD_RESPONSE_BYTES": Limit.RESPONSE_MEMORY,
+    "etcd.transports.rpc.MAX_HELD_RESPONSE_BYTES": Limit.RESPONSE_MEMORY,
     "queries.renewals.MAX_WAITING_RENEWALS": Limit.WAITING_RENEWALS,
     "store.alarms.MAX_ALARMS": Limit.ALARMS,
-    "etcd.watch.MAX_STREAM_WATCHES": Limit.STREAM_WATCHES,
-    "etcd.watch.MAX_QUEUED_REQUESTS": Limit.STREAM_WATCHES,
+    "etcd.services.watch.MAX_STREAM_WATCHES": Limit.STREAM_WATCHES,
+    "etcd.services.watch.MAX_QUEUED_REQUESTS": Limit.STREAM_WATCHES,
     "http.connection.MAX_REQUEST_LINE_BYTES": Limit.REQUEST_LINE_SIZE,
     "twisted.web.http.HTTPChannel.maxHeaders": Limit.HEADERS,
     "http.connection.MAX_LENGTH_DIGITS": Limit.HEADERS,
@@ -73,8 +80,8 @@ COUNTED = {
     "http2.connection.MAX_HTTP2_UNSENT_BYTES": Limit.UNSENT_MEMORY,
     "access.guard.FAILURES": Limit.WRONG_SECRETS,
     "access.guard.MAX_CHECKS": Limit.SECRET_CHECKS,
-    "store.accounts.MAX_ACCOUNTS": Limit.ACCOUNTS,
-    "node.proposals.MAX_WAITING": Limit.WAITING_WRITES,
+    "store.access.accounts.MAX_ACCOUNTS": Limit.ACCOUNTS,
+    "node.writes.proposals.MAX_WAITING": Limit.WAITING_WRITES,
     "node.reads.MAX_WAITING": Limit.WAITING_READS,
 }
 """The name under which a row is counted, by one of the row's constants."""
@@ -84,7 +91,7 @@ NOT_COUNTED = {
     "rest.monitoring.MONITORING_IDLE_SECONDS": "an idle connection loses no request",
     "node.settings.NodeSettings.max_log_bytes": "writes wait, and may time out",
     "store.engine.rocks.WRITE_BUFFERS": "writes wait, and may time out",
-    "node.forwarded_proposals.MAX_FORWARDED_BYTES": "it drops a member's message",
+    "node.writes.forwarded_proposals.MAX_FORWARDED_BYTES": "it drops a member's message",
     "wal.moves.MAX_MOVES_BYTES": "the member does not start",
     "tls.reload.MAX_FILE_BYTES": "it limits an operator's file, not a client",
 }
