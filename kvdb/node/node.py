@@ -241,6 +241,7 @@ class Node(PumpObserver):
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
+            self.reports,
             lambda: self.membership.is_leaving,
             self._start_working_time,
         )

@@ -387,8 +387,8 @@ class SimulatedNetwork:
     cut: set[tuple[str, str]] = field(factory=set)
     slow: dict[tuple[str, str], float] = field(factory=dict)
     delays: dict[tuple[str, str], float] = field(factory=dict)
-    lines: dict[tuple[str, str], Line] = field(factory=dict)
-    strangers: dict[str, Stranger] = field(factory=dict)
+    lines: dict[tuple[str, str], Line] = field(factory=dict, kw_only=True)
+    strangers: dict[str, Stranger] = field(factory=dict, kw_only=True)
     up: set[str] = field(factory=set)
     least: float = 0.0002
     most: float = 0.002

@@ -170,8 +170,8 @@ class MachineClock:
     waiting: list[tuple[Work, tuple[Any, ...]]] = field(factory=list)
     reached: float = 0.0
     work_seconds: float = 0.0
-    blocks: bool = False
-    is_blocked: bool = False
+    blocks: bool = field(default=False, kw_only=True)
+    is_blocked: bool = field(default=False, kw_only=True)
     _base: float = 0.0
     _since: float = 0.0
 

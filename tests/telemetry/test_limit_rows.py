@@ -91,7 +91,7 @@ NOT_COUNTED = {
     "rest.monitoring.MONITORING_IDLE_SECONDS": "an idle connection loses no request",
     "node.settings.NodeSettings.max_log_bytes": "writes wait, and may time out",
     "store.engine.rocks.WRITE_BUFFERS": "writes wait, and may time out",
-    "node.writes.forwarded_proposals.MAX_FORWARDED_BYTES": "it drops a member's message",
+    "node.writes.forwarded_proposals.MAX_FORWARDED_BYTES": "a peer's message is lost",
     "wal.moves.MAX_MOVES_BYTES": "the member does not start",
     "tls.reload.MAX_FILE_BYTES": "it limits an operator's file, not a client",
 }

@@ -81,7 +81,7 @@ class DiskHealth:
     stalled_for: float = 0.0
     full: DiskFull | None = None
     usable_bytes: int | None = None
-    _slow_ticks_left: int = 0
+    _slow_ticks_left: int = field(default=0, init=False)
     _next_low_space_check: float = 0.0
     _is_low: bool = False
     _free: int = sys.maxsize  # under the store

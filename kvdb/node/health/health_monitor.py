@@ -56,6 +56,7 @@ class HealthMonitor(PumpObserver):
     Detects what is wrong with this member, such as a full disk or a missing leader, and
     records those conditions in its `Health`.
 
+    @ivar reports: unused; programs for release 0.3.0 pass it by position.
     @ivar is_leaving: returns whether this member was removed from the cluster.
     @ivar caught_up: called once, when the member has applied everything that the
         cluster committed before the member started.
@@ -63,6 +64,7 @@ class HealthMonitor(PumpObserver):
 
     health: Health
     pump: Pump
+    reports: object
     is_leaving: Callable[[], bool]
     caught_up: Callable[[], None]
     has_caught_up: bool = field(default=False, init=False)

@@ -95,7 +95,7 @@ class Compaction(PumpObserver):
     _flushing: bool = False
     _compacting: bool = False
     _next_age_check: float = 0.0
-    _next_read_failure_log: float = 0.0
+    _next_read_failure_log: float = field(default=0.0, init=False)
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
     _had_space_at: float = field(init=False)
