@@ -54,6 +54,7 @@ def run(blocks):
 
 def test_examples_of_the_blocking_client(monkeypatch):
     cluster = at_procfile_addresses(BlockingCluster())
+    cluster.advance(1)  # changes at time 0 have no time
     programs = python_blocks(CLIENT_PAGE, *PROGRAMS)
     blocks = [block for block in python_blocks(CLIENT_PAGE) if block not in programs]
     assert len(blocks) > 8
