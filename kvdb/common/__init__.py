@@ -9,6 +9,7 @@ client's wheel contains them too.
     json_fields      the fields of JSON objects
     saved_text       text and paths as editors and shells write them
     escaping         keys and names as text that is safe on a terminal
+    atomic_file      writes a file completely and durably, or not at all
     certificates     verifies the other side's certificate
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor

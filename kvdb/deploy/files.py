@@ -10,12 +10,13 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime
 from itertools import count
 from pathlib import Path
 from typing import Final
 
+from kvdb.common.atomic_file import atomic_file, sync_directory, unique_part
 from kvdb.deploy.errors import DeployError
 
 PRIVATE_MODE: Final = 0o600
@@ -35,21 +36,14 @@ def write_file(
 
     @param owner: the file's user and group ids; None for those of this process.
     """
-    descriptor, temporary = tempfile.mkstemp(prefix=_UNFINISHED_PREFIX, dir=path.parent)
-    try:
-        with open(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            if owner is not None:
-                os.fchown(descriptor, *owner)
-            os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
-        os.replace(temporary, path)
-    except BaseException:
-        with suppress(OSError):
-            os.unlink(temporary)
-        raise
-    sync_directory(path.parent)
+    with atomic_file(
+        unique_part(path.parent, _UNFINISHED_PREFIX), lambda: path
+    ) as file:
+        file.write(text.encode())
+        file.flush()
+        if owner is not None:
+            os.fchown(file.fileno(), *owner)
+        os.fchmod(file.fileno(), mode)
 
 
 def read_text(path: Path) -> str:
@@ -62,15 +56,6 @@ def read_text(path: Path) -> str:
         return path.read_text(encoding="utf-8-sig")
     except UnicodeDecodeError:
         raise DeployError(f"{path} is damaged: it is not UTF-8") from None
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

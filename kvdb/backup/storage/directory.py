@@ -8,16 +8,16 @@ read the files, because a backup contains all secrets of the store.
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
 from kvdb.backup.storage.interface import MissingObject, StorageError
+from kvdb.common.atomic_file import atomic_file, sync_directory, unique_part
 
 UPLOADS: Final = "uploads"
 """The subdirectory for files that are still being written."""
@@ -39,28 +39,19 @@ class DirectoryStorage:
 
     def put_stream(self, name: str, pieces: Iterable[bytes]) -> None:
         target, uploads = Path(self.url, name), Path(self.url, UPLOADS)
-        with self._errors("written"):
-            _make_directory(uploads)
-            _make_directory(target.parent)
-            _remove_abandoned(uploads)
-            descriptor, part = tempfile.mkstemp(".part", "kvdb-", uploads)
-        try:
+        # An error of `pieces` is not one of this storage, and must stay as it is.
+        with ExitStack() as writing:
+            with self._errors("written"):
+                _make_directory(uploads)
+                _make_directory(target.parent)
+                _remove_abandoned(uploads)
+                part = unique_part(uploads, "kvdb-", ".part")
+                file = writing.enter_context(atomic_file(part, lambda: target))
             for piece in pieces:
                 with self._errors("written"):
-                    rest = memoryview(piece)
-                    while rest:
-                        rest = rest[os.write(descriptor, rest) :]
+                    file.write(piece)
             with self._errors("written"):
-                os.fsync(descriptor)
-                os.replace(part, target)
-                _sync_directory(target.parent)
-        except BaseException:
-            with suppress(OSError):
-                os.unlink(part)
-            raise
-        finally:
-            with suppress(OSError):
-                os.close(descriptor)
+                writing.close()
 
     def get(self, name: str) -> bytes:
         return b"".join(self.stream(name))
@@ -104,15 +95,7 @@ def _make_directory(path: Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
         path.mkdir(0o700, exist_ok=True)
-        _sync_directory(path.parent)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_directory(path.parent)
 
 
 def _remove_abandoned(uploads: Path) -> None:
