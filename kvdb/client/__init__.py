@@ -12,6 +12,7 @@ Begin with `client`, and then read `network/calls.py`.
     txn                   the conditions and operations of transactions
     model, errors         what calls return and raise
     profile, environment  endpoints and credentials from files and variables
+    credentials           chooses among them, for kvdbctl too
     tls                   trusted CAs, and the client's certificate
     network/              URLs, transports, retries and failover
     testing               a cluster in memory, for the tests of applications

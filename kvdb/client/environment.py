@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvdb.client import arguments
+from kvdb.client.credentials import choose_credentials
 from kvdb.client.network.addresses import endpoint_urls
 from kvdb.client.profile import Credentials, choose_profile
 from kvdb.client.tls import TLS
@@ -82,40 +84,24 @@ def completed(
             urls = endpoint_urls(named, secure)
         except ValueError as error:
             raise ValueError(f"KVDB_ENDPOINTS: {error}") from None
-    if found.user or found.token_file:
-        if password is None:
-            password = _secret(variables, "KVDB_PASSWORD")
-        credentials = found.credentials(password)
-    else:
-        credentials = _credentials(variables, credentials)
+    if token is None:  # the client itself refuses a token with a user or a password
+        credentials = choose_credentials(
+            credentials,
+            partial(_variable, variables),
+            found,
+            needs_user="a password requires a user: set KVDB_USER",
+            needs_password=(
+                "a user requires a password: set KVDB_PASSWORD or KVDB_PASSWORD_FILE"
+            ),
+        )
     return Completed(
         urls, tls, found.timeout if timeout is None else timeout, credentials
     )
 
 
-def _credentials(variables: Mapping[str, str], given: Credentials) -> Credentials:
-    token, user, password = given
-    if token is not None:
-        return given
-    if user is None:
-        user = variables.get("KVDB_USER")
-    if user is None and password is None:
-        token = _secret(variables, "KVDB_TOKEN")
-        if token is not None:
-            return token, None, None
-    if password is None:
-        password = _secret(variables, "KVDB_PASSWORD")
-    if user is None and password is not None:
-        raise ValueError("a password requires a user: set KVDB_USER")
-    if user is not None and password is None:
-        raise ValueError(
-            "a user requires a password: set KVDB_PASSWORD or KVDB_PASSWORD_FILE"
-        )
-    return None, user, password
-
-
-def _secret(variables: Mapping[str, str], name: str) -> str | None:
-    path = variables.get(f"{name}_FILE")
+def _variable(variables: Mapping[str, str], name: str) -> str | None:
+    """The value of a variable.  A secret may instead be in the file `NAME_FILE`."""
+    path = None if name == "KVDB_USER" else variables.get(f"{name}_FILE")
     if path is None:
         return variables.get(name)
     try:

@@ -311,12 +311,21 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
     """
     from kvdb.cli.runtime.blocking import BlockingClient, Clock
     from kvdb.cli.runtime.command_client import CommandClient
+    from kvdb.client.credentials import choose_credentials
     from kvdb.client.network.addresses import endpoint_urls
 
     try:
         profile = profile_in_use(kept, environment)
         tls = profile.tls(*map(kept.get, _TLS_FILES))
-        token, user, password = _credentials(kept, profile, environment)
+        token, user, password = choose_credentials(
+            _given_credentials(kept),
+            lambda name: environment(name) or None,
+            profile,
+            needs_user="a password requires --user (or KVDB_USER)",
+            needs_password=(
+                "--user requires a password: --password-file or KVDB_PASSWORD"
+            ),
+        )
         timeout = kept.get("timeout", profile.timeout)
         named = kept.get("endpoints", profile.endpoints_or_default)
         if "@" in named:  # the message must not contain the password
@@ -340,26 +349,14 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
         raise click.UsageError(str(error)) from None
 
 
-def _credentials(
-    kept: dict[str, Any], profile: Profile, environment: Environment
-) -> Credentials:
-    token = _secret(kept, "token-file", environment("KVDB_TOKEN"))
-    user = kept.get("user")
-    password = _secret(kept, "password-file", environment("KVDB_PASSWORD"))
-    if profile.user or profile.token_file:
-        return profile.credentials(password)
-    if user is None:
-        if password is not None and (token is None or "password_file" in kept):
-            raise ValueError("a password requires --user (or KVDB_USER)")
-        return token, None, None
-    if password is None:
-        raise ValueError("--user requires a password: --password-file or KVDB_PASSWORD")
-    return token if "token_file" in kept else None, user, password
+def _given_credentials(kept: dict[str, Any]) -> Credentials:
+    """Read the credentials that the common options name."""
 
+    def secret(option: str) -> str | None:
+        path = kept.get(option.replace("-", "_"))
+        return None if path is None else read_secret(option, path)
 
-def _secret(kept: dict[str, Any], option: str, given: str | None) -> str | None:
-    path = kept.get(option.replace("-", "_"))
-    return (given or None) if path is None else read_secret(option, path)
+    return secret("token-file"), kept.get("user"), secret("password-file")
 
 
 def read_secret(option: str, path: str) -> str:
