@@ -5,13 +5,14 @@ with `file_format`, and then read `writer`.
 
 ::
 
-    file_format  the format of a backup file
-    segment      the format of a segment
-    names        the names of the objects of a continuous backup
-    owner        which cluster may write to a place
-    catalog      lists the objects, and finds what can be restored from them
-    writer       adds objects, and removes old ones
-    storage/     the kinds of places that hold objects: directories and S3
+    file_format     the format of a backup file
+    file_directory  finds the newest in a directory of backup files
+    segment         the format of a segment
+    names           the names of the objects of a continuous backup
+    owner           which cluster may write to a place
+    catalog         lists the objects, and finds what can be restored from them
+    writer          adds objects, and removes old ones
+    storage/        the kinds of places that hold objects: directories and S3
 
 Calls to a storage block, so a member makes them from a thread.  `kvdb.node.backup`
 decides when a member takes and ships backups, and `kvdb.offline.backups` restores them.

@@ -26,7 +26,7 @@ MODULES: Final = {
     "kvdb.cli.command_client": "kvdb.cli.runtime.command_client",
     "kvdb.cli.console": "kvdb.cli.runtime.console",
     "kvdb.cli.du": "kvdb.cli.keys.du",
-    "kvdb.cli.etcd_file": "kvdb.transfer.etcd_file",
+    "kvdb.cli.etcd_file": "kvdb.former_names.stored_sources",
     "kvdb.cli.etcd_notes": "kvdb.cli.files.etcd_notes",
     "kvdb.cli.etcd_source": "kvdb.transfer.etcd_source",
     "kvdb.cli.export_keys": "kvdb.cli.keys.export_keys",
@@ -316,6 +316,14 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "escaped": "kvdb.common.escaping:escaped",
         "json_escape": "kvdb.common.escaping:json_escape",
     },
+    "kvdb.cli.snapshot_continuous": {
+        "restore_url": "kvdb.former_names.stored_sources:restore_url",
+        "verify_url": "kvdb.former_names.stored_sources:verify_url",
+    },
+    "kvdb.offline.backup_store": {
+        "open_backup": "kvdb.former_names.stored_sources:open_backup"
+    },
+    "kvdb.offline.etcd_files": {"open_source": "kvdb.offline.sources:open_source"},
     "kvdb.interfaces": {
         "Audience": "kvdb.database:BatchListener",
         "Caller": "kvdb.database:Completion",

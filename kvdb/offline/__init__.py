@@ -7,6 +7,7 @@ Tools for backups, and for the data directories of stopped members.  Begin with
     directory      opens the data directory of a stopped member; creates new ones
     files          file systems: synchronous, and read-only
     committed      applies the committed entries of a log to a read-only store
+    sources        opens any backup, and etcd's files, for every command that reads them
     restore        creates the members of a new cluster from a backup
     recover        creates a new cluster from the data of one member
     readdress      gives the members of a stopped cluster new addresses

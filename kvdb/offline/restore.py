@@ -31,7 +31,7 @@ from kvdb.offline.directory import (
     new_directory,
     write_log,
 )
-from kvdb.offline.etcd.files import Source
+from kvdb.offline.sources import Source
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP, Member
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.pair_kinds import is_of_accounts, pairs_taken_over

@@ -13,8 +13,7 @@ Begin with `key_source`, and then read `importer`.
     import_sources    opens the source that a path or URL names
     file_source       validates a file's keys before the first is written
     formats/          a reader for each format of text files and directories
-    backup_source     a backup of kvdb as a source
-    etcd_file         a snapshot of etcd as a source
+    backup_source     a backup of kvdb, or the files of etcd, as a source
     etcd_source       a running etcd as a source
 
     key_differences   compares a source with the keys of a cluster

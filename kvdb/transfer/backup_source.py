@@ -1,8 +1,9 @@
-"""Reads the keys in a backup of kvdb, for `export --from` and `import`."""
+"""Reads the keys in a backup or in etcd's files, for `export --from` and `import`."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+import os
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
 from attrs import frozen
@@ -11,23 +12,40 @@ from kvdb.backup.file_format import BadBackup
 from kvdb.backup.storage.interface import StorageError
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import with_prefix
-from kvdb.offline.backups.backup_store import open_backup
+from kvdb.offline.backups.backup_store import temporary_store
+from kvdb.offline.directory import UnusableDirectory
+from kvdb.offline.sources import Source, open_source
 from kvdb.store.codecs.record_codec import decode_record
+from kvdb.store.engine.base import EngineError
 from kvdb.store.ranges.range_part import parts_of
 from kvdb.store.store import Store, StoreFormatError
 from kvdb.transfer.key_source import SourceKey, SourcePage, in_pages
+from kvdb.wal.filesystem import DirectoryInUse, DiskFull
 
 
 @frozen(slots=True)
 class BackupSource:
-    """The keys of a backup that `backup_source` has verified and opened."""
+    """
+    The keys of a source that `backup_source` has verified and opened.
+
+    @ivar notes: what the user must be told about the source.
+    @ivar _file: identifies the file that was read; None for a continuous backup.
+    """
 
     _store: Store
+    notes: Sequence[str] = ()
+    _file: os.stat_result | None = None
 
     @property
     def revision(self) -> int:
         """The revision as of which the keys are read."""
         return self._store.revision
+
+    def is_read_from(self, path: str) -> bool:
+        """Whether `path` names the file that was read."""
+        if self._file is None or not os.path.exists(path):
+            return False
+        return os.path.samestat(self._file, os.stat(path))
 
     def keys(self, prefix: bytes) -> Iterator[SourceKey]:
         """Yield the keys that begin with `prefix`, in byte order."""
@@ -44,20 +62,43 @@ class BackupSource:
 
 @contextmanager
 def backup_source(
-    location: str, revision: int | None = None, name: str | None = None
+    location: str,
+    revision: int | None = None,
+    name: str | None = None,
+    *,
+    skip_hash_check: bool = False,
+    of_etcd: bool | None = None,
 ) -> Iterator[BackupSource]:
     """
-    Open a backup file or a continuous backup, at `revision` or at its newest state.
+    Open any source of `kvdb.offline.sources`, at `revision` or at its newest state.
 
-    @param name: what messages call the backup, if not by its `location`.
-    @raise Refused: the backup cannot be read, is damaged, or lacks that revision.
+    @param name: what messages call the source, if not by its `location`.
+    @param skip_hash_check: accept a database of etcd with neither checksum nor log.
+    @param of_etcd: whether the source must come from etcd or from kvdb; None for any.
+    @raise Refused: the source cannot be read, is damaged or incomplete, or lacks that
+        revision.
     """
     with ExitStack() as cleanup:
         try:
-            store = cleanup.enter_context(open_backup(location, revision=revision))
-        except (BadBackup, StorageError, StoreFormatError) as error:
-            raise Refused(str(error).replace(location, name or location)) from error
+            source = cleanup.enter_context(open_source(location, name))
+            if of_etcd not in (None, isinstance(source, Source) and source.is_of_etcd):
+                wanted = "a file of etcd" if of_etcd else "a backup of kvdb"
+                raise Refused(f"{name or location}: it is not {wanted}")
+            store, notes = cleanup.enter_context(
+                temporary_store(source, revision, skip_hash_check=skip_hash_check)
+            )
+        except (
+            BadBackup,
+            DirectoryInUse,
+            DiskFull,
+            EngineError,
+            StorageError,
+            StoreFormatError,
+            UnusableDirectory,
+        ) as error:
+            raise Refused(str(error)) from error
         except OSError as error:
             what = error.filename or location
             raise Refused(f"{what}: {error.strerror or error}") from error
-        yield BackupSource(store)
+        file = os.fstat(source.file.fileno()) if isinstance(source, Source) else None
+        yield BackupSource(store, notes, file)

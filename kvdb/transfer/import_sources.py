@@ -9,15 +9,16 @@ import stat
 import tempfile
 from collections.abc import Iterable
 from contextlib import ExitStack
+from pathlib import Path
 from typing import BinaryIO, Final
 
 from attrs import frozen
 
+from kvdb.backup.file_directory import has_only_backups
 from kvdb.backup.storage.destination import is_continuous
 from kvdb.client.errors import Refused
 from kvdb.common.escaping import escaped, printable
 from kvdb.transfer.caller import Caller, Readable
-from kvdb.transfer.etcd_file import EtcdFile
 from kvdb.transfer.file_source import (
     Selection,
     ValidatedKeys,
@@ -71,8 +72,8 @@ def find_stored(
             file, location = _spooled(standard_input, cleanup)
         elif kind in (None, Format.BACKUP) and is_continuous(source):
             return Stored(name, source, Format.BACKUP)
-        elif kind in (None, Format.DIRECTORY) and os.path.isdir(source):
-            return Stored(name, source, Format.DIRECTORY)
+        elif os.path.isdir(source) and (found := _directory_format(source, kind)):
+            return Stored(name, source, found)
         else:
             file, location = cleanup.enter_context(open(source, "rb")), source
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
@@ -100,6 +101,20 @@ def find_stored(
     return Stored(name, location, kind, file)
 
 
+def _directory_format(path: str, kind: Format | None) -> Format | None:
+    """The format of a directory; None if it cannot have the format `kind`."""
+    if kind in (Format.DIRECTORY, Format.BACKUP):
+        return kind
+    # Imported here, because it loads RocksDB.
+    from kvdb.offline.sources import etcd_member_directory
+
+    if kind in (None, Format.ETCD) and etcd_member_directory(path) is not None:
+        return Format.ETCD
+    if kind is not None:
+        return None
+    return Format.BACKUP if has_only_backups(Path(path)) else Format.DIRECTORY
+
+
 def _spooled(stream: Readable, cleanup: ExitStack) -> tuple[BinaryIO, str]:
     """
     Copy a pipe to a temporary file, because readers seek, and return the file and a
@@ -117,28 +132,40 @@ async def open_stored(
     selection: Selection,
     delete: bool,
     cleanup: ExitStack,
+    skip_hash_check: bool = False,
 ) -> KeySource:
     """
     Return the keys of `stored`, which can be read until `cleanup` ends.
 
+    @param skip_hash_check: accept a database of etcd with neither checksum nor log.
     @raise Refused: the source is invalid; the message says where.
     """
-    if stored.kind is Format.ETCD:
-        assert stored.file is not None, "only directories and backups have no file"
-        return EtcdFile(stored.name, stored.file)
     keys = cleanup.enter_context(sorted_keys())
     found: Iterable[Located]
     revision = 0
     try:
         with ExitStack() as reading:
-            if stored.kind is Format.BACKUP:
+            if stored.kind in (Format.BACKUP, Format.ETCD):
                 # Imported here, because it loads RocksDB.
                 from kvdb.transfer.backup_source import backup_source
 
-                opening = backup_source(stored.location, name=stored.name)
+                opening = backup_source(
+                    stored.location,
+                    name=stored.name,
+                    skip_hash_check=skip_hash_check,
+                    of_etcd=stored.kind is Format.ETCD,
+                )
                 backup = reading.enter_context(opening)
+                for text in backup.notes:
+                    session.note(text)
                 revision = backup.revision
                 entries = backup.keys(selection.prefix)
+                if stored.kind is Format.ETCD:
+                    # As from a running etcd, keys that the cluster refuses are left
+                    # out later, and do not fail the whole import.
+                    for entry in entries:
+                        keys.put(entry)
+                    return ValidatedKeys(keys, revision)
                 found = (Located(escaped(one.key), one) for one in entries)
             elif stored.file is None:
                 found = read_directory(stored.location)

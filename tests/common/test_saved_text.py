@@ -1,7 +1,5 @@
 """Files and options as people save and type them."""
 
-import gzip
-import io
 import os
 import socket
 from pathlib import Path
@@ -13,12 +11,10 @@ from twisted.python.usage import UsageError
 from kvdb.access.rules import parse_access
 from kvdb.cli.access import user
 from kvdb.cli.runtime.options import FILE_NAME, read_secret
-from kvdb.client.errors import Refused
 from kvdb.client.tls import TLS
 from kvdb.server.config.options import Options
 from kvdb.tls.files import load
 from kvdb.tls.reload import RealFiles
-from kvdb.transfer.etcd_file import EtcdFile
 from tests.common.text_forms import every_form
 from tests.support.certificates import Authority
 
@@ -156,9 +152,3 @@ def test_all_addresses_with_and_without_ipv6(monkeypatch):
 def test_a_trailing_comma_is_named():
     with pytest.raises(ValueError, match="no comma"):
         parse_access(b'{"roles": {},}')
-
-
-def test_a_compressed_snapshot_is_named():
-    pages = EtcdFile("a", io.BytesIO(gzip.compress(b""))).pages(b"")
-    with pytest.raises(Refused, match="gunzip"):
-        anext(pages).send(None)

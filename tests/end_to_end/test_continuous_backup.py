@@ -9,9 +9,9 @@ import threading
 import time
 
 import pytest
+from kvdb.offline.backup_store import open_backup
 
 from kvdb.client import ClientError, sync
-from kvdb.offline.backups.backup_store import open_backup
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import LocalCluster, local_cluster, until
 from tests.support.s3 import S3Server

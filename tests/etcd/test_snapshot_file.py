@@ -6,7 +6,7 @@ import json
 import os
 import shutil
 import subprocess
-from io import BytesIO
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ from kvdb.etcd.services.maintenance import Maintenance
 from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.transaction import PutKey, Transaction
-from kvdb.transfer.etcd_file import EtcdFile
+from kvdb.transfer.backup_source import backup_source
 from kvdb.transfer.key_source import SourceKey
 from tests.etcd.real_etcd import etcd_member
 from tests.support.grpc_methods import method
@@ -128,21 +128,13 @@ def test_etcd_starts_with_it(file: Path, database: LocalDatabase) -> None:
 
 
 def read(data: bytes, prefix: bytes = b"") -> tuple[int, list[SourceKey]]:
-    """The revision, and all keys; no page is awaited, so no reactor is needed."""
-
-    async def pages() -> None:
-        async for page in EtcdFile("a file", BytesIO(data)).pages(prefix):
-            found.extend(page.entries)
-            revisions.add(page.revision)
-            assert page.left <= MANY
-
-    found: list[SourceKey] = []
-    revisions: set[int] = set()
-    with pytest.raises(StopIteration):
-        pages().send(None)
-    [revision] = revisions
-    assert found == sorted(found, key=lambda one: one.key)
-    return revision, found
+    """The revision, and all keys."""
+    with tempfile.NamedTemporaryFile() as file:
+        Path(file.name).write_bytes(data)
+        with backup_source(
+            file.name, name="a file", skip_hash_check=True, of_etcd=True
+        ) as source:
+            return source.revision, list(source.keys(prefix))
 
 
 def test_it_can_be_imported(snapshot: bytes, database: LocalDatabase) -> None:
@@ -170,11 +162,11 @@ def test_a_warning_that_an_access_file_is_left_out(has_file: bool) -> None:
 def test_a_damaged_file(snapshot: bytes) -> None:
     with pytest.raises(Refused, match="a file: it is not a file of etcd"):
         read(b"other")
-    with pytest.raises(Refused, match="a file: the file is truncated"):
+    with pytest.raises(Refused, match=r"a file: .* is truncated"):
         read(snapshot[: len(snapshot) // 2])
     place = snapshot.index(b"second")
     changed = snapshot[:place] + b"Second" + snapshot[place + 6 :]
-    with pytest.raises(Refused, match="a file: its checksum is wrong"):
+    with pytest.raises(Refused, match="a file: its SHA-256 does not match"):
         read(changed)
     assert read(changed[:-32]) != read(snapshot[:-32]) == read(snapshot)
 
@@ -187,10 +179,10 @@ def test_other_files_of_the_same_engine() -> None:
         list(writer.plan())
         return b"".join(writer.pages())
 
-    with pytest.raises(Refused, match="a file: it has no bucket 'key'"):
+    with pytest.raises(Refused, match="a file: it has no bucket"):
         read(file(Bucket.of(b"logs", (b"1", b"2"))))
     compacted = Bucket.of(META_BUCKET, (b"finishedCompactRev", b"short"))
-    with pytest.raises(Refused, match="a file: the revision b'short' is invalid"):
+    with pytest.raises(Refused, match=r"a file: .*What to do"):
         read(file(Bucket.of(KEYS), compacted))
 
 

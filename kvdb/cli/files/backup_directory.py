@@ -17,19 +17,17 @@ Rules:
 from __future__ import annotations
 
 import os
-import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import click
 
+from kvdb.backup.file_directory import BACKUP_NAME, place_of
 from kvdb.client.backups import EndCheck
 
 PART: Final = "kvdb.backup.part"
 """The file name of a backup while it is being written to a backup directory."""
-
-_NAME: Final = re.compile(r"kvdb-\d{8}T\d{6}Z\.backup")
 
 
 class Verified(NamedTuple):
@@ -116,28 +114,6 @@ def _name_of(taken: datetime, stale: bool) -> str:
     return f"kvdb-{taken:%Y%m%dT%H%M%SZ}{ending}"
 
 
-def _without_waiting(path: str, flags: int) -> int:
-    """
-    Open a file in non-blocking mode, so that a FIFO does not wait for its other end.
-    """
-    return os.open(path, flags | os.O_NONBLOCK)
-
-
-def _place_of(path: Path) -> tuple[int, int]:
-    """
-    Return a backup's cluster id and the index of its last log entry, which orders the
-    backups of one cluster.  Both are zero if the file is not a backup.
-    """
-    from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
-
-    with open(path, "rb", opener=_without_waiting) as file:
-        try:
-            header = decode_header(file.read(HEADER_BYTES), or_later=True)
-        except BadBackup:
-            return 0, 0
-    return header.cluster_id, header.applied_index
-
-
 def delete_oldest(newest: Path, keep: int) -> list[Path]:
     """
     Delete all but `keep` backups of a cluster, in the directory of the newest one.
@@ -146,11 +122,11 @@ def delete_oldest(newest: Path, keep: int) -> list[Path]:
     @raise click.ClickException: a backup cannot be read or deleted.
     """
     try:
-        cluster, _ = _place_of(newest)
+        cluster, _ = place_of(newest)
         others = []
         for one in newest.parent.iterdir():
-            if _NAME.fullmatch(one.name) and one.name != newest.name:
-                its_cluster, index = _place_of(one)
+            if BACKUP_NAME.fullmatch(one.name) and one.name != newest.name:
+                its_cluster, index = place_of(one)
                 if its_cluster == cluster:
                     others.append((index, one))
         others.sort()

@@ -9,7 +9,7 @@ from kvdb.access.bcrypt_hashes import MAX_BCRYPT_COST
 from kvdb.common.api_limits import MAX_VALUE_BYTES
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
 from kvdb.node.settings import NodeSettings
-from kvdb.offline.etcd.restore import CORRUPT, EtcdContents
+from kvdb.offline.etcd.restore import EtcdContents, data_warnings
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 
@@ -42,16 +42,7 @@ def needed_options(contents: EtcdContents) -> list[str]:
 
 def source_notes(contents: EtcdContents, is_directory: bool) -> Iterator[str]:
     """Yield what an operator should know before relying on a source from etcd."""
-    if is_directory and contents.members > 1:
-        yield (
-            f"this is the data of one of {contents.members} members of etcd.  It lacks"
-            " any writes that the others accepted after this member had stopped"
-        )
-    if CORRUPT in contents.alarms:
-        yield (
-            "WARNING: etcd had the alarm CORRUPT: its members disagreed about the data,"
-            " and this copy may be the wrong one"
-        )
+    yield from data_warnings(contents, is_directory)
     if contents.alarms:
         names = ", ".join(sorted(contents.alarms))
         yield f"etcd's alarms are not restored: {names}"

@@ -13,6 +13,7 @@ import click
 
 from kvdb.backup.catalog import Period
 from kvdb.backup.storage.destination import open_storage
+from kvdb.backup.storage.interface import Storage
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.moments import Moment, exact_utc
 from kvdb.cli.runtime.offline_command import (
@@ -103,9 +104,8 @@ def _print_periods(periods: Sequence[Period]) -> None:
         line("  ".join(map(str.ljust, row, widths)).rstrip())
 
 
-def verify_url(url: str, as_json: bool) -> int:
-    """Replay the whole continuous backup at `url`, and print what can be restored."""
-    storage = open_storage(url, os.environ)
+def verify_continuous(storage: Storage, as_json: bool) -> int:
+    """Replay a whole continuous backup, and print what can be restored."""
     catalog, cluster_id = open_catalog(storage)
     periods = catalog.periods()
     with (
@@ -135,8 +135,8 @@ def verify_url(url: str, as_json: bool) -> int:
     return FAILED if verdict.problems else DONE
 
 
-def restore_url(
-    url: str,
+def restore_continuous(
+    storage: Storage,
     data_dir: str,
     node: int,
     cluster: NewCluster,
@@ -144,9 +144,8 @@ def restore_url(
     moment: Moment | None,
     as_json: bool,
 ) -> None:
-    """Restore one member from the continuous backup at `url`, and print the result."""
+    """Restore one member from a continuous backup, and print the result."""
     time_ms = None if moment is None else moment.time_ms(time.time())
-    storage = open_storage(url, os.environ)
     with progress_bar("restoring", None) as progress:
         made = restore_point(
             real_disk(),

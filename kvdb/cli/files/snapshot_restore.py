@@ -10,7 +10,7 @@ import click
 from kvdb.backup.file_format import BackupHeader
 from kvdb.backup.storage.destination import is_continuous
 from kvdb.cli.files.etcd_notes import needed_options, restore_notes, source_notes
-from kvdb.cli.files.snapshot_continuous import restore_url, verify_url
+from kvdb.cli.files.snapshot_continuous import restore_continuous, verify_continuous
 from kvdb.cli.runtime.console import DONE, utc
 from kvdb.cli.runtime.moments import Moment, MomentType
 from kvdb.cli.runtime.offline_command import (
@@ -27,12 +27,13 @@ from kvdb.cli.runtime.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.runtime.options import FILE_NAME
+from kvdb.cli.runtime.source_options import hash_option
 from kvdb.offline.backups import archive
 from kvdb.offline.directory import other_owner, real_disk
-from kvdb.offline.etcd.files import Source, open_source
 from kvdb.offline.etcd.restore import EtcdContents, restore_etcd, verify_etcd
 from kvdb.offline.restore import NewCluster
 from kvdb.offline.restore import restore as make
+from kvdb.offline.sources import ContinuousSource, Source, open_source
 from kvdb.store.commands import MAX_FIRST_REVISION, REVISION_STEP
 
 
@@ -41,11 +42,6 @@ def _file(context: click.Context, parameter: click.Parameter, name: str) -> str:
 
 
 file_argument = click.argument("file", type=FILE_NAME, callback=_file)
-hash_option = click.option(
-    "--skip-hash-check",
-    is_flag=True,
-    help="Accept a copy of etcd's member/snap/db, which has no checksum.",
-)
 
 
 @click.command("verify")
@@ -63,9 +59,11 @@ def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
     FILE may also be the URL of a continuous backup, which is then replayed in a
     temporary directory.
     """
-    if is_continuous(file):
-        return verify_url(file, is_json(as_json))
     with open_source(file) as source:
+        if isinstance(source, ContinuousSource):
+            return verify_continuous(source.storage, is_json(as_json))
+        for text in source.notes:
+            note(text)
         if source.is_of_etcd:
             return _verify_etcd(source, skip_hash_check, is_json(as_json))
         with progress_bar(_label("reading", source), source.size) as progress:
@@ -200,16 +198,20 @@ def restore(
 
     if revision is not None and moment is not None:
         raise click.UsageError("--revision and --time exclude each other")
-    if is_continuous(file):
-        new = new_cluster(is_of_etcd=False)
-        restore_url(file, data_dir, node, new, revision, moment, is_json(as_json))
-        warn_owner(data_dir, owner)
-        return DONE
-    if revision is not None or moment is not None:
+    if (revision is not None or moment is not None) and not is_continuous(file):
         raise click.UsageError(
             f"--revision and --time need a continuous backup, and {file} is not one"
         )
     with open_source(file) as source:
+        if isinstance(source, ContinuousSource):
+            new = new_cluster(is_of_etcd=False)
+            restore_continuous(
+                source.storage, data_dir, node, new, revision, moment, is_json(as_json)
+            )
+            warn_owner(data_dir, owner)
+            return DONE
+        for text in source.notes:
+            note(text)
         new = new_cluster(source.is_of_etcd)
         with progress_bar(_label("restoring", source), source.size) as progress:
             arguments = real_disk(), source, data_dir, node, new, progress

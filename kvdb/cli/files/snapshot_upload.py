@@ -12,7 +12,7 @@ from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.backup.writer import Writer
 from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
 from kvdb.offline.directory import Progress
-from kvdb.offline.etcd.files import Source
+from kvdb.offline.sources import Source
 
 
 def upload(

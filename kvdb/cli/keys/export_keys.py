@@ -17,6 +17,7 @@ import click
 
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
+from kvdb.cli.runtime.source_options import hash_option
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
 from kvdb.cli.whole_file import whole_or_not_at_all
 from kvdb.common.api_limits import MAX_REVISION
@@ -46,11 +47,17 @@ from kvdb.transfer.key_source import KeySource
     "backup",
     type=FILE_NAME,
     metavar="FILE_OR_URL",
-    help="Read this backup instead of the cluster.",
+    help="Read this backup, or these files of etcd, instead of the cluster.",
 )
+@hash_option
 @stale_option
 def export_keys(
-    prefix: str, output: str, revision: int | None, backup: str | None, stale: bool
+    prefix: str,
+    output: str,
+    revision: int | None,
+    backup: str | None,
+    stale: bool,
+    skip_hash_check: bool = False,
 ) -> Job:
     """
     Write all keys, or those that begin with PREFIX, as JSON Lines.
@@ -77,7 +84,15 @@ def export_keys(
                 # Imported here, because it loads RocksDB.
                 from kvdb.transfer.backup_source import backup_source
 
-                source = cleanup.enter_context(backup_source(backup, revision))
+                source = stored = cleanup.enter_context(
+                    backup_source(backup, revision, skip_hash_check=skip_hash_check)
+                )
+                if output != "-" and stored.is_read_from(output):
+                    raise click.UsageError(
+                        f"--output would overwrite a file of the backup {backup}"
+                    )
+                for note in stored.notes:
+                    session.note(note)
             on_terminal = output == "-" and session.on_terminal
             found, count = await write_export(
                 session, source, wanted, write, on_terminal

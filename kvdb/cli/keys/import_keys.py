@@ -19,6 +19,7 @@ from kvdb.cli.keys.import_preview import show_change
 from kvdb.cli.runtime.console import DONE, REFUSED
 from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.runtime.session import Job, Session
+from kvdb.cli.runtime.source_options import hash_option
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
@@ -75,6 +76,7 @@ _DELETE_NEEDS_PREFIX: Final = (
 @click.option(
     "--source-password-file", type=FILE_NAME, help="A file with the password."
 )
+@hash_option
 def import_keys(
     source: str,
     format_name: str | None,
@@ -89,6 +91,7 @@ def import_keys(
     source_key: str | None,
     source_user: str | None,
     source_password_file: str | None,
+    skip_hash_check: bool = False,
 ) -> Job:
     """
     Copy the keys of a file, a directory, a backup or an etcd into this cluster.
@@ -100,9 +103,9 @@ def import_keys(
     has are reported, and deleted with --delete.
 
     SOURCE can also be the client URL of a server of etcd's v3 API, for which the
-    options that begin with --source are, or a file of `etcdctl snapshot save`.
-    Revisions, leases and users are not copied.  To replace an etcd, use `kvdbctl
-    snapshot restore`, which keeps them.
+    options that begin with --source are, a file of `etcdctl snapshot save`, or the data
+    directory of a stopped etcd.  Revisions, leases and users are not copied.  To
+    replace an etcd, use `kvdbctl snapshot restore`, which keeps them.
     """
     kind = None if format_name is None else Format(format_name)
     of_source = key_argument(prefix or "", or_all=True)
@@ -146,7 +149,9 @@ def import_keys(
                 if delete and not is_explicit and stored.kind is not Format.ETCD:
                     raise click.UsageError(_DELETE_NEEDS_PREFIX)
                 chosen = Selection.of(stored.kind, of_source, of_copy, leased)
-                keys = await open_stored(session, stored, chosen, delete, cleanup)
+                keys = await open_stored(
+                    session, stored, chosen, delete, cleanup, skip_hash_check
+                )
                 return await copy(session, keys, stored.kind, chosen)
 
         return read_file

@@ -23,7 +23,7 @@ from kvdb.backup.file_format import (
     LaterBackup,
 )
 from kvdb.offline.directory import Progress
-from kvdb.offline.etcd.files import Source
+from kvdb.offline.sources import Source
 from kvdb.store.commands import Member
 from kvdb.store.engine.base import Pair
 from kvdb.store.engine.memory import MemoryEngines

@@ -1,50 +1,65 @@
-"""Opens a backup file, or a point of a continuous backup, as a temporary store."""
+"""Copies a backup, or the data of etcd, into a temporary store that can be read."""
 
 from __future__ import annotations
 
-import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from kvdb.backup.file_format import BadBackup
-from kvdb.backup.storage.destination import is_continuous, open_storage
 from kvdb.offline.backups.archive import read_through
 from kvdb.offline.backups.point_in_time import rebuilt
 from kvdb.offline.backups.replay import write_all
 from kvdb.offline.directory import OneEngine, Progress, real_disk
+from kvdb.offline.etcd.restore import data_warnings, etcd_store
+from kvdb.offline.sources import ContinuousSource, Source
 from kvdb.store.store import Store
 
 
 @contextmanager
-def open_backup(
-    place: str,
+def temporary_store(
+    source: Source | ContinuousSource,
     revision: int | None = None,
     time_ms: int | None = None,
     progress: Progress = lambda done: None,
-) -> Iterator[Store]:
+    *,
+    skip_hash_check: bool = False,
+) -> Iterator[tuple[Store, Sequence[str]]]:
     """
-    Yield the store that a backup has at `revision` or at `time_ms`, or else its newest.
-    The store is built in the directory for temporary files, and removed afterwards.
+    Yield the store that `source` has at `revision` or at `time_ms`, or else its newest,
+    and the notes for the user.  The store is built in the directory for temporary
+    files, with the checks of a restore, and removed afterwards.
 
-    @param place: the path of a backup file, or the URL of a continuous backup.
-    @raise BadBackup: the backup is damaged, or does not have that state.
-    @raise OSError, StorageError: the backup cannot be read.
+    @param skip_hash_check: accept a database of etcd with neither checksum nor log.
+    @raise BadBackup: the source is damaged or incomplete, or does not have that state.
+    @raise OSError, StorageError: the source cannot be read.
     """
+    disk = real_disk()
+    if isinstance(source, Source) and time_ms is not None:
+        raise BadBackup(
+            f"{source.name} has one state: a time needs a continuous backup"
+        )
+    if isinstance(source, Source) and source.is_of_etcd:
+        with etcd_store(disk, source, progress, skip_hash_check) as (store, contents):
+            if revision not in (None, store.revision):
+                raise BadBackup(
+                    f"{source.name} can be read only at its revision {store.revision}"
+                )
+            yield store, list(data_warnings(contents, source.member is not None))
+        return
     with tempfile.TemporaryDirectory(prefix="kvdb-") as scratch:
-        engines = real_disk().engines(f"{scratch}/store")
-        if is_continuous(place):
-            storage = open_storage(place, os.environ)
-            with rebuilt(storage, engines, progress, revision, time_ms) as found:
-                yield found.store
+        engines = disk.engines(f"{scratch}/store")
+        if isinstance(source, ContinuousSource):
+            with rebuilt(source.storage, engines, progress, revision, time_ms) as found:
+                yield found.store, [f"WARNING: {text}" for text in found.warnings]
             return
-        if time_ms is not None:
-            raise BadBackup(f"{place} has one state: a time needs a continuous backup")
         with closing(engines.open()) as engine:
             header = read_through(
-                place, lambda pairs: write_all(engine, pairs), progress
+                source, lambda pairs: write_all(engine, pairs), progress
             ).header
             if revision not in (None, header.revision):
-                raise BadBackup(f"{place} has only the revision {header.revision}")
+                raise BadBackup(
+                    f"{source.name} has only the revision {header.revision}"
+                )
             engine.flush()
-            yield Store.open(OneEngine(engine, engines.directory))
+            yield Store.open(OneEngine(engine, engines.directory)), source.notes

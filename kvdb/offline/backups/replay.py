@@ -20,7 +20,7 @@ from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.offline.backups.archive import Contents, read_contents
 from kvdb.offline.committed import Overlay, apply_entry
 from kvdb.offline.directory import OneEngine, Progress, keep_pace
-from kvdb.offline.etcd.files import Source
+from kvdb.offline.sources import Source
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import join_commands, split_commands
 from kvdb.store.engine.base import Engine, Engines, Pair

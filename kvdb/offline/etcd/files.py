@@ -1,23 +1,15 @@
 """
-Opens the source of a restore, and checks the files of etcd as a whole.
-
-A source is a backup of kvdb, a snapshot of etcd, or a data directory of etcd::
+Checks the files of etcd as a whole.  A data directory of etcd has::
 
     member/snap/db       the database; a snapshot is a copy of it, and its SHA-256
     member/wal/*.wal     the log, which may be ahead of the database
 
-Rules:
-
-* nothing in a source is changed;
-* a database that a running etcd has locked is refused, and no etcd can start on a
-  database while it is read;
-* outside a data directory, a file without a checksum is refused unless the user allows
-  it: it may be a truncated snapshot, or a database that lags behind its log.
+Rule: outside a data directory, a file without a checksum is refused unless the user
+allows it: it may be a truncated snapshot, or a database that lags behind its log.
 """
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import shutil
@@ -26,86 +18,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import BinaryIO, Final
 
-from attrs import frozen
-
-from kvdb.backup.file_format import HEADER_BYTES, EtcdBackup
-from kvdb.bolt.pages import begins_bolt_file
+from kvdb.backup.file_format import EtcdBackup
 from kvdb.bolt.reader import BadBoltFile, BoltReader
-from kvdb.offline.directory import Progress, UnusableDirectory
-from kvdb.offline.files import exists, is_directory
-from kvdb.wal.filesystem import DirectoryInUse
+from kvdb.offline.directory import Progress
+from kvdb.offline.files import is_directory
+from kvdb.offline.sources import Source
 
 ETCD_READ_BYTES: Final = 1 << 20
 """The number of bytes of an etcd snapshot that are hashed or copied at a time."""
 
 _SECTOR_BYTES: Final = 512
 _CHECKSUM_BYTES: Final = 32
-
-
-@frozen(slots=True)
-class Source:
-    """
-    The open file from which a cluster is restored.
-
-    @ivar name: the path that the user gave.
-    @ivar start: the first bytes of the file, which have already been read from it.
-    @ivar member: etcd's directory `member` if the file is the database in it.
-    """
-
-    name: str
-    file: BinaryIO
-    start: bytes
-    member: str | None
-
-    @property
-    def is_of_etcd(self) -> bool:
-        """Whether the source comes from etcd, and is not a backup of kvdb."""
-        return self.member is not None or begins_bolt_file(self.start)
-
-    @property
-    def size(self) -> int:
-        """The size of the file in bytes; 0 for a pipe."""
-        return os.fstat(self.file.fileno()).st_size
-
-
-@contextmanager
-def open_source(path: str) -> Iterator[Source]:
-    """
-    Open a backup, a snapshot of etcd, or the database in a data directory of etcd.
-
-    @raise DirectoryInUse: etcd is running on the database.
-    @raise OSError: the file cannot be read.
-    @raise UnusableDirectory: the path is a directory, but not one of etcd.
-    """
-    member = _member_directory(path)
-    with open(path if member is None else f"{member}/snap/db", "rb") as file:
-        source = Source(path, file, file.read(HEADER_BYTES), member)
-        if source.is_of_etcd and file.seekable():
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise DirectoryInUse(
-                    f"{path} is in use by a running etcd: stop it, or restore a"
-                    " snapshot from `etcdctl snapshot save`"
-                ) from None
-        yield source
-
-
-def _member_directory(path: str) -> str | None:
-    """
-    Find etcd's directory `member`, given that directory, its parent, or its database.
-    Return None for any other file.
-    """
-    if not is_directory(path):
-        real = os.path.realpath(path)
-        return real.removesuffix("/snap/db") if real.endswith("/snap/db") else None
-    for member in (f"{path}/member", path):
-        if exists(f"{member}/snap/db"):
-            return member
-    raise UnusableDirectory(
-        f"{path} is a directory, but not a data directory of etcd: it has no"
-        " member/snap/db"
-    )
 
 
 @contextmanager
@@ -168,7 +91,7 @@ def find_log(source: Source, has_checksum: bool, may_be_bare: bool) -> str | Non
         raise EtcdBackup(
             f"{source.name}: etcd's log, member/wal, is missing, so the database may"
             " lack the latest writes.  What to do: if etcd ran with --wal-dir, make"
-            " member/wal a link to that directory; or restore a snapshot; or accept the"
+            " member/wal a link to that directory; or use a snapshot; or accept the"
             " risk with --skip-hash-check"
         )
     raise EtcdBackup(

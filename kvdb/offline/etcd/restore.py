@@ -3,10 +3,10 @@ Creates the members of a new cluster from a snapshot or a data directory of etcd
 
 ::
 
-    etcd_files      opens the database, and checks its length and checksum
-    etcd_keys       copies the keys and their history
-    etcd_accounts   reads the users and roles
-    etcd_wal, _lag  check that a data directory's log has no changes beyond the database
+    files      checks the length and the checksum of the database
+    keys       copies the keys and their history
+    accounts   reads the users and roles
+    wal, lag   check that a data directory's log has no changes beyond the database
 
 Rules:
 
@@ -46,11 +46,12 @@ from kvdb.common.api_limits import MAX_REVISION, MAX_TTL
 from kvdb.offline.backups.archive import ContentDigest, is_key
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
 from kvdb.offline.etcd.accounts import read_accounts
-from kvdb.offline.etcd.files import Source, check_file, find_log, seekable_file
+from kvdb.offline.etcd.files import check_file, find_log, seekable_file
 from kvdb.offline.etcd.keys import REPLAYED_CHANGES, KeyReplay, write_bounded
 from kvdb.offline.etcd.lag import LagCheck
 from kvdb.offline.etcd.wal import BadEtcdLog, requests_after
 from kvdb.offline.restore import NewCluster, moved_on
+from kvdb.offline.sources import Source
 from kvdb.store.access.accounts import AccountTable
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.engine.base import Engine, Engines, Pair
@@ -119,6 +120,20 @@ class EtcdContents:
     members: int = 0
 
 
+def data_warnings(contents: EtcdContents, is_directory: bool) -> Iterator[str]:
+    """Yield the reasons why the keys of an intact etcd source may still be wrong."""
+    if is_directory and contents.members > 1:
+        yield (
+            f"this is the data of one of {contents.members} members of etcd.  It lacks"
+            " any writes that the others accepted after this member had stopped"
+        )
+    if CORRUPT in contents.alarms:
+        yield (
+            "WARNING: etcd had the alarm CORRUPT: its members disagreed about the data,"
+            " and this copy may be the wrong one"
+        )
+
+
 @define(slots=True)
 class RestoredFromEtcd:
     """
@@ -183,12 +198,25 @@ def verify_etcd(
 
     @raise EtcdBackup: the source is damaged or incomplete.
     """
+    with etcd_store(disk, source, progress, skip_hash_check) as (_, contents):
+        return contents
+
+
+@contextmanager
+def etcd_store(
+    disk: OfflineDisk, source: Source, progress: Progress, skip_hash_check: bool
+) -> Iterator[tuple[Store, EtcdContents]]:
+    """
+    Yield a temporary store with the data of an etcd source, and its summary.
+
+    @raise EtcdBackup: the source is damaged or incomplete.
+    """
     copy = _Copy(source, progress, skip_hash_check, True, True)
     with (
         tempfile.TemporaryDirectory(prefix="kvdb-") as scratch,
-        copy.store_in(disk.engines(f"{scratch}/store"), scratch),
+        copy.store_in(disk.engines(f"{scratch}/store"), scratch) as store,
     ):
-        return copy.contents
+        yield store, copy.contents
 
 
 @define(slots=True, eq=False)
@@ -334,7 +362,7 @@ class _Copy:
             raise EtcdBackup(
                 f"{name}: etcd's log has writes after index {applied} that its database"
                 " lacks, as after a crash.  What to do: start etcd once and stop it"
-                " cleanly, with SIGTERM, or restore a snapshot from `etcdctl snapshot"
+                " cleanly, with SIGTERM, or use a snapshot from `etcdctl snapshot"
                 " save`"
             )
 

@@ -52,7 +52,7 @@ def detect_format(path: str, start: bytes) -> Format | None:
         return Format.BACKUP
     text = start.decode(marked_encoding(start) or "UTF-8", "replace")
     if re.search("[\0-\x08]", text[:16]) and not _is_unmarked_utf16(start):
-        return Format.ETCD  # its reader also explains compressed and damaged files
+        return Format.ETCD  # `open_source` also explains compressed and damaged files
     name = os.path.basename(path).lower()
     extension = name.rpartition(".")[2] if "." in name else ""
     if extension in _EXTENSIONS:

@@ -7,10 +7,10 @@ import sys
 
 import click
 import pytest
+from kvdb.offline.backup_store import open_backup
 
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.storage.directory import DirectoryStorage
-from kvdb.offline.backups.backup_store import open_backup
 from kvdb.offline.directory import read_store
 from tests.backup.shipped import Shipped, state_of
 from tests.support.offline_commands import CLUSTER, run, status

@@ -1,0 +1,143 @@
+"""
+Opens a stored source of data, for `snapshot restore`, `snapshot verify`, `import` and
+`export --from`.
+
+::
+
+    a continuous backup, by URL or directory         ContinuousSource
+    a backup file of kvdb                            Source
+    a directory of backup files                      Source: the newest of them
+    a snapshot, database or data directory of etcd   Source, with `is_of_etcd`
+
+Each kind has one reader, which checks the content while it copies it into a store:
+`backups.point_in_time`, `backups.archive` and `etcd.restore`.  So a command cannot
+accept what another refuses.
+
+Rules:
+
+* nothing in a source is changed;
+* a database that a running etcd has locked is refused, and no etcd can start on a
+  database while it is read.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from attrs import frozen
+
+from kvdb.backup.file_directory import newest_backup
+from kvdb.backup.file_format import HEADER_BYTES, BadBackup
+from kvdb.backup.storage.destination import is_continuous, open_storage
+from kvdb.backup.storage.interface import Storage
+from kvdb.bolt.pages import begins_bolt_file
+from kvdb.offline.directory import UnusableDirectory
+from kvdb.offline.files import exists, is_directory
+from kvdb.wal.filesystem import DirectoryInUse
+
+_OTHER_FILES: Final = {
+    b"\x1f\x8b": "compressed: unpack it with gunzip",
+    b"PK\x03\x04": "compressed: unpack it with unzip",
+    b"\xfd7zXZ": "compressed: unpack it with unxz",
+    b"\x28\xb5\x2f\xfd": "compressed: unpack it with unzstd",
+    b"\xff\xfe": "text in UTF-16, as > of PowerShell writes it",
+    b'{"': "JSON, not a snapshot",
+}
+"""Describes, by their first bytes, files that may be mistaken for a backup."""
+
+
+@frozen(slots=True)
+class Source:
+    """
+    An open backup file of kvdb, or an open snapshot or database of etcd.
+
+    @ivar name: what messages call it.
+    @ivar start: the first bytes of the file, which have already been read from it.
+    @ivar member: etcd's directory `member` if the file is the database in it.
+    @ivar notes: what the user must be told about the choice of the file.
+    """
+
+    name: str
+    file: BinaryIO
+    start: bytes
+    member: str | None
+    notes: Sequence[str] = ()
+
+    @property
+    def is_of_etcd(self) -> bool:
+        """Whether the source comes from etcd, and is not a backup of kvdb."""
+        return self.member is not None or begins_bolt_file(self.start)
+
+    @property
+    def size(self) -> int:
+        """The size of the file in bytes; 0 for a pipe."""
+        return os.fstat(self.file.fileno()).st_size
+
+
+@frozen(slots=True)
+class ContinuousSource:
+    """A continuous backup that is to be read."""
+
+    storage: Storage
+
+
+@contextmanager
+def open_source(
+    path: str, name: str | None = None
+) -> Iterator[Source | ContinuousSource]:
+    """
+    Find out what kind of source the path or URL `path` names, and open it.
+
+    @param name: what messages call a file, if not by its `path`.
+    @raise BadBackup: the file is of another kind, or no backup is the newest.
+    @raise DirectoryInUse: etcd is running on the database.
+    @raise OSError, StorageError: the source cannot be read.
+    @raise UnusableDirectory: the path is a directory without a source.
+    """
+    if is_continuous(path):
+        yield ContinuousSource(open_storage(path, os.environ))
+        return
+    name, member = name or path, etcd_member_directory(path)
+    notes = []
+    if member is not None:
+        path = f"{member}/snap/db"
+    elif is_directory(path):
+        newest = newest_backup(Path(path))
+        if newest is None:
+            raise UnusableDirectory(
+                f"{name} is a directory, but not a data directory of etcd: it has no"
+                " member/snap/db.  Nor has it a backup named kvdb-TIME.backup"
+            )
+        path = name = str(newest)
+        notes.append(f"using {name}, the newest backup in its directory")
+    with open(path, "rb") as file:
+        source = Source(name, file, file.read(HEADER_BYTES), member, notes)
+        for magic, what in _OTHER_FILES.items():
+            if source.start.startswith(magic):
+                raise BadBackup(f"{name} is {what}")
+        if source.is_of_etcd and file.seekable():
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise DirectoryInUse(
+                    f"{name} is in use by a running etcd: stop it, or use a snapshot"
+                    " from `etcdctl snapshot save`"
+                ) from None
+        yield source
+
+
+def etcd_member_directory(path: str) -> str | None:
+    """
+    Find etcd's directory `member`, given that directory, its parent, or its database.
+    Return None for any other path.
+    """
+    if not is_directory(path):
+        real = os.path.realpath(path)
+        return real.removesuffix("/snap/db") if real.endswith("/snap/db") else None
+    members = (f"{path}/member", path)
+    return next((one for one in members if exists(f"{one}/snap/db")), None)
