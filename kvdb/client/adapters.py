@@ -9,106 +9,18 @@ with the same signature.
 
 from __future__ import annotations
 
-import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from collections.abc import Awaitable
+from typing import Any, Generic, Protocol, TypeVar
 
-from kvdb.client.client import ATTEMPT_TIMEOUT, Client
-from kvdb.client.environment import completed
 from kvdb.client.leases import KeptLease
 from kvdb.client.locks import Lock
 from kvdb.client.recipes.mapping import Snapshot, SnapshotReader, WatchedMapping
 from kvdb.client.recipes.queue import Job
 from kvdb.client.recipes.registration import Registration
-from kvdb.client.tls import TLS
 from kvdb.client.watch import Watch
 from kvdb.former_names import keep_former_names
 
 T = TypeVar("T")
-
-AHEAD_ITEMS: Final = 100
-"""How many items of a listing an adapter fetches from the Twisted client at a time."""
-
-
-class Settings:
-    """
-    The settings of an asyncio or blocking client, from which the underlying Twisted
-    client is created at the first call.
-    """
-
-    def __init__(
-        self,
-        endpoints: str | Iterable[str] | None = None,
-        *,
-        profile: str | os.PathLike[str] | None = None,
-        tls: TLS | None = None,
-        timeout: float | None = None,
-        attempt_timeout: float = ATTEMPT_TIMEOUT,
-        token: str | None = None,
-        user: str | None = None,
-        password: str | None = None,
-        spread: bool = True,
-    ) -> None:
-        """
-        Create a client.  No connection is opened until the first call.
-
-        @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
-            with commas between them.  Without them, the client reads the variables and
-            the profile of `kvdbctl` for endpoints, TLS, credentials and the timeout.
-            The default is `http://127.0.0.1:12380`.
-        @param profile: a profile file, or a directory that holds `profile.toml`.  Other
-            arguments take precedence over it.
-        @param tls: the trusted CAs and the client certificate for `https` endpoints;
-            by default, the system's CAs.
-        @param timeout: seconds for a call, including all attempts; by default, 10.
-        @param attempt_timeout: seconds for one endpoint to respond.
-        @param token: sent as `Authorization: Bearer`.
-        @param user: with `password`, sent as `Authorization: Basic`.
-        @param spread: choose among the endpoints at random, and return to the chosen
-            one after a failure; False to use them in the given order.
-        @raise TypeError, ValueError: an argument is invalid; the message says which.
-        """
-        if endpoints is None or profile is not None:
-            endpoints, tls, timeout, (token, user, password) = completed(
-                os.environ, tls, timeout, (token, user, password), profile, endpoints
-            )
-        make = partial(
-            Client,
-            tls=tls,
-            timeout=timeout,
-            attempt_timeout=attempt_timeout,
-            token=token,
-            user=user,
-            password=password,
-            spread=spread,
-        )
-        # This client has no reactor and sends nothing.  It validates the arguments now.
-        self._idle = make(None, endpoints)
-        self._make: Callable[[Any], Client] = partial(
-            make, endpoints=self._idle.endpoints
-        )
-
-    @property
-    def endpoints(self) -> Sequence[str]:
-        """The URLs of the members that this client is configured to use."""
-        return self._idle.endpoints
-
-    def new_idempotency_key(self) -> str:
-        """
-        Return a new random idempotency key, for a caller that stores it before a write.
-        """
-        return self._idle.new_idempotency_key()
-
-
-async def next_items(items: AsyncIterator[T], most: int) -> Sequence[T]:
-    """Return up to `most` further items of `items`, or none if it is exhausted."""
-    taken: list[T] = []
-    async for item in items:
-        taken.append(item)
-        if len(taken) == most:
-            break
-    return taken
 
 
 class Block(Protocol):

@@ -269,7 +269,22 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
     },
     "kvdb.client.adapters": {
-        "take": "kvdb.client.adapters:next_items",
+        "AHEAD_ITEMS": "kvdb.client.settings:AHEAD_ITEMS",
+        "Settings": "kvdb.client.settings:Settings",
+        "next_items": "kvdb.client.settings:next_items",
+        "take": "kvdb.client.settings:next_items",
+    },
+    "kvdb.client.aio.client": {
+        "Counter": "kvdb.client.aio.wrappers:Counter",
+        "Job": "kvdb.client.aio.wrappers:Job",
+        "KeptLease": "kvdb.client.aio.wrappers:KeptLease",
+        "Lock": "kvdb.client.aio.wrappers:Lock",
+        "Registration": "kvdb.client.aio.wrappers:Registration",
+        "S": "kvdb.client.aio.wrappers:S",
+        "Watch": "kvdb.client.aio.wrappers:Watch",
+        "WatchedMapping": "kvdb.client.aio.wrappers:WatchedMapping",
+        "WorkQueue": "kvdb.client.aio.wrappers:WorkQueue",
+        "run": "kvdb.client.aio.wrappers:run",
     },
     "kvdb.client.arguments": {
         "MAX_TTL": "kvdb.common.api_limits:MAX_TTL",
@@ -289,6 +304,19 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "kvdb.client.network.transport": {
         "MAX_ANSWER_BYTES": "kvdb.client.network.exchange:MAX_RECEIVED_BYTES",
+    },
+    "kvdb.client.sync.client": {
+        "Counter": "kvdb.client.sync.wrappers:Counter",
+        "Job": "kvdb.client.sync.wrappers:Job",
+        "KeptLease": "kvdb.client.sync.wrappers:KeptLease",
+        "LeaderFunction": "kvdb.client.sync.wrappers:LeaderFunction",
+        "Leadership": "kvdb.client.sync.wrappers:Leadership",
+        "Lock": "kvdb.client.sync.wrappers:Lock",
+        "Registration": "kvdb.client.sync.wrappers:Registration",
+        "S": "kvdb.client.sync.wrappers:S",
+        "Watch": "kvdb.client.sync.wrappers:Watch",
+        "WatchedMapping": "kvdb.client.sync.wrappers:WatchedMapping",
+        "WorkQueue": "kvdb.client.sync.wrappers:WorkQueue",
     },
     "kvdb.client.tls": {
         "MAX_SHOWN_BYTES": "kvdb.common.certificates:MAX_SHOWN_BYTES",

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from kvdb.client import Client, adapters, aio, sync
+from kvdb.client import Client, aio, sync
+from kvdb.client.settings import Settings
 
 KINDS = pytest.mark.parametrize("kind", [aio.Client, sync.Client])
 
@@ -26,7 +27,7 @@ def test_the_methods_are_those_of_the_twisted_client(kind: type) -> None:
 
 
 @KINDS
-def test_settings_are_checked_at_once(kind: type[adapters.Settings]) -> None:
+def test_settings_are_checked_at_once(kind: type[Settings]) -> None:
     client = kind(url for url in ["127.0.0.1:1", "http://127.0.0.1:2"])
     assert client.endpoints == ("http://127.0.0.1:1", "http://127.0.0.1:2")
     assert client.new_idempotency_key() != client.new_idempotency_key()

@@ -12,8 +12,8 @@ import uvloop
 from twisted.internet.defer import Deferred
 
 from kvdb.client import Conflict, Delete, KeyValue, LeaseLost, Put, Value, aio
-from kvdb.client.aio.client import KeptLease, run
 from kvdb.client.aio.testing import FakeCluster
+from kvdb.client.aio.wrappers import KeptLease, run
 from tests.support.processes import PATIENCE
 
 Story = Callable[[FakeCluster], Coroutine[Any, Any, None]]

@@ -12,12 +12,12 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from kvdb.client import LeaseLost, OutcomeUnknown, Unavailable, txn
-from kvdb.client.adapters import next_items
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.network.memory_connection import End
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.recipes import mapping
 from kvdb.client.recipes.queue import RECOVERY_SECONDS
+from kvdb.client.settings import next_items
 from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
 from kvdb.store import commands

@@ -4,8 +4,8 @@ The kvdb client for asyncio programs.  See docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
-from kvdb.client.aio.client import (
-    Client,
+from kvdb.client.aio.client import Client
+from kvdb.client.aio.wrappers import (
     Counter,
     Job,
     KeptLease,

@@ -5,8 +5,8 @@ docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
-from kvdb.client.sync.client import (
-    Client,
+from kvdb.client.sync.client import Client
+from kvdb.client.sync.wrappers import (
     Counter,
     Job,
     KeptLease,

@@ -11,361 +11,40 @@ to one thread at a time.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import update_wrapper
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
-from kvdb.client import arguments, leases, locks, watch
+from kvdb.client import arguments
 from kvdb.client import client as twisted
-from kvdb.client.adapters import (
-    AHEAD_ITEMS,
-    B,
-    JobState,
-    LeaseState,
-    LockState,
-    MappingState,
-    RegistrationState,
-    Settings,
-    WatchState,
-    Wrapper,
-    keep_job,
-    next_items,
-)
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
-from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.listing_types import ListMethod, PagesMethod
-from kvdb.client.logs import logger
-from kvdb.client.model import Event, KeyValue, Page, Value
+from kvdb.client.model import KeyValue, Page, Value
 from kvdb.client.network.addresses import Key
-from kvdb.client.recipes import counter, leadership, mapping, queue, registration
-from kvdb.client.recipes.mapping import Change, Snapshot
-from kvdb.client.recipes.service import Service
+from kvdb.client.recipes import mapping
+from kvdb.client.recipes.mapping import Change
+from kvdb.client.settings import AHEAD_ITEMS, Settings, next_items
 from kvdb.client.sync.loop_thread import Exiting, LoopThread, Runner, loop_thread
+from kvdb.client.sync.wrappers import (
+    Counter,
+    KeptLease,
+    LeaderFunction,
+    Lock,
+    Registration,
+    Watch,
+    WatchedMapping,
+    WorkQueue,
+    lead,
+)
+from kvdb.former_names import keep_former_names
 
 P = ParamSpec("P")
 T = TypeVar("T")
 W = TypeVar("W")
-S = TypeVar("S", bound=Service)
 R = TypeVar("R")
 
 _Session = tuple[twisted.Client, Runner]
-
-
-class _Block(Wrapper[B]):
-    """The base of the blocking watch, kept lease and lock, which supports `with`."""
-
-    def __init__(self, inner: B, runner: Runner) -> None:
-        super().__init__(inner)
-        self._runner = runner
-        self._patience: float | None = None
-
-    def within(self, seconds: float) -> Self:
-        """
-        Limit the time to wait on entry: `with client.lock("/a").within(5) as lock:`
-        raises `TimeoutError` if another client holds the lock for longer.
-        """
-        self._patience = arguments.seconds("seconds", seconds)
-        return self
-
-    def __enter__(self) -> Self:
-        results: list[bool] = []
-        try:
-            self._runner.run(self._enter(results), self._patience)
-        except BaseException:
-            if results:  # it succeeded just as the caller was interrupted
-                self.__exit__(None, None, None)
-            raise
-        return self
-
-    def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
-        self._runner.end(self._inner.__aexit__(kind, error, traceback))
-
-
-class Watch(_Block[watch.Watch], WatchState):
-    """
-    A blocking watch: an iterator of the changes to keys (`Put` and `Delete` events),
-    connected during a `with` block.
-    """
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Event:
-        event = self.get()
-        if event is None:
-            raise StopIteration
-        return event
-
-    def get(self, timeout: float | None = None) -> Event | None:
-        """
-        Wait for the next event; None if the watch is closed.
-
-        @param timeout: seconds to wait; by default, no limit.
-        @raise TimeoutError: there was no event in time.
-        """
-        if timeout is not None:
-            timeout = arguments.seconds("timeout", timeout)
-        events = self._runner.run(next_items(self._inner, 1), timeout)
-        return events[0] if events else None
-
-    def by_revision(self) -> Iterator[Sequence[Event]]:
-        """Yield the events grouped by revision, so that a transaction comes whole."""
-        while events := self.next_revision():
-            yield events
-
-    def next_revision(self, timeout: float | None = None) -> Sequence[Event]:
-        """
-        Wait for the next revision, and return its events; none if the watch is closed.
-
-        @param timeout: seconds to wait; by default, no limit.
-        @raise TimeoutError: there was no change in time.
-        """
-        if timeout is not None:
-            timeout = arguments.seconds("timeout", timeout)
-        return self._runner.run(self._inner.next_revision(), timeout)
-
-    def close(self) -> None:
-        """Close the watch; an iteration in progress ends."""
-        self._runner.end(self._inner.close())
-
-
-class KeptLease(_Block[leases.KeptLease], LeaseState):
-    """A lease that is renewed during a `with` block."""
-
-
-class Lock(_Block[locks.Lock], LockState):
-    """
-    A distributed lock, held during a `with` block, or from `acquire` to `release`.
-    Releasing raises `LeaseLost` if the lock was lost meanwhile.  Read `lease.is_lost`
-    to find out earlier.
-
-    @ivar lease: the lease, which is renewed until the end of the block.
-    """
-
-    def __init__(self, inner: locks.Lock, runner: Runner) -> None:
-        super().__init__(inner, runner)
-        self.lease = KeptLease(inner.lease, runner)
-
-    def acquire(self, *, timeout: float | None = None) -> bool:
-        """
-        Wait for the lock, and return whether it was acquired.
-
-        @param timeout: seconds to wait for other holders, or 0; by default, no limit.
-        @raise RuntimeError: this object holds the lock already, or waits for it.
-        """
-        results: list[bool] = []
-        try:
-            self._runner.run(self._acquire(timeout, results), self._patience)
-        except BaseException:
-            if any(results):  # it succeeded just as the caller was interrupted
-                self.release()
-            raise
-        return results[0]
-
-    def release(self) -> None:
-        """
-        Release the lock.
-
-        @raise LeaseLost: the lock was lost while it was held.
-        @raise RuntimeError: the lock was never acquired, or is released already.
-        """
-        self._runner.end(self._inner.release())
-
-    def proclaim(self, value: Bytes | str) -> None:
-        """
-        Change the value of this contender's key, for example the leader's address.
-
-        @raise LeaseLost: the lock is not held any more.
-        @raise RuntimeError: the lock was never acquired.
-        """
-        self._runner.run(self._inner.proclaim(value))
-
-
-class _Service(_Block[S]):
-    """The base of the recipes that work in the background until they are closed."""
-
-    def start(self) -> Self:
-        """Start the recipe without a `with` block, and return it once it is usable."""
-        return self.__enter__()
-
-    def close(self) -> None:
-        """Stop the recipe's background work, and wait until it has cleaned up."""
-        self._runner.end(self._inner.close())
-
-
-class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
-    """
-    A local, read-only mapping of the keys with a prefix, which follows their changes
-    during a `with` block.  Its keys are text, without the prefix.
-    """
-
-    def snapshot(self) -> Snapshot[T]:
-        """Return the current contents, for reading several keys at one revision."""
-        # In a forked child nothing updates the mapping, which must not go unnoticed.
-        if isinstance(self._runner, LoopThread) and self._runner.is_inherited:
-            raise RuntimeError("opened before the process was forked: open it again")
-        return super().snapshot()
-
-
-class Registration(_Service[registration.Registration], RegistrationState):
-    """
-    A key that exists during a `with` block, and is written again whenever it is
-    deleted or its lease is lost.
-    """
-
-
-class Job(_Block[queue.Job], JobState):
-    """
-    A job that this process has claimed.  Leaving a `with` block on the job
-    acknowledges it, or releases it if the block raises an exception.
-
-    @ivar lease: the lease of the claim, which is renewed in the background.
-    """
-
-    def __init__(self, inner: queue.Job, runner: Runner) -> None:
-        super().__init__(inner, runner)
-        self.lease = KeptLease(inner.lease, runner)
-
-    def ack(self) -> bool:
-        """
-        Remove the job from the queue, because it is done.  During an outage, this call
-        waits for the cluster.
-
-        @return: False if the claim was lost or released, so that the job may run again.
-        """
-        return self._runner.run(self._inner.ack())
-
-    def release(self) -> None:
-        """Put the job back at the end of the queue, unless it was acknowledged."""
-        self._runner.end(self._inner.release())
-
-
-class WorkQueue:
-    """
-    A queue of jobs, each of which one worker at a time claims.  Iterating over the
-    queue claims one job after another until the client is closed.
-    """
-
-    def __init__(self, inner: queue.WorkQueue, runner: Runner) -> None:
-        self._inner = inner
-        self._runner = runner
-
-    def put(self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None) -> str:
-        """
-        Add a job at the end of the queue, and return its id.
-
-        @param retry_of: the error of the latest attempt to add this same job.  The job
-            is then added once in total.
-        @raise OutcomeUnknown: the job may have been added, or may yet be.
-        """
-        return self._runner.run(self._inner.put(value, retry_of=retry_of))
-
-    def count(self) -> int:
-        """Return the number of jobs that are waiting or claimed."""
-        return self._runner.run(self._inner.count())
-
-    def claim(self, *, timeout: float | None = None) -> Job | None:
-        """
-        Wait for a job, also through an outage, and claim it.
-
-        @param timeout: seconds to wait for a job, or 0; by default, no limit.
-        @return: None if no job came in time, or if the client was closed.
-        @raise ClientError: the cluster is unavailable when `timeout` runs out.
-        """
-        return self._claim(self._inner.claim(timeout=timeout))
-
-    def _claim(self, claim: Coroutine[Any, Any, queue.Job | None]) -> Job | None:
-        jobs: list[queue.Job] = []
-        try:
-            self._runner.run(keep_job(claim, jobs))
-        except BaseException:
-            if jobs:  # it succeeded just as the caller was interrupted
-                self._runner.end(jobs[0].release())
-            raise
-        return Job(jobs[0], self._runner) if jobs else None
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Job:
-        job = self._claim(self._inner.next_job())
-        if job is None:
-            raise StopIteration
-        return job
-
-
-class Counter:
-    """
-    An integer that any number of clients change atomically.  It is stored as decimal
-    text, and a missing key counts as 0.
-
-    @ivar key: the counter's key.
-    """
-
-    def __init__(self, inner: counter.Counter, runner: Runner) -> None:
-        self.key = inner.key
-        self._inner = inner
-        self._runner = runner
-
-    def get(self) -> int:
-        """
-        Return the counter's value.
-
-        @raise ValueError: the key holds something other than an integer.
-        """
-        return self._runner.run(self._inner.get())
-
-    def add(self, amount: int = 1, *, retry_of: OutcomeUnknown | None = None) -> int:
-        """
-        Add `amount`, which may be negative, and return the counter's new value.
-
-        @param retry_of: the error of the latest attempt at this same addition.  The
-            addition is then applied once in total.
-        @raise OutcomeUnknown: the addition may have been applied, or may yet be.
-        """
-        return self._runner.run(self._inner.add(amount, retry_of=retry_of))
-
-
-class Leadership:
-    """
-    One period in which this process leads, as the function of `Client.lead` sees it.
-
-    @ivar key: this process's key in the election.
-    @ivar revision: the fencing token, which is the revision that created `key`.  It is
-        higher for each new leader.
-    """
-
-    def __init__(self, inner: leadership.Leadership, runner: Runner) -> None:
-        self.key = inner.key
-        self.revision = inner.revision
-        self._inner = inner
-        self._runner = runner
-
-    @property
-    def is_held(self) -> bool:
-        """Whether this process still leads.  Once false, it stays false."""
-        return self._inner.is_held
-
-    def check(self) -> None:
-        """
-        Check that this process still leads.
-
-        @raise LeaseLost: the leadership has ended.
-        """
-        self._inner.check()
-
-    def wait(self, timeout: float | None = None) -> bool:
-        """
-        Wait until the leadership ends, and return whether it has ended.
-
-        @param timeout: the longest time to wait in seconds; by default, no limit.
-        """
-        return self._runner.run(self._inner.wait(timeout))
-
-
-LeaderFunction = Callable[[Leadership], object]
-"""The type of the function that `Client.lead` runs while its process leads."""
 
 
 def _describe(wrapper: Any, method: Callable[..., Any]) -> None:
@@ -560,19 +239,7 @@ class Client(Settings):
         @param ttl: seconds after which another process leads if this one dies.
         """
         arguments.blocking_function("function", function)
-        client, runner = self._use()
-        loop = leadership.SteppedLoop(client._context(), name, value, ttl)
-        has_returned = True
-        try:
-            while (won := runner.run(loop.next(has_returned))) is not None:
-                try:
-                    function(Leadership(won, runner))
-                    has_returned = True
-                except Exception:
-                    logger.exception("%s has failed", leadership.FUNCTION)
-                    has_returned = False
-        finally:
-            runner.end(loop.close())
+        lead(*self._use(), name, function, value, ttl)
 
     get = cast(_Get, _call(twisted.Client.get))
     put = _call(twisted.Client.put)
@@ -624,3 +291,6 @@ class Client(Settings):
     top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
     snapshot = _call(twisted.Client.snapshot)
+
+
+keep_former_names(__name__)

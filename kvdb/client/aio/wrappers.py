@@ -1,0 +1,311 @@
+"""
+The watches, kept leases, locks and recipes of the asyncio client.  Each wraps its
+counterpart of the Twisted client, and runs that on the caller's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from typing import Any, Self, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from kvdb.client import leases, locks, watch
+from kvdb.client.adapters import (
+    B,
+    JobState,
+    LeaseState,
+    LockState,
+    MappingState,
+    RegistrationState,
+    WatchState,
+    Wrapper,
+    keep_job,
+)
+from kvdb.client.arguments import Bytes
+from kvdb.client.errors import OutcomeUnknown
+from kvdb.client.model import Event
+from kvdb.client.recipes import counter, mapping, queue, registration
+from kvdb.client.recipes.service import Service
+
+T = TypeVar("T")
+S = TypeVar("S", bound=Service)
+
+
+async def run(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine of the Twisted client in an asyncio task."""
+    loop = asyncio.get_running_loop()
+    working = Deferred.fromCoroutine(work)
+    try:
+        return await working.asFuture(loop)  # if it is cancelled, so is `working`
+    except asyncio.CancelledError:
+        ended: asyncio.Future[object] = loop.create_future()
+        working.addBoth(ended.set_result)
+        while not ended.done():
+            try:
+                await asyncio.wait((ended,))
+            except asyncio.CancelledError:
+                working.cancel()
+        raise
+
+
+class _Block(Wrapper[B]):
+    """
+    The base of the asyncio watch, kept lease and lock, which supports `async with`.
+    """
+
+    async def __aenter__(self) -> Self:
+        results: list[bool] = []
+        try:
+            await run(self._enter(results))
+        except asyncio.CancelledError:
+            if results:  # it succeeded just as the task was cancelled
+                await self.__aexit__(None, None, None)
+            raise
+        return self
+
+    async def __aexit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        await run(self._inner.__aexit__(kind, error, traceback))
+
+
+class Watch(_Block[watch.Watch], WatchState):
+    """
+    A watch for asyncio: an asynchronous iterator of the changes to keys (`Put` and
+    `Delete` events), connected during an `async with` block.
+    """
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        return await run(self._inner.__anext__())
+
+    async def by_revision(self) -> AsyncIterator[Sequence[Event]]:
+        """Yield the events grouped by revision, so that a transaction comes whole."""
+        while events := await self.next_revision():
+            yield events
+
+    async def next_revision(self) -> Sequence[Event]:
+        """Wait for the next revision, and return its events; none if closed."""
+        return await run(self._inner.next_revision())
+
+    async def close(self) -> None:
+        """Close the watch; an iteration in progress ends."""
+        await run(self._inner.close())
+
+
+class KeptLease(_Block[leases.KeptLease], LeaseState):
+    """
+    A lease for asyncio that is renewed in the background during an `async with` block.
+    """
+
+    def when_lost(self) -> asyncio.Future[None]:
+        """
+        Return a future that is done when the lease is lost.  The caller may cancel it.
+        """
+        return self._inner.when_lost().asFuture(asyncio.get_running_loop())
+
+
+class Lock(_Block[locks.Lock], LockState):
+    """
+    A distributed lock for asyncio, held during an `async with` block.  Leaving the
+    block raises `LeaseLost` if the lock was lost meanwhile.  Use `lease.when_lost` to
+    be notified immediately.
+
+    @ivar lease: the lease, which is renewed until the end of the block.
+    """
+
+    def __init__(self, inner: locks.Lock) -> None:
+        super().__init__(inner)
+        self.lease = KeptLease(inner.lease)
+
+    async def acquire(self, *, timeout: float | None = None) -> bool:
+        """
+        Wait for the lock, and return whether it was acquired.
+
+        @param timeout: seconds to wait for other holders, or 0; by default, no limit.
+        @raise RuntimeError: this object holds the lock already, or waits for it.
+        """
+        results: list[bool] = []
+        try:
+            await run(self._acquire(timeout, results))
+        except asyncio.CancelledError:
+            if any(results):  # it succeeded just as the task was cancelled
+                await self.release()
+            raise
+        return results[0]
+
+    async def release(self) -> None:
+        """
+        Release the lock.
+
+        @raise LeaseLost: the lock was lost while it was held.
+        @raise RuntimeError: the lock was never acquired, or is released already.
+        """
+        await run(self._inner.release())
+
+    async def proclaim(self, value: Bytes | str) -> None:
+        """
+        Change the value of this contender's key, for example the leader's address.
+
+        @raise LeaseLost: the lock is not held any more.
+        @raise RuntimeError: the lock was never acquired.
+        """
+        await run(self._inner.proclaim(value))
+
+
+class _Service(_Block[S]):
+    """The base of the recipes that work in the background until they are closed."""
+
+    async def start(self) -> Self:
+        """Start the recipe without `async with`, and return it once it is usable."""
+        return await self.__aenter__()
+
+    async def close(self) -> None:
+        """Stop the recipe's background work, and wait until it has cleaned up."""
+        await run(self._inner.close())
+
+
+class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
+    """
+    A local, read-only mapping of the keys with a prefix, which follows their changes
+    during an `async with` block.  Its keys are text, without the prefix.
+    """
+
+
+class Registration(_Service[registration.Registration], RegistrationState):
+    """
+    A key that exists during an `async with` block, and is written again whenever it is
+    deleted or its lease is lost.
+    """
+
+
+class Job(_Block[queue.Job], JobState):
+    """
+    A job that this process has claimed.  Leaving an `async with` block on the job
+    acknowledges it, or releases it if the block raises an exception.
+
+    @ivar lease: the lease of the claim, which is renewed in the background.
+    """
+
+    def __init__(self, inner: queue.Job) -> None:
+        super().__init__(inner)
+        self.lease = KeptLease(inner.lease)
+
+    async def ack(self) -> bool:
+        """
+        Remove the job from the queue, because it is done.  During an outage, this call
+        waits for the cluster.
+
+        @return: False if the claim was lost or released, so that the job may run again.
+        """
+        return await run(self._inner.ack())
+
+    async def release(self) -> None:
+        """Put the job back at the end of the queue, unless it was acknowledged."""
+        await run(self._inner.release())
+
+
+class WorkQueue:
+    """
+    A queue of jobs, each of which one worker at a time claims.  Iterating over the
+    queue claims one job after another until the client is closed.
+    """
+
+    def __init__(self, inner: queue.WorkQueue) -> None:
+        self._inner = inner
+
+    async def put(
+        self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
+    ) -> str:
+        """
+        Add a job at the end of the queue, and return its id.
+
+        @param retry_of: the error of the latest attempt to add this same job.  The job
+            is then added once in total.
+        @raise OutcomeUnknown: the job may have been added, or may yet be.
+        """
+        return await run(self._inner.put(value, retry_of=retry_of))
+
+    async def count(self) -> int:
+        """Return the number of jobs that are waiting or claimed."""
+        return await run(self._inner.count())
+
+    async def claim(self, *, timeout: float | None = None) -> Job | None:
+        """
+        Wait for a job, also through an outage, and claim it.
+
+        @param timeout: seconds to wait for a job, or 0; by default, no limit.
+        @return: None if no job came in time, or if the client was closed.
+        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        """
+        return await self._claim(self._inner.claim(timeout=timeout))
+
+    async def _claim(self, claim: Coroutine[Any, Any, queue.Job | None]) -> Job | None:
+        jobs: list[queue.Job] = []
+        try:
+            await run(keep_job(claim, jobs))
+        except asyncio.CancelledError:
+            if jobs:  # it succeeded just as the caller was interrupted
+                await run(jobs[0].release())
+            raise
+        return Job(jobs[0]) if jobs else None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Job:
+        job = await self._claim(self._inner.next_job())
+        if job is None:
+            raise StopAsyncIteration
+        return job
+
+
+class Counter:
+    """
+    An integer that any number of clients change atomically.  It is stored as decimal
+    text, and a missing key counts as 0.
+
+    @ivar key: the counter's key.
+    """
+
+    def __init__(self, inner: counter.Counter) -> None:
+        self.key = inner.key
+        self._inner = inner
+
+    async def get(self) -> int:
+        """
+        Return the counter's value.
+
+        @raise ValueError: the key holds something other than an integer.
+        """
+        return await run(self._inner.get())
+
+    async def add(
+        self, amount: int = 1, *, retry_of: OutcomeUnknown | None = None
+    ) -> int:
+        """
+        Add `amount`, which may be negative, and return the counter's new value.
+
+        @param retry_of: the error of the latest attempt at this same addition.  The
+            addition is then applied once in total.
+        @raise OutcomeUnknown: the addition may have been applied, or may yet be.
+        """
+        return await run(self._inner.add(amount, retry_of=retry_of))
+
+
+def _call_in_task(function: Callable[[], Any]) -> Deferred[Any]:
+    """Call a function of the program, and await its result in a task if need be."""
+
+    async def call() -> Any:
+        result = function()
+        return await result if inspect.isawaitable(result) else result
+
+    def translate(failure: Failure) -> None:
+        failure.trap(asyncio.CancelledError)
+        raise CancelledError
+
+    return Deferred.fromFuture(asyncio.ensure_future(call())).addErrback(translate)
