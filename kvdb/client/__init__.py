@@ -13,6 +13,7 @@ Begin with `client`, and then read `network/calls.py`.
     model, errors         what calls return and raise
     profile, environment  endpoints and credentials from files and variables
     credentials           chooses among them, for kvdbctl too
+    clock                 the time of timers and deadlines, which cannot be set
     tls                   trusted CAs, and the client's certificate
     network/              URLs, transports, retries and failover
     testing               a cluster in memory, for the tests of applications

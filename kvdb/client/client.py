@@ -32,7 +32,7 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from weakref import WeakSet
 
-from kvdb.client import arguments
+from kvdb.client import arguments, clock
 from kvdb.client import lazy_model as model
 from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.cluster_calls import ClusterCalls
@@ -160,7 +160,7 @@ class Client(LeaseCalls, ClusterCalls):
         timeout = TIMEOUT if timeout is None else arguments.seconds("timeout", timeout)
         attempt_timeout = arguments.seconds("attempt_timeout", attempt_timeout)
         arguments.function("entropy", entropy)
-        self._reactor = reactor
+        self._reactor = reactor = clock.steady(reactor)
         self._watches: WeakSet[Watch] = WeakSet()
         self._tasks: dict[Task[Any], None] = {}  # the running tasks of the recipes
         self._is_secure = tls is not None

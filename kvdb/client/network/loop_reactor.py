@@ -19,6 +19,7 @@ from functools import partial
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
+from kvdb.client import clock
 from kvdb.client.network.resolver import Resolver
 
 
@@ -27,11 +28,18 @@ class LoopReactor(AsyncioSelectorReactor):
     A Twisted reactor on one asyncio event loop, to be used only in that loop's thread.
     """
 
+    seconds = staticmethod(clock.now)
+
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         # The loop's own `getaddrinfo` would use the program's default executor, which
         # the program needs for other work, and waits for at exit.
         self.installNameResolver(Resolver(partial(_call_in_loop, loop)))
+
+    def timeout(self) -> float | None:
+        """Return the seconds until the event loop must look at the timers again."""
+        seconds = super().timeout()
+        return None if seconds is None else min(seconds, clock.LONGEST_SLEEP)
 
     def installWaker(self) -> None:
         """Install no waker, because the asyncio event loop has its own."""
