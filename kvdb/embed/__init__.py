@@ -6,6 +6,18 @@ A member that belongs to a Python application.  See docs/using/embedding.md.
     with kvdb.embed.start("data/") as member:
         member.client().put("/greeting", "hello")
 
+Begin with `member`, and then read `process`.
+
+::
+
+    member                  `start`, and the `Member` that it returns
+    process, supervisor     start the child process, and restart it
+    child, lifeline         the child's entry point, and its end with the application
+    reports, forwarded_log  what the child tells the application
+    in_process, guest_host  a member in the reactor of a Twisted application
+    options, values         keyword arguments as options of a member
+    ports, trust            reserved ports, and the TLS settings of clients
+
 Rules: importing this package imports only the standard library, so that an application
 does not pay for the server, which runs in a child process.
 """

@@ -1,1 +1,16 @@
-"""HTTP/1.1 for clients: connections, bodies and streams, independent of the routes."""
+"""
+HTTP/1.1 for clients: connections, bodies and streams, independent of the routes.
+Begin with `site`, and then read `connection`.  The routes are in `kvdb.rest`.
+
+::
+
+    site, port                   the server, and the port on which it listens
+    connection                   one client's connection
+    request, responses           what a handler receives and returns
+    streaming, compression       responses in pieces, and with gzip
+    checks, web_pages            checks for all routes, and for browsers
+    bounded_request, body_limit  bound the body of one request
+    body_quota                   bounds the bodies of all requests together
+    unsent, response_room        bound the responses that wait for slow clients
+    turns                        the lanes in which clients are served
+"""

@@ -1,6 +1,17 @@
 """
 Reads and deletions of any number of keys, done in slices so that they do not block
 other requests.
+Begin with `range_query`.
+
+::
+
+    range_query, folded_keys           read ranges, also folded at a delimiter
+    deletion                           deletes ranges
+    transaction_reads, changed_view    the reads in a transaction, and what they see
+    checksum                           a checksum over all keys, to compare members
+    renewals                           renewals of leases, which share commands
+    forwarded_renewals, renewal_codec  renewals that a follower sends to its leader
+    after_commit                       failures between a commit and its response
 """
 
 from kvdb.former_names import keep_former_names
