@@ -13,7 +13,7 @@ from kvdb.backup.storage.interface import StorageError
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import with_prefix
 from kvdb.offline.backups.backup_store import temporary_store
-from kvdb.offline.directory import UnusableDirectory
+from kvdb.offline.directory import Progress, UnusableDirectory
 from kvdb.offline.sources import Source, open_source
 from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.engine.base import EngineError
@@ -68,6 +68,7 @@ def backup_source(
     *,
     skip_hash_check: bool = False,
     of_etcd: bool | None = None,
+    progress: Progress = lambda done: None,
 ) -> Iterator[BackupSource]:
     """
     Open any source of `kvdb.offline.sources`, at `revision` or at its newest state.
@@ -75,6 +76,7 @@ def backup_source(
     @param name: what messages call the source, if not by its `location`.
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
     @param of_etcd: whether the source must come from etcd or from kvdb; None for any.
+    @param progress: called with the number of bytes that have been read.
     @raise Refused: the source cannot be read, is damaged or incomplete, or lacks that
         revision.
     """
@@ -85,7 +87,9 @@ def backup_source(
                 wanted = "a file of etcd" if of_etcd else "a backup of kvdb"
                 raise Refused(f"{name or location}: it is not {wanted}")
             store, notes = cleanup.enter_context(
-                temporary_store(source, revision, skip_hash_check=skip_hash_check)
+                temporary_store(
+                    source, revision, progress=progress, skip_hash_check=skip_hash_check
+                )
             )
         except (
             BadBackup,

@@ -7,7 +7,7 @@ import re
 import shutil
 import stat
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -29,7 +29,7 @@ from kvdb.transfer.file_source import (
 from kvdb.transfer.formats.detection import DETECTION_BYTES, Format, detect_format
 from kvdb.transfer.formats.directory import read_directory
 from kvdb.transfer.formats.entries import InvalidInput, Located
-from kvdb.transfer.key_source import KeySource
+from kvdb.transfer.key_source import KeySource, in_pages
 from kvdb.transfer.sorted_keys import sorted_keys
 
 _SERVER: Final = re.compile(r"^(?!s3:|file:).*://|^[^/]*:[0-9]+/?$", re.IGNORECASE)
@@ -133,11 +133,13 @@ async def open_stored(
     delete: bool,
     cleanup: ExitStack,
     skip_hash_check: bool = False,
+    progress: Callable[[int], None] = lambda done: None,
 ) -> KeySource:
     """
     Return the keys of `stored`, which can be read until `cleanup` ends.
 
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
+    @param progress: called with the bytes of a backup or of etcd's file read so far.
     @raise Refused: the source is invalid; the message says where.
     """
     keys = cleanup.enter_context(sorted_keys())
@@ -154,6 +156,7 @@ async def open_stored(
                     name=stored.name,
                     skip_hash_check=skip_hash_check,
                     of_etcd=stored.kind is Format.ETCD,
+                    progress=progress,
                 )
                 backup = reading.enter_context(opening)
                 for text in backup.notes:
@@ -163,8 +166,10 @@ async def open_stored(
                 if stored.kind is Format.ETCD:
                     # As from a running etcd, keys that the cluster refuses are left
                     # out later, and do not fail the whole import.
-                    for entry in entries:
-                        keys.put(entry)
+                    for page in in_pages(entries):
+                        for entry in page:
+                            keys.put(entry)
+                        await session.sleep(0)
                     return ValidatedKeys(keys, revision)
                 found = (Located(escaped(one.key), one) for one in entries)
             elif stored.file is None:

@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 import click
 
+from kvdb.cli.keys.reading_progress import reading_progress
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.source_options import hash_option
@@ -85,7 +86,12 @@ def export_keys(
                 from kvdb.transfer.backup_source import backup_source
 
                 source = stored = cleanup.enter_context(
-                    backup_source(backup, revision, skip_hash_check=skip_hash_check)
+                    backup_source(
+                        backup,
+                        revision,
+                        skip_hash_check=skip_hash_check,
+                        progress=reading_progress(session, backup),
+                    )
                 )
                 if output != "-" and stored.is_read_from(output):
                     raise click.UsageError(

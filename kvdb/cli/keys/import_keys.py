@@ -16,6 +16,7 @@ import click
 from attrs import asdict
 
 from kvdb.cli.keys.import_preview import show_change
+from kvdb.cli.keys.reading_progress import reading_progress
 from kvdb.cli.runtime.console import DONE, REFUSED
 from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
 from kvdb.cli.runtime.session import Job, Session
@@ -149,8 +150,9 @@ def import_keys(
                 if delete and not is_explicit and stored.kind is not Format.ETCD:
                     raise click.UsageError(_DELETE_NEEDS_PREFIX)
                 chosen = Selection.of(stored.kind, of_source, of_copy, leased)
+                progress = reading_progress(session, stored.name)
                 keys = await open_stored(
-                    session, stored, chosen, delete, cleanup, skip_hash_check
+                    session, stored, chosen, delete, cleanup, skip_hash_check, progress
                 )
                 return await copy(session, keys, stored.kind, chosen)
 
