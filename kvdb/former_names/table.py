@@ -84,6 +84,7 @@ MODULES: Final = {
     "kvdb.cli.top": "kvdb.cli.cluster.top",
     "kvdb.cli.transactions": "kvdb.cli.keys.transactions",
     "kvdb.cli.user": "kvdb.cli.access.user",
+    "kvdb.cli.whole_file": "kvdb.cli.runtime.whole_file",
     "kvdb.client.addresses": "kvdb.client.network.addresses",
     "kvdb.client.calls": "kvdb.client.network.calls",
     "kvdb.client.connecting": "kvdb.client.network.connecting",

@@ -40,7 +40,7 @@ from kvdb.cli.runtime.options import FILE_NAME, Command
 from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
-from kvdb.cli.whole_file import whole_or_not_at_all
+from kvdb.cli.runtime.whole_file import whole_or_not_at_all
 from kvdb.store.store_state import StoreFormatError
 
 STANDARD_OUTPUT: Final = "-"

@@ -20,7 +20,7 @@ from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.source_options import hash_option
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
-from kvdb.cli.whole_file import whole_or_not_at_all
+from kvdb.cli.runtime.whole_file import whole_or_not_at_all
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.transfer.exporter import ClusterSource, write_export
