@@ -19,6 +19,7 @@ from kvdb.common.api_limits import MAX_TTL
 
 if TYPE_CHECKING:
     from kvdb.client.leases import KeptLease
+    from kvdb.client.recipes.tasks import Task
 
 
 class LeaseCalls:
@@ -28,6 +29,7 @@ class LeaseCalls:
 
     _calls: Calls
     _reactor: Any
+    _tasks: dict[Task[Any], None]
 
     async def create_lease(
         self, ttl: int, *, idempotency_key: str | None = None
@@ -62,6 +64,23 @@ class LeaseCalls:
         one = min(seconds / 3, self._calls.attempt_timeout)
         calls = self._calls.within(seconds, one)
         return await self._renew(calls, arguments.lease_id("lease", lease))
+
+    async def _renew_patiently(
+        self, lease: str, seconds: float, patience: float
+    ) -> int:
+        """
+        Renew a lease, and wait up to `seconds` for a member's response.  If that takes
+        longer than `patience` seconds, later requests go to another member.
+        """
+        calls = self._calls.within(seconds, seconds)
+        silent = self._reactor.callLater(
+            patience, calls.failed, calls.endpoints.current
+        )
+        try:
+            return await self._renew(calls, lease)
+        finally:
+            if silent.active():
+                silent.cancel()
 
     async def _renew(self, calls: Calls, lease: str) -> int:
         response = await calls.call(
@@ -123,16 +142,20 @@ class LeaseCalls:
         """
         A new lease that is renewed during an `async with` block, and ended after it.
         """
-        from kvdb.client.leases import KeptLease
-
-        return KeptLease(self, self._reactor, _ttl(ttl))
+        return self._kept(_ttl(ttl), "")
 
     def keep_alive(self, lease: str) -> KeptLease:
         """An existing lease that is renewed during an `async with` block."""
-        from kvdb.client.leases import KeptLease
+        return self._kept(0, arguments.lease_id("lease", lease))
 
-        lease = arguments.lease_id("lease", lease)
-        return KeptLease(self, self._reactor, 0, lease)
+    def _kept(self, ttl: int, lease: str) -> KeptLease:
+        from kvdb.client.leases import KeptLease
+        from kvdb.client.recipes.tasks import Tasks
+
+        tasks = Tasks(self._reactor, self._tasks)
+        return KeptLease(
+            self, self._reactor, ttl, lease, tasks=tasks, renew=self._renew_patiently
+        )
 
 
 _PAGE = 1000

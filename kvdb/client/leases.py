@@ -9,27 +9,47 @@ Rules:
 * Whether a lease is lost is read from the clock, because a blocked event loop delays
   timers.  A lease that has once counted as lost stays lost.
 * A lease is renewed three times per time to live, so it outlasts a failed member.
+* A renewal that is slow to be confirmed is not given up.  Another one is sent beside
+  it, to the next member, and whichever is confirmed counts.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from kvdb.client.errors import ClientError, LeaseLost, NotFound
 from kvdb.client.logs import logger
+from kvdb.client.recipes.tasks import Tasks
 
 RENEWALS: Final = 3
 """How many times a kept lease is renewed within one time to live."""
 
 RETRIES: Final = 30
 """
-A lease's time to live is divided by this number to get the pause after a failed
-renewal.
+A lease's time to live is divided by this number to get the pause after a failed attempt
+to guard its key.
+"""
+
+RENEWALS_IN_FLIGHT: Final = 9
+"""
+The most unconfirmed renewals of a lease.  Its time to live is divided by this number to
+get the seconds after which another renewal is sent beside an unconfirmed one.
+"""
+
+LONGEST_PATIENCE: Final = 3.0
+"""The most seconds before another renewal is sent beside an unconfirmed one."""
+
+Renew = Callable[[str, float, float], Coroutine[Any, Any, object]]
+"""
+Renews a lease, given its id, the seconds to wait for a response, and the seconds of
+silence after which later requests go to another member.
 """
 
 
@@ -59,13 +79,22 @@ class KeptLease:
     """
 
     def __init__(
-        self, client: LeaseClient, reactor: Any, ttl: int, lease: str = ""
+        self,
+        client: LeaseClient,
+        reactor: Any,
+        ttl: int,
+        lease: str = "",
+        *,
+        tasks: Tasks | None = None,
+        renew: Renew | None = None,
     ) -> None:
         """
         Prepare to keep a lease alive.  Renewals start when the block is entered.
 
         @param lease: the id of an existing lease, which is not ended after the block.
             Without it, a new lease is created.
+        @param tasks: those of the client, among which the lease is ended.
+        @param renew: sends a renewal; by default, with `client.renew_within`.
         """
         self.id = lease
         self.ttl = ttl
@@ -78,7 +107,12 @@ class KeptLease:
         self._is_own = not lease
         self._waiting: dict[Deferred[None], None] = {}
         self._over: IDelayedCall | None = None
-        self._renewing: Deferred[Any] | None = None
+        self._tasks = tasks or Tasks(reactor, {})
+        self._renew: Renew = renew or (
+            lambda lease, seconds, _: client.renew_within(lease, seconds)
+        )
+        self._next_renewal: IDelayedCall | None = None
+        self._renewals: dict[Deferred[Any], float] = {}  # in flight, and when sent
 
     async def __aenter__(self) -> KeptLease:
         sent = self._reactor.seconds()
@@ -89,24 +123,21 @@ class KeptLease:
         else:
             self.ttl = await self._client.renew_lease(self.id)
         self._extend(sent)
-        self._renewing = Deferred.fromCoroutine(self._renew())
-        self._renewing.addErrback(lambda failure: failure.trap(CancelledError))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
         self.stop_renewing()
         if self._is_own and self.may_exist:
-            try:
-                await self._client.end_lease(self.id)
-            except ClientError:
-                pass  # the lease expires by itself
+            await self._tasks.clean_up(self._end(self.id), kind)
+
+    async def _end(self, lease: str) -> None:
+        with suppress(ClientError):  # the lease expires by itself
+            await self._client.end_lease(lease)
 
     def stop_renewing(self) -> None:
         """Stop the renewals.  From now on, passing time does not change `is_lost`."""
-        if self._renewing is not None:
-            self._renewing.cancel()
-        if self._over is not None and self._over.active():
-            self._over.cancel()
+        self._cancel_timers()
+        self._cancel_renewals(math.inf)
         if self.is_lost:
             self._lose()  # the timer may not have had its turn yet
         self._expiry = math.inf
@@ -177,17 +208,37 @@ class KeptLease:
 
     def _extend(self, sent: float) -> None:
         """
-        Move the lease's local expiry after a renewal that was sent at the time `sent`.
+        Move the lease's local expiry, and plan the next renewal, after the confirmation
+        of a renewal that was sent at the time `sent`.
         """
-        if self._over is not None and self._over.active():
-            self._over.cancel()
+        self._cancel_timers()
+        self._cancel_renewals(sent)
         self._expiry = sent + self.ttl
-        left = max(0.0, self._expiry - self._reactor.seconds())
-        self._over = self._reactor.callLater(left, self._lose)
+        due = sent + self.ttl / RENEWALS
+        if self._renewals:
+            due = max(due, max(self._renewals.values()) + self._patience)
+        now = self._reactor.seconds()
+        self._over = self._reactor.callLater(max(0.0, self._expiry - now), self._lose)
+        self._next_renewal = self._reactor.callLater(max(0.0, due - now), self._send)
+
+    @property
+    def _patience(self) -> float:
+        return min(self.ttl / RENEWALS_IN_FLIGHT, LONGEST_PATIENCE)
+
+    def _cancel_timers(self) -> None:
+        for timer in (self._over, self._next_renewal):
+            if timer is not None and timer.active():
+                timer.cancel()
+
+    def _cancel_renewals(self, until: float) -> None:
+        """Cancel the renewals in flight that were sent up to the time `until`."""
+        for renewal in [one for one, sent in self._renewals.items() if sent <= until]:
+            del self._renewals[renewal]
+            renewal.cancel()
 
     def _lose(self) -> None:
-        if self._over is not None and self._over.active():
-            self._over.cancel()
+        self._cancel_timers()
+        self._cancel_renewals(math.inf)
         self._is_lost = True
         if not self._is_reported:
             self._is_reported = True
@@ -197,22 +248,27 @@ class KeptLease:
         for one in waiting:
             one.callback(None)
 
-    async def _renew(self) -> None:
-        regular = pause = self.ttl / RENEWALS
-        while True:
-            await deferLater(self._reactor, pause)
-            if self.is_lost:
-                return
-            sent = self._reactor.seconds()
-            try:
-                await self._client.renew_within(self.id, regular)
-            except NotFound:
-                self._lose()
-                return
-            except ClientError:
-                pause = self.ttl / RETRIES
-                continue
-            if self.is_lost:
-                return  # too late: the lease's users may have seen the loss
-            pause = regular
-            self._extend(sent)
+    def _send(self) -> None:
+        """Send a renewal, and plan another in case that it is not confirmed soon."""
+        if self.is_lost:
+            self._lose()
+            return
+        sent, patience = self._reactor.seconds(), self._patience
+        renewal = Deferred.fromCoroutine(
+            self._renew(self.id, patience * RENEWALS_IN_FLIGHT, patience)
+        )
+        self._renewals[renewal] = sent
+        self._next_renewal = self._reactor.callLater(patience, self._send)
+        renewal.addBoth(self._renewal_ended, renewal)
+
+    def _renewal_ended(self, outcome: object, renewal: Deferred[Any]) -> None:
+        sent = self._renewals.pop(renewal, None)
+        if sent is None:
+            return  # it was cancelled
+        if not isinstance(outcome, Failure):
+            if not self.is_lost:  # or else the lease's users may have seen the loss
+                self._extend(sent)
+        elif outcome.check(NotFound):
+            self._lose()
+        else:
+            outcome.trap(ClientError, CancelledError)

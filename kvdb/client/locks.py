@@ -19,23 +19,26 @@ Rules:
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from typing import Any, Final, Literal, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.client import arguments, txn
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import (
+    CHECK_MAJORITY,
     ClientError,
     Compacted,
     LeaseLost,
+    NotFound,
     OutcomeUnknown,
     Unavailable,
 )
 from kvdb.client.key_guard import DELETED, GuardClient, KeyGuard
-from kvdb.client.leases import KeptLease
+from kvdb.client.leases import RENEWALS, KeptLease
 from kvdb.client.model import Delete, KeyValue
-from kvdb.client.recipes.tasks import is_discarded
+from kvdb.client.recipes.tasks import Overdue, is_discarded, sleep
 from kvdb.client.txn import Compare, Put
 from kvdb.former_names import keep_former_names
 
@@ -93,6 +96,7 @@ class Lock:
         self._name = name.decode(errors="backslashreplace")
         self._state: _State = "never acquired"
         self._is_used = False
+        self._has_seen_holder = False  # during the latest `acquire`
         self._guard: KeyGuard | None = None
 
     def __repr__(self) -> str:
@@ -120,7 +124,9 @@ class Lock:
         """
         Wait for the lock, and return whether it was acquired.
 
-        @param timeout: seconds to wait for other holders, or 0; by default, no limit.
+        @param timeout: seconds to wait; by default, no limit.  With 0, try once.
+        @raise LeaseLost: the lease was lost, or the client closed, during the wait.
+        @raise Unavailable: the cluster did not respond in time.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         self._is_used = True
@@ -128,7 +134,8 @@ class Lock:
         if timeout is not None:
             deadline = self._reactor.seconds()
             if timeout != 0:
-                deadline += arguments.seconds("timeout", timeout)
+                timeout = arguments.seconds("timeout", timeout)
+                deadline += timeout
         before = self._state
         if before not in ("never acquired", "released"):
             raise RuntimeError(
@@ -137,8 +144,7 @@ class Lock:
             )
         self._state, is_acquired = "waiting", False
         try:
-            await self.lease.__aenter__()
-            is_acquired = await self._contend(deadline)
+            is_acquired = await self._wait(deadline, timeout or None)
         finally:
             self._state = "held" if is_acquired else before
         if is_acquired:
@@ -148,22 +154,44 @@ class Lock:
             self._guard.start()
         return is_acquired
 
+    async def _wait(self, deadline: float | None, timeout: float | None) -> bool:
+        """Contend in a task of the client, so that closing the client ends the wait."""
+        self._has_seen_holder = False
+        contending = self.lease._tasks.start(self._contend(deadline))
+        try:
+            is_oldest = await contending.result(
+                timeout, lambda _: self.lease.__aexit__()
+            )
+        except Overdue:
+            if self._has_seen_holder:
+                return False
+            raise Unavailable("no response in time", hint=CHECK_MAJORITY) from None
+        if is_oldest is None:
+            raise LeaseLost("the client was closed during the wait for a lock")
+        return is_oldest
+
     async def _contend(self, deadline: float | None) -> bool:
         """
         Create this contender's key, and return whether it became the oldest, and so got
         the lock, before `deadline`.  Otherwise the key is deleted again.
         """
         is_oldest = False
+        await self.lease.__aenter__()
         try:
             self.key = self._prefix + b"%x" % int(self.lease.id, 16)
-            self.revision = await self._client.put(
-                self.key, self._value, if_revision=0, lease=self.lease.id
-            )
+            try:
+                self.revision = await self._client.put(
+                    self.key, self._value, if_revision=0, lease=self.lease.id
+                )
+            except NotFound as error:
+                raise LeaseLost(f"lease {self.lease.id} has ended") from error
             while (older := await self._next_older()) is not None:
+                self._has_seen_holder = True
                 left = None if deadline is None else deadline - self._reactor.seconds()
                 if left is not None and left <= 0:
                     return False
                 await self._deletion_of(*older, left)
+            self.lease.check()  # the last response may have been slow
             is_oldest = True
         finally:
             if not is_oldest and not is_discarded():
@@ -191,35 +219,41 @@ class Lock:
             return  # released in the block
         self._state = "releasing"
         try:
-            await self._give_up()
+            await self._give_up(kind)
         finally:
             self._state = "released"
         if kind is None:
             self.lease.check()
 
-    async def _give_up(self) -> None:
-        """Delete the key of a lock that was acquired, and end the lock's lease."""
+    async def _give_up(self, kind: object) -> None:
+        """Stop holding a lock that was acquired, and free it in the cluster."""
         assert self._guard is not None, "the lock was acquired"
         self._guard.stop()
         self.lease.stop_renewing()
-        if not self.lease.may_exist:
-            return
+        if self.lease.may_exist:
+            freeing = self._free(self.key, self.revision, self.lease.id)
+            await self.lease._tasks.clean_up(freeing, kind)
+
+    async def _free(self, key: bytes, revision: int, lease: str) -> None:
+        """
+        Delete a holder's key, and end its lease.  This may outlast a cancelled caller,
+        and so go on while this object is acquired again.
+        """
         # Ending the lease would delete the key too.  But it would not reveal a deletion
         # that the guard has not seen yet, nor remove a key that was overwritten without
         # the lease, and which would block the lock forever.
         try:
             done = await self._client.txn(
-                [Compare(self.key, create_revision=self.revision)],
-                [txn.Delete(self.key)],
+                [Compare(key, create_revision=revision)], [txn.Delete(key)]
             )
         except (Unavailable, OutcomeUnknown):
             return  # do not wait for a second timeout: the lease expires by itself
         except ClientError:
             pass  # the transaction was refused, but ending the lease may succeed
         else:
-            if not done.succeeded:
+            if not done.succeeded and self.lease.id == lease:
                 self.lease.mark_lost(DELETED)
-        await self.lease.__aexit__()
+        await self.lease._end(lease)
 
     async def proclaim(self, value: Bytes | str) -> None:
         """
@@ -279,6 +313,8 @@ class Lock:
         def close(_: None) -> None:
             Deferred.fromCoroutine(watch.close())
 
+        polling = Deferred.fromCoroutine(self._poll_until_deleted(key, since))
+        polling.addCallbacks(close, lambda failure: failure.trap(CancelledError))
         lost = self.lease.when_lost().addCallback(close)
         lost.addErrback(lambda _: None)  # cancelled below
         late = (
@@ -292,9 +328,26 @@ class Lock:
         except Compacted:
             pass  # list the keys again
         finally:
+            if not is_discarded():
+                polling.cancel()
             lost.cancel()
             if late is not None and late.active():
                 late.cancel()
+
+    async def _poll_until_deleted(self, key: bytes, since: int) -> None:
+        """
+        Read a key three times per time to live, until it is gone.  A watch on a member
+        that hangs stays silent for longer than most leases last.
+        """
+        while True:
+            await sleep(self._reactor, self.lease.ttl / RENEWALS)
+            with suppress(ClientError):
+                page = await anext(self._client.pages(key, keys_only=True, page_keys=1))
+                if not any(
+                    entry.key == key and entry.create_revision <= since
+                    for entry in page.entries
+                ):
+                    return
 
 
 async def owner_of(client: Any, name: bytes) -> KeyValue | None:

@@ -7,19 +7,23 @@ Rules:
   on any member, so no event is lost or repeated;
 * a silent connection counts as lost: members send `progress` every ten seconds;
 * a watch that returns to its own member keeps its stream until it has the new one;
-* unread events stay at the member; they are not buffered here.
+* unread events stay at the member; they are not buffered here;
+* reading and reconnecting belong to the watch, and go on when a caller's wait is
+  cancelled.  Waiting consumes nothing: events are delivered after the wait, in the
+  caller's own task or thread.
 """
 
 from __future__ import annotations
 
-import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, Protocol
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import Final, Protocol
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from kvdb.client import model
+from kvdb.client.clock import now
 from kvdb.client.errors import (
     RETRY_STATUSES,
     ClientError,
@@ -72,6 +76,29 @@ class Streams(Protocol):
         """
 
 
+class Revisions:
+    """
+    The asynchronous iterator of `Watch.by_revision`.  It is not a generator, which a
+    cancelled wait would end.
+    """
+
+    def __init__(self, next_revision: Callable[[], Awaitable[Sequence[Event]]]) -> None:
+        self._next_revision = next_revision
+        self._is_closed = False
+
+    def __aiter__(self) -> Revisions:
+        return self
+
+    async def __anext__(self) -> Sequence[Event]:
+        if not self._is_closed and (events := await self._next_revision()):
+            return events
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        """End this iteration, but not the watch."""
+        self._is_closed = True
+
+
 class Watch:
     """
     A watch on keys: an asynchronous iterator of their changes (`Put` and `Delete`
@@ -94,7 +121,7 @@ class Watch:
         streams: Streams,
         parameters: Mapping[str, bytes | str | int | None],
         since: int | None,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = now,
     ) -> None:
         self.heard_at = 0.0
         self._clock = clock
@@ -108,7 +135,9 @@ class Watch:
         self._reader = EventReader(MAX_EVENT_BYTES)
         self.endpoint = ""
         self._body: Body | None = None
-        self._opening: Deferred[None] | None = None
+        self._receiving: Deferred[None] | None = None
+        self._failure: Failure | None = None  # of `_receive`, until a caller gets it
+        self._waiting: dict[Deferred[None], None] = {}
         self._losses = 0
         self._closed = False
 
@@ -116,7 +145,7 @@ class Watch:
         try:
             await self._begin()
         except BaseException:
-            self._drop()  # __aexit__ is not called if this fails
+            self._disconnect()  # __aexit__ is not called if this fails
             raise
         return self
 
@@ -138,14 +167,12 @@ class Watch:
 
     async def next_revision(self) -> Sequence[Event]:
         """Wait for the next revision, and return its events; none if closed."""
-        if not await self._has_events():
-            return []
-        return [self._give() for _ in range(len(self._complete))]
+        await self._has_events()
+        return self._take(whole_revision=True)
 
-    async def by_revision(self) -> AsyncIterator[Sequence[Event]]:
+    def by_revision(self) -> AsyncIterator[Sequence[Event]]:
         """Yield the events grouped by revision, so that a transaction comes whole."""
-        while events := await self.next_revision():
-            yield events
+        return Revisions(self.next_revision)
 
     async def _has_events(self) -> bool:
         """
@@ -161,12 +188,23 @@ class Watch:
                 await self._more()
         return False
 
+    def _take(self, whole_revision: bool) -> Sequence[Event]:
+        """Deliver the next event or revision that `_has_events` has found, if any."""
+        count = len(self._complete) if whole_revision else min(len(self._complete), 1)
+        return [] if self._closed else [self._give() for _ in range(count)]
+
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
         self._closed = True
-        if self._opening is not None:
-            self._opening.cancel()
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        receiving, self._receiving = self._receiving, None
+        if receiving is not None:
+            receiving.cancel()
+        self._failure = None
         self._drop()
+        self._wake()
 
     async def _begin(self) -> None:
         """Connect, and wait for the revision at which the watch begins."""
@@ -179,16 +217,40 @@ class Watch:
             await self._more()
 
     async def _more(self) -> None:
-        """
-        Read more messages from the watch's stream, or reconnect if there is no stream.
-        """
+        """Wait until the watch has received more messages, or has a new stream."""
+        if self._receiving is None and self._failure is None:
+            receiving = self._receiving = Deferred.fromCoroutine(self._receive())
+            receiving.addBoth(self._received, receiving)
+        if self._receiving is not None:
+            waiting: Deferred[None] = Deferred()
+            self._waiting[waiting] = None
+            try:
+                await waiting
+            finally:
+                del self._waiting[waiting]
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            failure.raiseException()
+
+    def _received(self, failure: Failure | None, receiving: Deferred[None]) -> None:
+        if receiving is self._receiving:  # or else `_disconnect` has cancelled it
+            self._receiving, self._failure = None, failure
+            self._wake()
+
+    def _wake(self) -> None:
+        for one in tuple(self._waiting):
+            if one in self._waiting and not one.called:  # another may have ended it
+                one.callback(None)
+
+    async def _receive(self) -> None:
+        """Read more messages from the stream, or reconnect if there is no stream."""
         if self._body is None:
-            await self._open(self._connect())
+            await self._connect()
             return
         if self.revision is not None and (
             own := self._streams.return_from(self.endpoint)
         ):
-            await self._open(self._return_to(own))
+            await self._return_to(own)
             return
         try:
             data = await self._body.read(SILENT_SECONDS)
@@ -200,18 +262,8 @@ class Watch:
         except EventTooLong as error:
             self._drop()
             raise UnexpectedResponse(str(error), endpoint=self.endpoint) from error
-        if not self._closed:
-            self._lost()
-
-    async def _open(self, connecting: Coroutine[Any, Any, None]) -> None:
-        self._opening = Deferred.fromCoroutine(connecting)
-        try:
-            await self._opening
-        except CancelledError:
-            if not self._closed:
-                raise
-        finally:
-            self._opening = None
+        self._lost()
+        await self._connect()
 
     async def _connect(self) -> None:
         if self._losses > 1:

@@ -61,9 +61,9 @@ class _Block(Wrapper[B]):
         results: list[bool] = []
         try:
             await run(self._enter(results))
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as error:
             if results:  # it succeeded just as the task was cancelled
-                await self.__aexit__(None, None, None)
+                await self.__aexit__(type(error), error, None)
             raise
         return self
 
@@ -81,16 +81,25 @@ class Watch(_Block[watch.Watch], WatchState):
         return self
 
     async def __anext__(self) -> Event:
-        return await run(self._inner.__anext__())
+        if events := await self._next(whole_revision=False):
+            return events[0]
+        raise StopAsyncIteration
 
-    async def by_revision(self) -> AsyncIterator[Sequence[Event]]:
+    async def _next(self, whole_revision: bool) -> Sequence[Event]:
+        # The task may be cancelled after `run` has its result, so the events are taken
+        # only once the task runs again.  Another task may have taken them by then.
+        while await run(self._inner._has_events()):
+            if events := self._inner._take(whole_revision):
+                return events
+        return []
+
+    def by_revision(self) -> AsyncIterator[Sequence[Event]]:
         """Yield the events grouped by revision, so that a transaction comes whole."""
-        while events := await self.next_revision():
-            yield events
+        return watch.Revisions(self.next_revision)
 
     async def next_revision(self) -> Sequence[Event]:
         """Wait for the next revision, and return its events; none if closed."""
-        return await run(self._inner.next_revision())
+        return await self._next(whole_revision=True)
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
@@ -132,9 +141,9 @@ class Lock(_Block[locks.Lock], LockState):
         results: list[bool] = []
         try:
             await run(self._acquire(timeout, results))
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as error:
             if any(results):  # it succeeded just as the task was cancelled
-                await self.release()
+                await self.__aexit__(type(error), error, None)
             raise
         return results[0]
 
@@ -248,9 +257,9 @@ class WorkQueue:
         jobs: list[queue.Job] = []
         try:
             await run(keep_job(claim, jobs))
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as error:
             if jobs:  # it succeeded just as the caller was interrupted
-                await run(jobs[0].release())
+                await run(jobs[0].__aexit__(type(error)))
             raise
         return Job(jobs[0]) if jobs else None
 

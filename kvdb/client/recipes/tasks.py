@@ -1,22 +1,40 @@
 """
-Background work of the recipes: starting it, waiting for it, and stopping it.
+Background work of locks and recipes: starting it, waiting for it, and stopping it.
 
-Rule: work that waits is resumed or cancelled from the reactor, never from inside other
-work.  Twisted cannot cancel a coroutine that is on the current call stack.
+Rules:
+
+* work that waits is resumed or cancelled from the reactor, never from inside other
+  work.  Twisted cannot cancel a coroutine that is on the current call stack;
+* cleanup in the cluster belongs to the client (`Tasks.clean_up`).  A cancelled caller
+  waits for it briefly, and can neither abort it nor be held up by an outage.
 """
 
 from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Coroutine
-from typing import Any, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 T = TypeVar("T")
+
+CLEANUP_SECONDS: Final = 1.0
+"""
+Seconds that a cancelled caller waits for its cleanup.  With a healthy cluster, the
+cleanup is then done, even if the program exits next.
+"""
+
+OVERRUN_SECONDS: Final = 1.0
+"""Seconds after the `timeout` of a wait in which the cluster may still respond."""
+
+
+class Overdue(Exception):
+    """A task was stopped because it had not ended in time."""
 
 
 def is_discarded() -> bool:
@@ -30,6 +48,16 @@ def is_discarded() -> bool:
     # An asynchronous generator that is closed early handles a GeneratorExit too, but
     # its cleanup can wait, and must end the recipes that the generator has started.
     return bool(error.__traceback__.tb_frame.f_code.co_flags & inspect.CO_COROUTINE)
+
+
+def _is_cancellation(kind: object) -> bool:
+    """Whether an exception class stands for a cancellation or an interruption."""
+    # That of asyncio, like KeyboardInterrupt, is not an Exception.
+    return (
+        isinstance(kind, type)
+        and issubclass(kind, BaseException)
+        and (issubclass(kind, CancelledError) or not issubclass(kind, Exception))
+    )
 
 
 class Flag:
@@ -97,24 +125,75 @@ class Task(Generic[T]):
         if not self._is_stopped and not self.ended.is_set:
             self._is_stopped = True
             self._reactor.callLater(0, self._running.cancel)
-        await self.ended.wait()
+        await self._wait_for_cleanup(None)
 
-    async def result(self) -> T | None:
+    async def _wait_for_cleanup(self, seconds: float | None) -> None:
+        """
+        Wait until the coroutine has ended or `seconds` have passed.  A cancellation
+        only limits the wait to `CLEANUP_SECONDS`, and is raised afterwards.
+        """
+        begun = self._reactor.seconds()
+        try:
+            await self.ended.wait(seconds)
+        except CancelledError:
+            end = self._reactor.seconds() + CLEANUP_SECONDS
+            if seconds is not None:
+                end = min(end, begun + seconds)
+            # In a cancelled scope, anyio cancels every wait anew.
+            while not self.ended.is_set and (left := end - self._reactor.seconds()) > 0:
+                with suppress(CancelledError):
+                    await self.ended.wait(left)
+            raise
+
+    async def result(
+        self,
+        timeout: float | None = None,
+        undo: Callable[[T], Awaitable[object]] | None = None,
+    ) -> T | None:
         """
         Wait for the coroutine, and return or raise its result; None if it was stopped.
         Cancelling this call stops the coroutine.
+
+        @param timeout: the seconds after which the coroutine means to end by itself.
+        @param undo: gives back a result that came just as this call was cancelled.
+        @raise Overdue: the coroutine was still running `OVERRUN_SECONDS` after
+            `timeout`.  It is cancelled, and cleans up in the background.
         """
         try:
-            await self.ended.wait()
-        finally:
-            await self.stop()
+            await self.ended.wait(
+                None if timeout is None else timeout + OVERRUN_SECONDS
+            )
+        except CancelledError:
+            try:
+                await self.stop()
+            finally:
+                outcome = self._outcome
+                if undo and outcome and not isinstance(outcome, Failure):
+                    await undo(outcome)
+            raise
+        if not self.ended.is_set:
+            self._is_stopped = True
+            self._running.cancel()  # safe, because the reactor has resumed this call
+            raise Overdue
         if isinstance(self._outcome, Failure):
             self._outcome.raiseException()
         return self._outcome
 
 
+class _Cleanup(Task[None]):
+    """A task that gets `CLEANUP_SECONDS` to finish before it can be stopped."""
+
+    def __init__(self, reactor: Any, work: Coroutine[Any, Any, None]) -> None:
+        self._safe_until = reactor.seconds() + CLEANUP_SECONDS
+        super().__init__(reactor, work)
+
+    async def stop(self) -> None:
+        await self.ended.wait(max(self._safe_until - self._reactor.seconds(), 0))
+        await super().stop()
+
+
 class Tasks:
-    """The running tasks of one client's recipes, which end when the client closes."""
+    """The running tasks of one client, which end when the client closes."""
 
     def __init__(self, reactor: Any, running: dict[Task[Any], None]) -> None:
         self._reactor = reactor
@@ -122,10 +201,31 @@ class Tasks:
 
     def start(self, work: Coroutine[Any, Any, T]) -> Task[T]:
         """Run `work` in the background."""
-        task = Task(self._reactor, work)
+        return self._add(Task(self._reactor, work))
+
+    def _add(self, task: Task[T]) -> Task[T]:
         self._running[task] = None
         task._running.addCallback(lambda _: self._running.pop(task))
         return task
+
+    async def clean_up(
+        self, work: Coroutine[Any, Any, None], kind: object = None
+    ) -> None:
+        """
+        Run `work`, which gives something back to the cluster, and wait for it.  A
+        caller that is cancelled, or that cleans up because it was, waits for at most
+        `CLEANUP_SECONDS`, and `work` goes on in the background.
+
+        @param kind: the class of the exception that has ended the caller's block.
+        """
+        if is_discarded():
+            work.close()
+            return
+        is_cancelled = _is_cancellation(kind) or _is_cancellation(type(sys.exception()))
+        task = self._add(_Cleanup(self._reactor, work))
+        await task._wait_for_cleanup(CLEANUP_SECONDS if is_cancelled else None)
+        if task.ended.is_set:
+            await task.result()
 
     async def stop(self) -> None:
         """Stop all tasks at the same time, and wait until they have cleaned up."""

@@ -29,7 +29,6 @@ from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.mapping import Snapshot
 from kvdb.client.recipes.service import Service
-from kvdb.client.settings import next_items
 from kvdb.client.sync.loop_thread import LoopThread, Runner
 
 T = TypeVar("T")
@@ -56,9 +55,9 @@ class _Block(Wrapper[B]):
         results: list[bool] = []
         try:
             self._runner.run(self._enter(results), self._patience)
-        except BaseException:
+        except BaseException as error:
             if results:  # it succeeded just as the caller was interrupted
-                self.__exit__(None, None, None)
+                self.__exit__(type(error), error, None)
             raise
         return self
 
@@ -88,10 +87,18 @@ class Watch(_Block[watch.Watch], WatchState):
         @param timeout: seconds to wait; by default, no limit.
         @raise TimeoutError: there was no event in time.
         """
+        events = self._next(timeout, whole_revision=False)
+        return events[0] if events else None
+
+    def _next(self, timeout: float | None, whole_revision: bool) -> Sequence[Event]:
         if timeout is not None:
             timeout = arguments.seconds("timeout", timeout)
-        events = self._runner.run(next_items(self._inner, 1), timeout)
-        return events[0] if events else None
+        # This thread may be interrupted after the runner has its result, so the events
+        # are taken only once this thread runs again.
+        while self._runner.run(self._inner._has_events(), timeout):
+            if events := self._inner._take(whole_revision):
+                return events
+        return []
 
     def by_revision(self) -> Iterator[Sequence[Event]]:
         """Yield the events grouped by revision, so that a transaction comes whole."""
@@ -105,9 +112,7 @@ class Watch(_Block[watch.Watch], WatchState):
         @param timeout: seconds to wait; by default, no limit.
         @raise TimeoutError: there was no change in time.
         """
-        if timeout is not None:
-            timeout = arguments.seconds("timeout", timeout)
-        return self._runner.run(self._inner.next_revision(), timeout)
+        return self._next(timeout, whole_revision=True)
 
     def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
@@ -141,9 +146,9 @@ class Lock(_Block[locks.Lock], LockState):
         results: list[bool] = []
         try:
             self._runner.run(self._acquire(timeout, results), self._patience)
-        except BaseException:
+        except BaseException as error:
             if any(results):  # it succeeded just as the caller was interrupted
-                self.release()
+                self.__exit__(type(error), error, None)
             raise
         return results[0]
 
@@ -263,9 +268,9 @@ class WorkQueue:
         jobs: list[queue.Job] = []
         try:
             self._runner.run(keep_job(claim, jobs))
-        except BaseException:
+        except BaseException as error:
             if jobs:  # it succeeded just as the caller was interrupted
-                self._runner.end(jobs[0].release())
+                self._runner.end(jobs[0].__aexit__(type(error)))
             raise
         return Job(jobs[0], self._runner) if jobs else None
 
