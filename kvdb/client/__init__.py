@@ -10,6 +10,7 @@ Begin with `client`, and then read `network/calls.py`.
     watch, leases, locks  watches, leases that are kept alive, and locks
     recipes/              queues, leadership, mappings and the like
     txn                   the conditions and operations of transactions
+    listing               the iterators of results that come in pages
     model, errors         what calls return and raise
     profile, environment  endpoints and credentials from files and variables
     credentials           chooses among them, for kvdbctl too

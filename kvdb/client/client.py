@@ -46,6 +46,7 @@ from kvdb.client.errors import (
     revision_of_etag,
 )
 from kvdb.client.lease_calls import LeaseCalls
+from kvdb.client.listing import Listing
 from kvdb.client.network.addresses import (
     Key,
     endpoint_urls,
@@ -401,7 +402,7 @@ class Client(LeaseCalls, ClusterCalls):
         reverse: bool = False,
     ) -> AsyncIterator[model.Page]: ...
 
-    async def pages(
+    def pages(
         self,
         prefix: Key = b"",
         *,
@@ -435,8 +436,8 @@ class Client(LeaseCalls, ClusterCalls):
         arguments.flag("keys_only", keys_only)
         arguments.flag("stale", stale)
         wanted = prefix_of("prefix", prefix)
-        following = None if start is None else key_of("start", start)
-        while True:
+
+        async def fetch(following: bytes | None) -> tuple[Iterable[model.Page], object]:
             parameters = {
                 "prefix": wanted or None,
                 "start": following,
@@ -456,10 +457,9 @@ class Client(LeaseCalls, ClusterCalls):
                     "the next page would begin before this one",
                     endpoint=response.endpoint,
                 )
-            yield page
-            if page.next is None:
-                return
-            following = page.next
+            return [page], page.next
+
+        return Listing(fetch, None if start is None else key_of("start", start))
 
     @overload
     def list(
@@ -485,7 +485,7 @@ class Client(LeaseCalls, ClusterCalls):
         reverse: bool = False,
     ) -> AsyncIterator[model.KeyValue]: ...
 
-    async def list(
+    def list(
         self,
         prefix: Key = b"",
         *,
@@ -507,9 +507,12 @@ class Client(LeaseCalls, ClusterCalls):
             revision=revision,
             reverse=reverse,
         )
-        async for page in pages:
-            for entry in page.entries:
-                yield entry
+
+        async def fetch(_: object) -> tuple[Iterable[model.KeyValue], object]:
+            page = await anext(pages)
+            return page.entries, page.next
+
+        return Listing(fetch)
 
     async def count(
         self, prefix: Key = b"", *, revision: int | None = None, stale: bool = False
@@ -648,7 +651,7 @@ class Client(LeaseCalls, ClusterCalls):
         value = model.json_of(response.body, "a transaction", response.endpoint)
         return model.txn_of(value, response.endpoint)
 
-    async def history(
+    def history(
         self,
         key: Key,
         *,
@@ -672,21 +675,21 @@ class Client(LeaseCalls, ClusterCalls):
             "limit": arguments.number("page_changes", page_changes, 1, MAX_PAGE_KEYS),
             "consistency": "stale" if arguments.flag("stale", stale) else None,
         }
-        while True:
+
+        async def fetch(before: int | None) -> tuple[Iterable[model.KeyChange], object]:
+            parameters["before"] = before
             request = HTTPRequest("GET", "/_/history" + query(parameters))
             response = await self._calls.call(request)
             value = model.json_of(response.body, "the history", response.endpoint)
             changes, following = model.history_of(value, response.endpoint)
-            for change in changes:
-                yield change
-            if following is None:
-                return
-            if before is not None and following >= before:
+            if following is not None and before is not None and following >= before:
                 raise UnexpectedResponse(
                     "the next page would begin before this one",
                     endpoint=response.endpoint,
                 )
-            parameters["before"] = before = following
+            return changes, following
+
+        return Listing(fetch, before)
 
     async def revision_at(self, time: float | datetime, *, stale: bool = False) -> int:
         """

@@ -7,11 +7,12 @@ What needs Twisted is imported where it is used; see `kvdb.client.network.exchan
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
+from kvdb.client.listing import Listing
 from kvdb.client.network.addresses import query
 from kvdb.client.network.calls import Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
@@ -106,16 +107,15 @@ class LeaseCalls:
         found, _, _ = await self._lease_page(arguments.lease_id("lease", lease), None)
         return found
 
-    async def lease_keys(self, lease: str) -> AsyncIterator[bytes]:
+    def lease_keys(self, lease: str) -> AsyncIterator[bytes]:
         """The keys that are attached to a lease, in byte order."""
         lease = arguments.lease_id("lease", lease)
-        following = None
-        while True:
-            _, keys, following = await self._lease_page(lease, following)
-            for key in keys:
-                yield key
-            if following is None:
-                return
+
+        async def fetch(start: bytes | None) -> tuple[list[bytes], object]:
+            _, keys, following = await self._lease_page(lease, start)
+            return keys, following
+
+        return Listing(fetch)
 
     async def _lease_page(
         self, lease: str, start: bytes | None
@@ -126,17 +126,15 @@ class LeaseCalls:
         keys, following = model.lease_keys_of(value, endpoint)
         return model.lease_of(value, endpoint), keys, following
 
-    async def leases(self) -> AsyncIterator[model.Lease]:
+    def leases(self) -> AsyncIterator[model.Lease]:
         """Yield all leases of the cluster, ordered by id."""
-        following = None
-        while True:
+
+        async def fetch(following: str | None) -> tuple[Iterable[model.Lease], object]:
             target = "/_/leases" + query({"start": following, "limit": _PAGE})
             response = await self._calls.call(HTTPRequest("GET", target))
-            leases, following = model.leases_of(_json(response), response.endpoint)
-            for lease in leases:
-                yield lease
-            if following is None:
-                return
+            return model.leases_of(_json(response), response.endpoint)
+
+        return Listing(fetch)
 
     def kept_lease(self, ttl: int) -> KeptLease:
         """

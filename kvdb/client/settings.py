@@ -5,7 +5,7 @@ The settings and listings of the asyncio client and the blocking client.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, MutableSequence, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -89,11 +89,18 @@ class Settings:
         return self._idle.new_idempotency_key()
 
 
-async def next_items(items: AsyncIterator[T], most: int) -> Sequence[T]:
-    """Return up to `most` further items of `items`, or none if it is exhausted."""
-    taken: list[T] = []
-    async for item in items:
-        taken.append(item)
-        if len(taken) == most:
-            break
+async def next_items(
+    items: AsyncIterator[T], most: int, taken: MutableSequence[T] | None = None
+) -> Sequence[T]:
+    """
+    Return up to `most` further items of `items`, or none if it is exhausted.
+
+    @param taken: collects the items, so that a cancelled caller still has them.
+    """
+    taken = [] if taken is None else taken
+    if len(taken) < most:
+        async for item in items:
+            taken.append(item)
+            if len(taken) == most:
+                break
     return taken

@@ -21,6 +21,7 @@ from twisted.internet.task import Clock
 
 from kvdb.client import Client, txn
 from kvdb.client.arguments import key_of, number, value_bytes
+from kvdb.client.listing import Listing
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
 
@@ -150,7 +151,7 @@ def test_invalid_arguments_are_not_sent(
 
     async def call(**words: Any) -> None:
         found = getattr(client, name)(**words)
-        if inspect.isasyncgen(found):
+        if isinstance(found, Listing):
             async for _ in found:
                 pass
         elif inspect.isawaitable(found):

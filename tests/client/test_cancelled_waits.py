@@ -55,6 +55,43 @@ def test_an_asyncio_watch_loses_nothing_whenever_it_is_cancelled(by_revision):
     asyncio.run(story())
 
 
+def test_an_asyncio_listing_loses_nothing_whenever_it_is_cancelled():
+    async def story():
+        async with aio_testing.FakeCluster() as cluster:
+            client, keys = cluster.client(), [b"/%02d" % n for n in range(30)]
+            for key in keys:
+                await client.put(key, b"")
+            pages = client.pages(page_keys=1)
+            for turns, key in enumerate(keys):
+                waiting = asyncio.ensure_future(anext(pages))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                page = await (anext(pages) if await cancel(waiting) else waiting)
+                assert page.entries[0].key == key
+            assert await anext(pages, None) is None
+
+    async def cancel(task):
+        task.cancel()
+        await asyncio.wait([task])
+        return task.cancelled()
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("method", ["list", "pages", "history", "leases", "lease_keys"])
+def test_a_listing_goes_on_after_a_cancelled_wait(cluster, method):
+    client = cluster.client()
+    lease = cluster.run(client.create_lease(60))
+    cluster.run(client.put("/k", b"", lease=lease))
+    arguments = {"leases": [], "lease_keys": [lease]}.get(method, ["/k"])
+    items = getattr(client, method)(*arguments)
+    waiting = spawn(anext(items))
+    waiting.cancel()
+    with pytest.raises(CancelledError):
+        cluster.run(waiting)
+    assert cluster.run(anext(items))
+
+
 @pytest.mark.parametrize("fault", ["stop", "freeze"])
 def test_a_watch_recovers_between_short_waits(fault):
     cluster = sync_testing.FakeCluster()

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from functools import wraps
+from functools import cache, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from kvdb.client import client as twisted
@@ -31,6 +31,7 @@ from kvdb.client.aio.wrappers import (
 )
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.client import LeaderFunction
+from kvdb.client.listing import Listing
 from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.model import KeyValue, Page, Value
 from kvdb.client.network.addresses import Key
@@ -61,13 +62,20 @@ def _items(
     ahead: int = AHEAD_ITEMS,
 ) -> Callable[Concatenate[Client, P], AsyncIterator[T]]:
     @wraps(method)
-    async def items(
-        self: Client, /, *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncIterator[T]:
-        given = method(self._client(), *args, **kwargs)
-        while taken := await run(next_items(given, ahead)):
-            for item in taken:
-                yield item
+    def items(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
+        taken: list[T] = []
+
+        @cache  # no event loop may be running before the first wait
+        def given() -> AsyncIterator[T]:
+            return method(self._client(), *args, **kwargs)
+
+        async def fetch(_: object) -> tuple[list[T], object]:
+            await run(next_items(given(), ahead, taken))
+            batch = taken.copy()
+            taken.clear()
+            return batch, len(batch) == ahead or None
+
+        return Listing(fetch)
 
     return items
 

@@ -11,14 +11,21 @@ to one thread at a time.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterator,
+    MutableSequence,
+)
 from contextlib import suppress
-from functools import update_wrapper
+from functools import cache, update_wrapper
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from kvdb.client import arguments
 from kvdb.client import client as twisted
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
+from kvdb.client.listing import BlockingListing
 from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.model import KeyValue, Page, Value
 from kvdb.client.network.addresses import Key
@@ -76,10 +83,16 @@ def _items(
     ahead: int = AHEAD_ITEMS,
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     def items(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        client, runner = self._use()
-        given = method(client, *args, **kwargs)
-        while taken := runner.run(next_items(given, ahead)):
-            yield from taken
+        @cache  # the process may fork before the first wait
+        def opened() -> tuple[AsyncIterator[T], Runner]:
+            client, runner = self._use()
+            return method(client, *args, **kwargs), runner
+
+        def fetch(taken: MutableSequence[T]) -> None:
+            given, runner = opened()
+            runner.run(next_items(given, ahead, taken))
+
+        return BlockingListing(fetch)
 
     _describe(items, method)
     return items
