@@ -46,6 +46,16 @@ class ClientError(Exception):
         self.hint = " ".join(hint.split())
         self.status = status
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, `pickle` and `copy` call the constructor with `args` alone, which
+        # fails for a subclass that requires further arguments.
+        return _without_init, (type(self), self.args), self.__dict__
+
+
+def _without_init(kind: type[ClientError], args: tuple[Any, ...]) -> ClientError:
+    """Create an error with these `args`, without calling its constructor."""
+    return kind.__new__(kind, *args)
+
 
 class NotFound(ClientError):
     """
