@@ -12,6 +12,24 @@ from typing import Final
 
 logger: Final = logging.getLogger("kvdb.client")
 
-# Without a handler, Python would print warnings to the standard error of programs that
-# have not configured logging, such as kvdbctl.
-logger.addHandler(logging.NullHandler())
+
+class _ErrorsByDefault(logging.Handler):
+    """
+    Prints errors to the standard error of a program that has not configured logging.
+
+    Without any handler, Python would print the warnings too, although the client
+    recovers from their causes by itself.  An error is different: it is an exception
+    that no caller can catch, usually in one of the program's own functions.
+    """
+
+    def emit(self, record: logging.LogRecord) -> None:
+        source: logging.Logger | None = logger
+        while source is not None:
+            if any(handler is not self for handler in source.handlers):
+                return
+            source = source.parent if source.propagate else None
+        if logging.lastResort is not None:
+            logging.lastResort.handle(record)
+
+
+logger.addHandler(_ErrorsByDefault(logging.ERROR))

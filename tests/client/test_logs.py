@@ -6,6 +6,8 @@ import logging
 import subprocess
 import sys
 
+import pytest
+
 from kvdb.client.testing import FakeCluster
 from tests.support.processes import PATIENCE
 
@@ -28,12 +30,23 @@ def test_an_outage_is_logged_once_and_without_secrets(caplog):
     ]
 
 
-def test_nothing_is_printed_unless_logging_is_configured():
-    program = "from kvdb.client.logs import logger; logger.warning('lost')"
+@pytest.mark.parametrize(
+    ("setup", "printed"),
+    [
+        ("pass", b"bug\n"),
+        ("logging.basicConfig(format='%(message)s')", b"lost\nbug\n"),
+        ("logger.addHandler(logging.NullHandler())", b""),
+    ],
+)
+def test_only_errors_are_printed_unless_logging_is_configured(setup, printed):
+    program = (
+        f"import logging; from kvdb.client.logs import logger; {setup};"
+        " logger.warning('lost'); logger.error('bug')"
+    )
     done = subprocess.run(
         [sys.executable, "-c", program],
         capture_output=True,
         timeout=PATIENCE,
         check=True,
     )
-    assert done.stderr == b""
+    assert done.stderr == printed
