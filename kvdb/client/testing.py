@@ -15,6 +15,8 @@ waits for it, so a test of an hour takes milliseconds and is deterministic::
 Its clients use the members in order, so that a test knows which one to stop.  With
 `spread=True` they choose as real ones do, and the same in every run.
 
+As in a real cluster, leases do not age while a majority is stopped or frozen.
+
 It does not simulate the loss of acknowledged writes, or elections that take time.
 
 `kvdb.client.aio.testing` and `kvdb.client.sync.testing` have the same for asyncio and
@@ -67,7 +69,7 @@ from kvdb.http.site import Site
 from kvdb.node.backup.online import Backups
 from kvdb.node.leases.lease_expiry import LeaseExpiry
 from kvdb.node.timestamps import time_ms_of
-from kvdb.node.unreplicated import Unreplicated, apply_now
+from kvdb.node.unreplicated import StoppableTime, Unreplicated, apply_now
 from kvdb.node.watches import Watches
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
@@ -335,7 +337,9 @@ class FakeMember:
         """
         Make the member hang: it accepts connections, but does not respond until `thaw`.
         """
-        self.is_frozen = True
+        with self.cluster.lock:
+            self.is_frozen = True
+            self.cluster.note_availability()
 
     def thaw(self) -> None:
         """
@@ -343,6 +347,7 @@ class FakeMember:
         """
         with self.cluster.lock:
             self.is_frozen = False
+            self.cluster.note_availability()
             for end in list(self._connections):
                 end.thaw()
                 end.other.thaw()
@@ -453,8 +458,12 @@ class MemoryCluster:
         self._removed: set[int] = set()
         self._pools: list[HTTPConnectionPool] = []
         self._source = random.Random(1)
+        self._lease_time = StoppableTime(self.reactor)
         self.lease_expiry = LeaseExpiry(
-            self.store, self.reactor, lambda command: succeed(self.apply(command))
+            self.store,
+            self.reactor,
+            lambda command: succeed(self.apply(command)),
+            time=self._lease_time,
         )
         self.members = {n: FakeMember(self, n, url) for n, url in urls.items()}
         self._ticking = LoopingCall(self._tick)
@@ -541,6 +550,13 @@ class MemoryCluster:
         elif self.leader not in running:
             self.leader = running[0]
             self.term += 1
+        self.note_availability()
+
+    def note_availability(self) -> None:
+        """Let leases age only while a majority of the voters responds."""
+        voters = [m for m in self.members.values() if not m.learner]
+        responding = sum(m.running and not m.is_frozen for m in voters)
+        self._lease_time.set_available(responding > len(voters) // 2)
 
     def hand_over(self, to: int | None) -> int:
         """Transfer leadership to member `to`, or to any other running voter."""
@@ -596,6 +612,7 @@ class MemoryCluster:
         self.elect()
 
     def _tick(self) -> None:
+        self.note_availability()  # a test may have assigned `is_frozen`
         self.lease_expiry.ticked(None if self.leader is None else self.term)
         for member in list(self.members.values()):
             member.ticked()

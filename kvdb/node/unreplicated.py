@@ -5,9 +5,11 @@ applications, and that of kvdb's own tests.  A server never uses it.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from random import Random
 
+from attrs import define, field
 from twisted.internet.defer import Deferred, succeed
 
 from kvdb.database import (
@@ -26,6 +28,13 @@ from kvdb.database import (
 from kvdb.health import Ability, Health
 from kvdb.node.backup.online import Backups
 from kvdb.node.leases.lease_expiry import LeaseExpiry
+from kvdb.node.leases.working_time import (
+    LONG_OUTAGE_SECONDS,
+    MAX_OUTAGES,
+    Outage,
+    RealTime,
+    reconnect_deadline,
+)
 from kvdb.node.watches import Watches
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
@@ -47,6 +56,41 @@ def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcom
         raise TooLong(excess, limit=Limit.COMMAND_SIZE)
     [(_, _, outcome)] = store.apply([Entry(term, index, data=join_commands([encoded]))])
     return outcome
+
+
+@define(slots=True, eq=False)
+class StoppableTime(RealTime):
+    """
+    The clock by which leases age in a database that simulates outages.  Like a real
+    member's `WorkingTime`, it stands still during an outage, and gives clients time to
+    reconnect afterwards.  It is told of each outage, and so need not infer them.
+    """
+
+    _stopped_at: float | None = None  # in real time
+    _stopped_seconds: float = 0.0  # of all earlier outages
+    _outages: deque[Outage] = field(factory=lambda: deque(maxlen=MAX_OUTAGES))
+
+    def set_available(self, is_available: bool) -> None:
+        """Record whether clients can renew their leases from now on."""
+        now = self.clock.seconds()
+        if self._stopped_at is None:
+            self._stopped_at = None if is_available else now
+        elif is_available:
+            outage = Outage(self.seconds(), now - self._stopped_at)
+            self._stopped_at = None
+            self._stopped_seconds += outage.seconds
+            if outage.seconds >= LONG_OUTAGE_SECONDS:
+                self._outages.append(outage)
+
+    def seconds(self) -> float:
+        now = self.clock.seconds() if self._stopped_at is None else self._stopped_at
+        return now - self._stopped_seconds
+
+    def proven(self) -> float:
+        return self.seconds()
+
+    def reconnect_until(self, ttl: float) -> float | None:
+        return reconnect_deadline(self._outages, ttl)
 
 
 class Unreplicated(Database):

@@ -112,7 +112,10 @@ def test_the_loss_is_reported_before_the_keys_are_deleted(
             return seconds
 
     assert 5 < cluster.run(work()) <= 9
-    cluster.advance(5)
+    for member in cluster.members.values():
+        member.cut()  # which drops the renewals that were held back
+        member.thaw()
+    cluster.advance(15)
     assert not is_there(cluster, b"/a")
 
 
@@ -154,3 +157,17 @@ def test_a_cancelled_block_ends_its_lease(cluster: FakeCluster, client: Client) 
     with pytest.raises(CancelledError):
         cluster.run(working)
     assert not cluster.store.leases.by_id
+
+
+@pytest.mark.parametrize(("fail", "recover"), [("stop", "start"), ("freeze", "thaw")])
+def test_a_fake_cluster_does_not_charge_an_outage_to_a_lease(fail, recover):
+    cluster = FakeCluster()
+    client = cluster.client()
+    cluster.run(client.put("/k", "", ttl=10))
+    for action, seconds in ((fail, 100), (recover, 8)):
+        for number in (2, 3):
+            getattr(cluster.members[number], action)()
+        cluster.advance(seconds)
+    assert cluster.run(client.count("/k")) == 1
+    cluster.advance(5)
+    assert cluster.run(client.count("/k")) == 0

@@ -24,6 +24,7 @@ Rules:
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from attrs import define, field
@@ -74,6 +75,16 @@ class Outage(NamedTuple):
 
     ended: float
     seconds: float
+
+
+def reconnect_deadline(outages: Iterable[Outage], ttl: float) -> float | None:
+    """
+    The working time until which the client of a lease with this TTL may still be
+    reconnecting after `outages`; None if there were none.
+    """
+    # Clients wait longer between their attempts the longer an outage lasts.
+    longest = max(ttl, LONG_OUTAGE_SECONDS)
+    return max((one.ended + min(longest, one.seconds) for one in outages), default=None)
 
 
 @define(slots=True, eq=False)
@@ -178,10 +189,7 @@ class WorkingTime(RealTime):
         return self._proven
 
     def reconnect_until(self, ttl: float) -> float | None:
-        # Clients wait longer between their attempts the longer an outage lasts.
-        longest = max(ttl, LONG_OUTAGE_SECONDS)
-        ends = (one.ended + min(longest, one.seconds) for one in self._outages)
-        return max(ends, default=None)
+        return reconnect_deadline(self._outages, ttl)
 
     def ticked(
         self, *, is_leading: bool, hears_leader: bool, has_unapplied: bool = False
