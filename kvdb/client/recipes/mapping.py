@@ -1,12 +1,18 @@
 """
 The watched mapping: a local, read-only copy of the keys with a prefix.
 
+Three tasks pass the changes on, each at its own pace::
+
+    watch --> received changes --> decode --> snapshot --> change callback
+
 Rules:
 
 * the contents are an immutable `Snapshot` of one revision, which is replaced as a
   whole, so any thread can read them without a lock;
-* the change callback runs apart from the updates.  While it is busy, changes are merged
-  instead of queued, so a slow callback delays nothing and needs no growing buffer.
+* while the decoder or the callback is busy, changes are merged instead of queued.  So a
+  slow function skips values that are out of date, and needs no growing buffer;
+* receiving a change does not make the mapping current: the change may wait for the
+  decoder, or may have waited in the network.  `staleness` counts both.
 """
 
 from __future__ import annotations
@@ -19,10 +25,11 @@ from collections.abc import (
     Mapping,
     ValuesView,
 )
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from types import MappingProxyType
-from typing import Any, Final, Generic, TypeVar
+from math import inf
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kvdb.client import arguments
 from kvdb.client.errors import ClientError, Compacted
@@ -30,14 +37,35 @@ from kvdb.client.logs import logger
 from kvdb.client.model import Put
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes.context import Context
+from kvdb.client.recipes.layered import LayeredMapping
 from kvdb.client.recipes.service import Service
-from kvdb.client.recipes.tasks import Flag, Task
+from kvdb.client.recipes.tasks import Flag, Task, sleep
 from kvdb.client.watch import Watch
 
 T = TypeVar("T")
 
 KEYS_IN_PAGE: Final = 1000
 """The number of keys that a watched mapping lists with one request."""
+
+PROBE_SECONDS: Final = 5
+"""
+Seconds between two requests for the cluster's revision, with which a watched mapping
+that receives changes finds out whether they arrive late.
+"""
+
+MAX_PROBES: Final = 64
+"""The most revisions of the cluster that a watched mapping remembers as not reached."""
+
+
+class _Probe(NamedTuple):
+    """A revision that the cluster had reached at the time `at`, in seconds."""
+
+    revision: int
+    at: float
+
+
+_Changes = dict[str, bytes | None]
+"""The new value of each changed key; None for a key that was deleted."""
 
 
 class Snapshot(Mapping[str, T]):
@@ -50,10 +78,10 @@ class Snapshot(Mapping[str, T]):
     """
 
     def __init__(
-        self, revision: int, values: dict[str, T], errors: dict[str, Exception]
+        self, revision: int, values: Mapping[str, T], errors: Mapping[str, Exception]
     ) -> None:
         self.revision = revision
-        self.errors: Mapping[str, Exception] = MappingProxyType(errors)
+        self.errors = errors
         self._values = values
 
     def __getitem__(self, name: str) -> T:
@@ -145,7 +173,16 @@ class WatchedMapping(Service, SnapshotReader[T]):
         self._decode = decode
         self._on_change = on_change
         self._snapshot: Snapshot[T] | None = None
-        self._revisions: dict[str, int] = {}  # of each key's last change
+        self._values: LayeredMapping[T] = LayeredMapping()
+        self._errors: LayeredMapping[Exception] = LayeredMapping()
+        self._revisions: dict[str, int] = {}  # of each key's last received change
+        self._received_revision = 0
+        self._received: _Changes = {}  # not yet given to the decoder
+        self._received_at = inf  # when the oldest of those changes arrived
+        self._has_received = Flag(context.reactor)
+        self._decoding: _Changes = {}
+        self._behind_since = inf  # when the oldest unpublished change arrived
+        self._probes: tuple[_Probe, ...] = ()
         self._watch: Watch | None = None
         self._current_at = 0.0
         self._reported: Snapshot[T] = Snapshot(0, {}, {})
@@ -169,38 +206,78 @@ class WatchedMapping(Service, SnapshotReader[T]):
     @property
     def staleness(self) -> float:
         """
-        The seconds since a member last sent the mapping a change, or confirmed that
-        there is none.  Members do that at least every ten seconds.
+        The seconds since the contents were last known to be current.  A member confirms
+        that with each change, and at least every ten seconds.
         """
         self.snapshot()
         watch = self._watch
         heard_at = 0.0 if watch is None else watch.heard_at
-        return max(0.0, self._context.now() - max(self._current_at, heard_at))
+        current_at = min(
+            max(self._current_at, heard_at),
+            self._behind_since,
+            *(probe.at for probe in self._probes_ahead()),
+        )
+        return max(0.0, self._context.now() - current_at)
+
+    def _probes_ahead(self) -> tuple[_Probe, ...]:
+        """The probed revisions up to which the changes have not arrived yet."""
+        watch = self._watch
+        confirmed = 0 if watch is None else watch.revision or 0
+        reached = max(self._received_revision, confirmed)
+        return tuple(probe for probe in self._probes if probe.revision > reached)
 
     async def _run(self, ready: Flag) -> None:
         await self._list()
-        reporting = Task(self._context.reactor, self._report())
+        await self._publish()
+        reactor = self._context.reactor
+        receiving = Task(reactor, self._keep_receiving(ready))
+        tasks = [receiving, Task(reactor, self._report()), Task(reactor, self._probe())]
+        try:
+            while not receiving.ended.is_set:
+                await self._has_received.wait()
+                await self._publish()
+        finally:
+            for task in tasks:
+                await task.stop()
+        await receiving.result()
+
+    async def _keep_receiving(self, ready: Flag) -> None:
+        """Follow the changes, and list the keys again whenever the watch fails."""
         failures = 0
         try:
             while True:
-                revision = self.revision
+                revision = self._received_revision
                 try:
                     if failures:
                         await self._list()
-                        revision = self.revision
+                        revision = self._received_revision
                     await self._follow(ready)
                 except ClientError as error:
                     if not ready.is_set and not isinstance(error, Compacted):
                         raise
-                    if self.revision != revision:
+                    if self._received_revision != revision:
                         failures = 0  # the watch has worked since the last failure
                     await self._context.back_off("a watched mapping", error, failures)
                     failures += 1
         finally:
-            await reporting.stop()
+            self._has_received.set()  # so that `_run` raises this task's error
+
+    async def _probe(self) -> None:
+        """Note the cluster's revision periodically, for as long as changes arrive."""
+        pages = partial(
+            self._context.client.pages, self._prefix, keys_only=True, page_keys=1
+        )
+        while True:
+            revision = self._received_revision
+            await sleep(self._context.reactor, PROBE_SECONDS)
+            self._probes = self._probes_ahead()
+            if self._received_revision != revision and len(self._probes) < MAX_PROBES:
+                with suppress(ClientError):  # the watch's silence shows an outage
+                    page = await anext(pages())
+                    self._probes += (_Probe(page.revision, self._context.now()),)
 
     async def _list(self) -> None:
-        """Replace the contents by a listing whose pages all show one revision."""
+        """Receive the differences to a listing whose pages all show one revision."""
         began = self._context.now()
         pages = partial(
             self._context.client.pages, self._prefix, page_keys=KEYS_IN_PAGE
@@ -211,17 +288,17 @@ class WatchedMapping(Service, SnapshotReader[T]):
             async for page in pages(start=first.next, revision=first.revision):
                 entries += page.entries
         listed = {self._name_of(entry.key): entry for entry in entries}
-        written = {
-            name: (entry.value or b"", entry.revision)
-            for name, entry in listed.items()
-            if self._revisions.get(name) != entry.revision
-        }
-        await self._apply(first.revision, written, self._revisions.keys() - listed)
-        self._current_at = began
+        for name in self._revisions.keys() - listed:
+            self._receive(name, None, first.revision)
+        for name, entry in listed.items():
+            if self._revisions.get(name) != entry.revision:
+                self._receive(name, entry.value or b"", entry.revision)
+        self._received_all_of(first.revision, self._current_at)
+        self._current_at, self._probes = began, ()
 
     async def _follow(self, ready: Flag) -> None:
-        """Apply each revision after the current one, until the watch fails."""
-        watch = self._context.client.watch(self._prefix, since=self.revision)
+        """Receive each further revision, until the watch fails."""
+        watch = self._context.client.watch(self._prefix, since=self._received_revision)
         self._watch = watch
         try:
             async with watch:
@@ -229,13 +306,10 @@ class WatchedMapping(Service, SnapshotReader[T]):
                 # Not `by_revision`: `asyncio.run` logs an error if it ends while an
                 # asynchronous generator is waiting.
                 while events := await watch.next_revision():
-                    written = {
-                        self._name_of(event.key): (event.value, event.revision)
-                        for event in events
-                        if isinstance(event, Put)
-                    }
-                    names = {self._name_of(event.key) for event in events}
-                    await self._apply(events[0].revision, written, names - {*written})
+                    for event in events:
+                        value = event.value if isinstance(event, Put) else None
+                        self._receive(self._name_of(event.key), value, event.revision)
+                    self._received_all_of(events[0].revision, self._context.now())
         finally:
             self._current_at = max(self._current_at, watch.heard_at)
             self._watch = None
@@ -243,15 +317,37 @@ class WatchedMapping(Service, SnapshotReader[T]):
     def _name_of(self, key: bytes) -> str:
         return key[len(self._prefix) :].decode(errors="surrogateescape")
 
-    async def _apply(
-        self, revision: int, written: dict[str, tuple[bytes, int]], deleted: set[str]
-    ) -> None:
-        """
-        Publish the contents at `revision`.
+    def _receive(self, name: str, value: bytes | None, revision: int) -> None:
+        """Merge a key's new value, or None for its deletion, into the next snapshot."""
+        self._received[name] = value
+        if value is not None:
+            self._revisions[name] = revision
+            return
+        self._revisions.pop(name, None)
+        # Forgetting keys that came and went unpublished keeps the changes bounded.
+        if not (name in self._values or name in self._errors or name in self._decoding):
+            del self._received[name]
 
-        @param written: the value and revision of each key that was written.
+    def _received_all_of(self, revision: int, current_at: float) -> None:
         """
-        raw = {name: value for name, (value, _) in written.items()}
+        Have the received changes published as the contents at `revision`.
+
+        @param current_at: until when the contents were current without these changes.
+        """
+        self._received_revision = revision
+        self._received_at = min(self._received_at, current_at)
+        self._behind_since = min(self._behind_since, current_at)
+        self._has_received.set()
+
+    async def _publish(self) -> None:
+        """Decode the received changes, and replace the snapshot."""
+        revision = self._received_revision
+        # Changes are left in `_decoding` if the mapping was closed during a decoding.
+        changes = self._decoding = self._decoding | self._received
+        self._received, self._received_at = {}, inf
+        self._has_received = Flag(self._context.reactor)
+        raw = {name: value for name, value in changes.items() if value is not None}
+        deleted = changes.keys() - raw.keys()
         decoded: dict[str, Any] = raw
         failed: dict[str, Exception] = {}
         if self._decode is not None and raw:
@@ -263,21 +359,13 @@ class WatchedMapping(Service, SnapshotReader[T]):
                 "a watched mapping leaves out %d values that could not be decoded",
                 len(failed),
             )
-        old = self._reported if self._snapshot is None else self._snapshot
-        values, errors = old._values.copy(), dict(old.errors)
-        for name in (*deleted, *failed):
-            values.pop(name, None)
-        for name in (*deleted, *decoded):
-            errors.pop(name, None)
-        values.update(decoded)
-        errors.update(failed)
-        for name in deleted:
-            self._revisions.pop(name, None)
-        self._revisions.update((name, at) for name, (_, at) in written.items())
+        self._values = self._values.changed(decoded, (*deleted, *failed))
+        self._errors = self._errors.changed(failed, changes)
         is_first = self._snapshot is None
-        self._snapshot = Snapshot(revision, values, errors)
-        if self._on_change is not None and (is_first or written or deleted):
-            self._unreported.update(written, deleted)
+        self._snapshot = Snapshot(revision, self._values, self._errors)
+        self._decoding, self._behind_since = {}, self._received_at
+        if self._on_change is not None and (is_first or changes):
+            self._unreported.update(changes)
             # Forgetting keys that came and went unreported keeps this set bounded.
             self._unreported.difference_update(
                 name
