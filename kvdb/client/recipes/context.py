@@ -108,11 +108,18 @@ class Context:
         await self.pause(failures)
 
     async def wait_for_deletion(
-        self, watch: Watch, lease: KeptLease | None = None, seconds: float | None = None
+        self,
+        watch: Watch,
+        lease: KeptLease | None = None,
+        seconds: float | None = None,
+        *,
+        or_write: bool = False,
     ) -> None:
         """
         Wait until `watch` reports a deletion or may have missed one, `lease` is lost,
         or `seconds` have passed.  The caller must read the keys to learn which.
+
+        @param or_write: also end the wait when a key is written.
         """
         over = Flag(self.reactor)
 
@@ -120,7 +127,7 @@ class Context:
             try:
                 async with watch:
                     async for event in watch:
-                        if isinstance(event, Delete):
+                        if or_write or isinstance(event, Delete):
                             return
             except Compacted:
                 return

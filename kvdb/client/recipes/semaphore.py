@@ -3,14 +3,38 @@ The semaphore: a lock that several contenders can hold at a time.
 
 Contenders create keys as those of a lock do (`kvdb.client.locks`).  A contender holds
 the semaphore once fewer than the allowed number of holders have older keys.
+
+A release wakes a fixed number of waiters, however many there are::
+
+    holders     first waiter          other waiters
+    A  B  C     D: watches all keys   E: watches D   F: watches E
+
+A waiter cannot get a place before the one ahead of it, and that one either leaves or
+announces its place by emptying its key.
+
+Rules:
+
+* only the ages of the keys decide who holds a place.  Announcements merely wake;
+* a waiter relies on an announcement only if the key ahead promises one.  Contenders of
+  release 0.3.0 do not, so the waiter behind one of them watches all keys.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import Final
+
 from kvdb.client import arguments
+from kvdb.client.errors import ClientError
+from kvdb.client.leases import RENEWALS
 from kvdb.client.locks import CONTENDERS_IN_PAGE, Lock, is_contender
+from kvdb.client.model import KeyValue
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes.context import Context
+from kvdb.client.recipes.tasks import Task, sleep
+
+WILL_ANNOUNCE: Final = b"announces"
+"""The value of a contender that empties its key if it gets a place ahead of others."""
 
 
 class Semaphore(Lock):
@@ -23,33 +47,67 @@ class Semaphore(Lock):
         self._context = context
         client = context.client
         name = arguments.key_of("name", name)
-        super().__init__(client, context.reactor, client.kept_lease(ttl), name)
+        super().__init__(
+            client, context.reactor, client.kept_lease(ttl), name, WILL_ANNOUNCE
+        )
 
     async def _next_older(self) -> tuple[bytes, int] | None:
         """
-        Return None if this contender has a place.  Otherwise return the contenders'
-        prefix, and a revision after which a deletion may make room.
+        Return None if this contender has a place.  Otherwise return what to watch,
+        which is the key ahead or the contenders' prefix, and the revision to begin at.
 
         @raise LeaseLost: this contender's own key is gone.
         """
         self.lease.check()
-        older = since = 0
-        is_there = False
-        pages = self._client.pages(
-            self._prefix, keys_only=True, page_keys=CONTENDERS_IN_PAGE
-        )
+        older: list[KeyValue[bytes]] = []
+        since = 0
+        is_there = has_follower = False
+        pages = self._context.client.pages(self._prefix, page_keys=CONTENDERS_IN_PAGE)
         async for page in pages:
             since = since or page.revision
             for entry in page.entries:
                 if entry.key == self.key:
                     is_there = entry.create_revision == self.revision
                 elif is_contender(entry.key, self._prefix):
-                    older += entry.create_revision < self.revision
+                    if entry.create_revision < self.revision:
+                        older.append(entry)
+                    else:
+                        has_follower = True
         if not is_there:
             raise self._key_lost()
-        return None if older < self._holders else (self._prefix, since)
+        if len(older) < self._holders:
+            # A contender that arrives after this listing sees the place for itself.
+            if has_follower:
+                await self.proclaim(b"")
+            return None
+        ahead = max(older, key=lambda entry: entry.create_revision)
+        if len(older) > self._holders and ahead.value == WILL_ANNOUNCE:
+            return ahead.key, since
+        return self._prefix, since
 
     async def _deletion_of(self, key: bytes, since: int, seconds: float | None) -> None:
-        """Wait until any contender leaves, the lease is lost, or `seconds` pass."""
-        watch = self._context.client.watch(key, since=since, keys_only=True)
-        await self._context.wait_for_deletion(watch, self.lease, seconds)
+        """Wait until a place may be free, the lease is lost, or `seconds` pass."""
+        context = self._context
+        # A watch on a member that hangs stays silent for longer than most leases last,
+        # so the keys are also read periodically.
+        period = self.lease.ttl / RENEWALS
+        if key == self._prefix:
+            watch = context.client.watch(key, since=since, keys_only=True)
+            seconds = period if seconds is None else min(seconds, period)
+            await context.wait_for_deletion(watch, self.lease, seconds)
+            return
+        watch = context.client.watch(key=key, since=since, keys_only=True)
+
+        async def poll() -> None:
+            while True:
+                await sleep(context.reactor, period)
+                with suppress(ClientError):
+                    found = await context.client.get(key, default=None)
+                    if found is None or found.revision > since:
+                        return await watch.close()
+
+        polling = Task(context.reactor, poll())
+        try:
+            await context.wait_for_deletion(watch, self.lease, seconds, or_write=True)
+        finally:
+            await polling.stop()
