@@ -17,6 +17,7 @@ from kvdb.client.network.memory_connection import End
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.recipes import mapping
 from kvdb.client.recipes.queue import RECOVERY_SECONDS
+from kvdb.client.recipes.semaphore import Semaphore
 from kvdb.client.settings import next_items
 from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
@@ -157,6 +158,41 @@ def test_a_slow_or_failing_callback_gets_merged_changes(cluster, client, caplog)
     assert "a bug" in caplog.text
 
 
+def test_a_slow_decoder_counts_as_staleness_and_skips_old_values(cluster, client):
+    context = client._context(lambda call: deferLater(cluster.reactor, 5, call))
+    found = cluster.run(mapping.WatchedMapping(context, "/m/", int, None).start())
+    for number in range(30):
+        put_all(cluster, {"/m/a": str(number), f"/m/{number}": "0"})
+        cluster.run(client.delete(f"/m/{number}"))
+    cluster.advance(3)
+    assert found["a"] == 0
+    assert found.staleness > 5
+    cluster.advance(5)
+    assert found == {"a": 29}
+    assert found.staleness < 10
+
+
+def test_changes_that_arrive_late_count_as_staleness(cluster, client, monkeypatch):
+    found = cluster.run(client.watched_mapping("/m/", decode=int).start())
+    watch, receive = found._watch, found._watch.next_revision
+
+    async def slowly():
+        await deferLater(cluster.reactor, 1)
+        events = await receive()
+        watch.heard_at = client._reactor.seconds()
+        return events
+
+    monkeypatch.setattr(watch, "next_revision", slowly)
+    for number in range(40):
+        put_all(cluster, {"/m/a": str(number)})
+    cluster.advance(25)
+    assert found["a"] < 39
+    assert found.staleness > 20
+    cluster.advance(40)
+    assert found["a"] == 39
+    assert found.staleness <= 11
+
+
 def test_a_mapping_that_cannot_start_says_so(cluster, client):
     found = client.watched_mapping("/m/")
     for member in cluster.members.values():
@@ -262,6 +298,36 @@ def test_a_semaphore_admits_its_number_of_holders(cluster, client):
     cluster.run(client.delete(places[2].key))
     cluster.advance(1)
     assert [place.is_held for place in places] == [False, True, False, True]
+
+
+def test_a_release_wakes_few_waiters_of_a_semaphore(cluster, client, monkeypatch):
+    places = [client.semaphore("/s", 3, ttl=3600) for _ in range(15)]
+    for place in places:
+        spawn(place.acquire())
+    cluster.advance(1)
+    woken, look = [], Semaphore._next_older
+    monkeypatch.setattr(
+        Semaphore, "_next_older", lambda self: woken.append(self) or look(self)
+    )
+    for number in range(2, 13):  # the first two holders stay
+        woken.clear()
+        cluster.run(places[number].release())
+        cluster.advance(0.1)
+        assert woken == places[number + 1 : number + 3]
+        assert [one for one in places[2:] if one.is_held] == [places[number + 1]]
+
+
+def test_a_semaphore_needs_no_announcement_from_release_0_3_0(cluster, client):
+    put_all(cluster, {"/s/a": "", "/s/b": ""})
+    put_all(cluster, {"/s/c": ""})
+    place = client.semaphore("/s", 2)
+    spawn(place.acquire())
+    for key in ("/s/a", "/s/b"):
+        cluster.advance(1)
+        assert not place.is_held
+        cluster.run(client.delete(key))
+    cluster.advance(0.1)
+    assert place.is_held
 
 
 def test_concurrent_additions_count_once_each(cluster):
@@ -380,6 +446,60 @@ def test_a_released_job_goes_last_and_a_deleted_one_is_skipped(cluster, client):
     cluster.run(cluster.run(queue.claim()).release())
     jobs = [cluster.run(queue.claim()) for _ in range(2)]
     assert [(job.value, job.attempt) for job in jobs] == [(b"c", 1), (b"a", 2)]
+
+
+@pytest.mark.parametrize(
+    ("delay", "closes", "late"), [(2.5, False, 0.1), (20, True, 12), (70, False, 12)]
+)
+def test_a_job_returns_after_its_delay(cluster, client, delay, closes, late):
+    cluster.run(client.queue("/q").put("job"))
+    job = cluster.run(client.queue("/q").claim())
+    with pytest.raises(ValueError, match="delay"):
+        cluster.run(job.release(delay=-1))
+    began = cluster.reactor.seconds()
+    cluster.run(job.release(delay=delay))
+    assert not cluster.run(job.ack())
+    if closes:
+        cluster.run(client.close())
+    again = cluster.run(cluster.client().queue("/q").claim())
+    assert (again.id, again.attempt) == (job.id, 2)
+    assert delay <= cluster.reactor.seconds() - began <= delay + late
+
+
+def test_stopping_a_queue_lets_its_workers_finish(cluster, client):
+    queue, done = client.queue("/q"), []
+
+    async def work():
+        async for job in queue:
+            async with job:
+                await deferLater(cluster.reactor, 5)
+                done.append(job.is_held)
+
+    cluster.run(queue.put("first"))
+    workers = [spawn(work()) for _ in range(2)]
+    cluster.advance(1)
+    queue.stop()
+    cluster.advance(0.1)
+    cluster.run(queue.put("second"))
+    cluster.run(gatherResults(workers), 5)
+    assert (done, cluster.run(queue.count())) == ([True], 1)
+
+
+@pytest.mark.parametrize("records", [["claimed"], ["claimed", "owners"], ["waiting"]])
+def test_a_job_whose_records_are_deleted_returns_once(cluster, client, records):
+    queue = client.queue("/q")
+    wanted = cluster.run(queue.put("job"))
+    first = cluster.run(queue.claim())
+    if records == ["waiting"]:
+        cluster.run(first.release())
+    for kind in records:
+        cluster.run(client.delete_prefix(f"/q/_queue/{kind}/"))
+    stranded_at = cluster.store.revision
+    second = cluster.run(queue.claim(), 3 * RECOVERY_SECONDS)
+    cluster.run(queue._keys.restore(wanted.encode(), stranded_at))  # a slower worker
+    assert cluster.run(queue.claim(timeout=1)) is None
+    assert (second.id, second.value, second.attempt) == (wanted, b"job", 2)
+    assert (first.is_held, cluster.run(second.ack())) == (False, True)
 
 
 def cost_of_a_job(monkeypatch, *, waiting=0, claimed=0, idle=0):

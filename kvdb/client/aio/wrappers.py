@@ -213,15 +213,20 @@ class Job(_Block[queue.Job], JobState):
         """
         return await run(self._inner.ack())
 
-    async def release(self) -> None:
-        """Put the job back at the end of the queue, unless it was acknowledged."""
-        await run(self._inner.release())
+    async def release(self, *, delay: float = 0) -> None:
+        """
+        Put the job back at the end of the queue, unless it was acknowledged.
+
+        @param delay: seconds for which no worker gets the job.  This call does not wait
+            for them, and the delay holds even if this process ends.
+        """
+        await run(self._inner.release(delay=delay))
 
 
 class WorkQueue:
     """
     A queue of jobs, each of which one worker at a time claims.  Iterating over the
-    queue claims one job after another until the client is closed.
+    queue claims one job after another until `stop` is called or the client is closed.
     """
 
     def __init__(self, inner: queue.WorkQueue) -> None:
@@ -262,6 +267,13 @@ class WorkQueue:
                 await run(jobs[0].__aexit__(type(error)))
             raise
         return Job(jobs[0]) if jobs else None
+
+    def stop(self) -> None:
+        """
+        End all iterations over this object, now and in future, without waiting.  A job
+        that a worker has already stays claimed, so that the worker can finish it.
+        """
+        self._inner.stop()
 
     def __aiter__(self) -> Self:
         return self

@@ -8,7 +8,8 @@ A queue keeps these keys below `NAME/_queue/`, and touches no others:
   needs no clocks.  The value is the number of earlier claims;
 * `claimed/ID` replaces that key while a worker has the job;
 * `owners/ID` is attached to the worker's lease.  A claimed job without an owner has
-  been abandoned, and is put back by the next worker that checks;
+  been abandoned, and is put back by the next worker that checks.  A job that is
+  released with a delay stays claimed, and its owner is a lease that nobody renews;
 * `idle/LEASE` stands for a worker that waits.  Whoever adds a job deletes one such key,
   which wakes that worker alone;
 * `checked` exists for a few seconds after a check for abandoned jobs, so that the
@@ -20,11 +21,14 @@ Rules:
 * a claim reads one short page of `waiting/`, so its cost depends on neither the number
   of jobs nor the number of workers;
 * waking a worker is only a shortcut.  Idle workers also look for jobs periodically, in
-  case a producer or the woken worker dies at the wrong moment.
+  case a producer or the woken worker dies at the wrong moment;
+* every job is either waiting or claimed.  One that is neither, because someone has
+  deleted its record, is put back like an abandoned one.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -36,11 +40,11 @@ from kvdb.client.errors import ClientError, Conflict, OutcomeUnknown
 from kvdb.client.key_guard import KeyGuard
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
-from kvdb.client.model import KeyValue
+from kvdb.client.model import KeyValue, Value
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
-from kvdb.client.recipes.tasks import Flag, is_discarded
+from kvdb.client.recipes.tasks import Flag, Task, is_discarded, sleep
 from kvdb.client.txn import Compare, Delete, Get, Operation, Put
 from kvdb.common.api_limits import MAX_TTL
 
@@ -51,7 +55,13 @@ RECOVERY_SECONDS: Final = 5
 """Seconds between checks for abandoned jobs, and between an idle worker's looks."""
 
 KEYS_IN_PAGE: Final = 1000
-"""The number of claimed jobs that one request lists to find the abandoned ones."""
+"""The number of records that one request lists to find the abandoned jobs."""
+
+MAX_TIMED_DELAY_SECONDS: Final = 60
+"""
+The longest delay of a released job for which its worker keeps a timer.  After a longer
+delay, the next check for abandoned jobs puts the job back.
+"""
 
 _ID: Final = re.compile(rb"[0-9a-f]{32}")
 _WAITING: Final = re.compile(rb"[0-9a-f]{16}-[0-9a-f]{32}")
@@ -115,9 +125,39 @@ class _Keys:
         if done.succeeded:
             await self.wake_worker()
 
+    async def ids(self, prefix: bytes, revision: int) -> set[bytes]:
+        """The ids of the jobs that have a record below `prefix` at `revision`."""
+        pages = self._client.pages(
+            prefix, keys_only=True, revision=revision, page_keys=KEYS_IN_PAGE
+        )
+        return {
+            entry.key[len(prefix) :].rpartition(b"-")[2]
+            async for page in pages
+            for entry in page.entries
+        }
 
-def _claims_of(record: KeyValue) -> int:
-    """How often a job was claimed, by its `waiting/` or `claimed/` record."""
+    async def restore(self, job: bytes, revision: int) -> None:
+        """Enqueue a job that was neither waiting nor claimed at `revision`."""
+        stored = await self._client.get(self.jobs + job, default=None)
+        if stored is None or stored.revision > revision:
+            return
+        owner = await self._client.get(self.owners + job, default=None)
+        claims = max(1, 0 if owner is None else _claims_of(owner))
+        done = await self._client.txn(
+            [Compare(self.jobs + job, revision=stored.revision)],
+            [
+                # The new revision keeps a second worker from enqueuing the job too.
+                Put(self.jobs + job, stored.value),
+                Delete(self.owners + job),
+                self.enqueue(job, revision, claims),
+            ],
+        )
+        if done.succeeded:
+            await self.wake_worker()
+
+
+def _claims_of(record: KeyValue | Value) -> int:
+    """How often a job was claimed, by a `waiting/`, `claimed/` or `owners/` record."""
     value = record.value or b""
     return int(value) if value.isdigit() and len(value) < 20 else 0
 
@@ -155,6 +195,7 @@ class Job:
         self._is_done = False  # whether the program has asked to acknowledge the job
         self._is_settled = False  # whether the cluster has answered that request
         self._is_acknowledged = False
+        self._delay = 0.0  # seconds before the job returns, if it is released
         self._finished = Flag(context.reactor)
         self._task = context.tasks.start(self._hold())
 
@@ -179,8 +220,17 @@ class Job:
         await self._finish()
         return self._is_acknowledged
 
-    async def release(self) -> None:
-        """Put the job back at the end of the queue, unless it was acknowledged."""
+    async def release(self, *, delay: float = 0) -> None:
+        """
+        Put the job back at the end of the queue, unless it was acknowledged.
+
+        @param delay: seconds for which no worker gets the job.  This call does not wait
+            for them, and the delay holds even if this process ends.
+        """
+        if delay != 0 and arguments.seconds("delay", delay) > MAX_TTL:
+            raise ValueError(f"delay: {delay} is more than {MAX_TTL} seconds")
+        if not self._finished.is_set:
+            self._delay = delay
         await self._finish()
 
     async def __aenter__(self) -> Self:
@@ -217,11 +267,35 @@ class Job:
         """End the claim.  If that fails, another worker puts the job back later."""
         self.lease.stop_renewing()
         with suppress(ClientError):
-            if not self._is_done:
+            if self._delay:
+                await self._postpone()
+            elif not self._is_done:
                 await self._keys.put_back(self._id, self.revision, self.attempt)
             elif not self._is_settled:  # the client closed during the acknowledgement
                 await self._remove()
         await self.lease.__aexit__()
+
+    async def _postpone(self) -> None:
+        """
+        Pass the claim to a lease that expires after the delay.  The job then counts as
+        abandoned, so the delay needs neither this process nor synchronized clocks.
+        """
+        client, keys, job = self._context.client, self._keys, self._id
+        lease = await client.create_lease(math.ceil(self._delay))
+        done = await client.txn(
+            [Compare(keys.claimed + job, revision=self.revision)],
+            [Put(keys.owners + job, b"%d" % self.attempt, lease)],
+        )
+        if not done.succeeded:
+            await client.end_lease(lease)
+        elif self._delay <= MAX_TIMED_DELAY_SECONDS:
+            self._context.tasks.start(self._put_back_after_delay())
+
+    async def _put_back_after_delay(self) -> None:
+        """Spare the job the wait for the next check for abandoned jobs."""
+        await sleep(self._context.reactor, self._delay)
+        with suppress(ClientError):
+            await self._keys.put_back(self._id, self.revision, self.attempt)
 
     async def _acknowledge(self) -> None:
         failures = 0
@@ -251,7 +325,8 @@ class Job:
 class WorkQueue:
     """
     A queue of jobs, each of which one worker at a time claims.  As an asynchronous
-    iterator, it claims one job after another until the client is closed.
+    iterator, it claims one job after another until `stop` is called or the client is
+    closed.
     """
 
     def __init__(self, context: Context, name: Key, ttl: int) -> None:
@@ -260,6 +335,8 @@ class WorkQueue:
         self._keys = _Keys(context, arguments.key_of("name", name))
         self._ttl = arguments.number("ttl", ttl, 1, MAX_TTL)
         self._next_check = 0.0
+        self._is_stopped = False
+        self._iterating: set[Task[None]] = set()  # the claims that `stop` ends
 
     async def put(
         self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
@@ -303,24 +380,43 @@ class WorkQueue:
             deadline = self._context.now()
             if timeout != 0:
                 deadline += arguments.seconds("timeout", timeout)
+        return await self._claim_in_task(deadline, set())
+
+    async def _claim_in_task(
+        self, deadline: float, running: set[Task[None]]
+    ) -> Job | None:
+        """Claim a job in a task that is in `running` meanwhile, and can be stopped."""
         claimed: list[Job] = []
+        task = self._context.tasks.start(self._claim(deadline, claimed.append))
+        running.add(task)
         try:
-            await self._context.tasks.start(
-                self._claim(deadline, claimed.append)
-            ).result()
+            await task.result()
         except BaseException:
             for job in claimed:  # it succeeded just as the caller was cancelled
                 await job.release()
             raise
+        finally:
+            running.remove(task)
         return claimed[0] if claimed else None
+
+    def stop(self) -> None:
+        """
+        End all iterations over this object, now and in future, without waiting.  A job
+        that a worker has already stays claimed, so that the worker can finish it.
+        """
+        self._is_stopped = True
+        for task in tuple(self._iterating):
+            self._context.tasks.start(task.stop())
 
     def __aiter__(self) -> Self:
         return self
 
     async def next_job(self) -> Job | None:
-        """Claim the next job of an iteration; None once the client is closed."""
+        """Claim the next job of an iteration; None once the iteration has ended."""
         # A worker that was busy while its client closed must not reopen the client.
-        return None if self._context.is_closed() else await self.claim()
+        if self._is_stopped or self._context.is_closed():
+            return None
+        return await self._claim_in_task(math.inf, self._iterating)
 
     async def __anext__(self) -> Job:
         job = await self.next_job()
@@ -394,7 +490,7 @@ class WorkQueue:
                 Delete(idle_key),
                 Delete(record.key),
                 Put(keys.claimed + job, b"%d" % attempt),
-                Put(keys.owners + job, b"", lease.id),
+                Put(keys.owners + job, b"%d" % attempt, lease.id),
             ]
             done = await self._client.txn(
                 [Compare(record.key, revision=record.revision)], operations
@@ -421,7 +517,7 @@ class WorkQueue:
         return Job(self._context, keys, lease, job, value, attempt, done.revision)
 
     async def _recover_abandoned_jobs(self) -> None:
-        """Put back the jobs whose workers have died, if a check for them is due."""
+        """Put back the jobs that have lost their workers or records, if that is due."""
         client, keys = self._client, self._keys
         if self._context.now() < self._next_check:
             return
@@ -434,16 +530,20 @@ class WorkQueue:
             )
         except Conflict:
             return
-        # Counting first keeps the usual check small, however many jobs are claimed.
-        claims = await client.count(keys.claimed, revision=at)
-        if claims == 0 or claims == await client.count(keys.owners, revision=at):
-            return
-        owned: set[bytes] = set()
-        async for page in client.pages(
-            keys.owners, keys_only=True, revision=at, page_keys=KEYS_IN_PAGE
-        ):
-            owned.update(entry.key[len(keys.owners) :] for entry in page.entries)
-        async for record in client.list(keys.claimed, revision=at):
-            job = record.key[len(keys.claimed) :]
-            if job not in owned and _ID.fullmatch(job):
-                await keys.put_back(job, record.revision, _claims_of(record))
+        # Counting first keeps the usual check small, however many jobs there are.
+        jobs, waiting, claims, owners = [
+            await client.count(prefix, revision=at)
+            for prefix in (keys.jobs, keys.waiting, keys.claimed, keys.owners)
+        ]
+        if claims and claims != owners:
+            owned = await keys.ids(keys.owners, at)
+            async for record in client.list(keys.claimed, revision=at):
+                job = record.key[len(keys.claimed) :]
+                if job not in owned and _ID.fullmatch(job):
+                    await keys.put_back(job, record.revision, _claims_of(record))
+        if jobs > waiting + claims:
+            stranded = await keys.ids(keys.jobs, at)
+            for prefix in (keys.waiting, keys.claimed):
+                stranded -= await keys.ids(prefix, at)
+            for job in sorted(filter(_ID.fullmatch, stranded)):
+                await keys.restore(job, at)

@@ -225,15 +225,20 @@ class Job(_Block[queue.Job], JobState):
         """
         return self._runner.run(self._inner.ack())
 
-    def release(self) -> None:
-        """Put the job back at the end of the queue, unless it was acknowledged."""
-        self._runner.end(self._inner.release())
+    def release(self, *, delay: float = 0) -> None:
+        """
+        Put the job back at the end of the queue, unless it was acknowledged.
+
+        @param delay: seconds for which no worker gets the job.  This call does not wait
+            for them, and the delay holds even if this process ends.
+        """
+        self._runner.end(self._inner.release(delay=delay))
 
 
 class WorkQueue:
     """
     A queue of jobs, each of which one worker at a time claims.  Iterating over the
-    queue claims one job after another until the client is closed.
+    queue claims one job after another until `stop` is called or the client is closed.
     """
 
     def __init__(self, inner: queue.WorkQueue, runner: Runner) -> None:
@@ -273,6 +278,18 @@ class WorkQueue:
                 self._runner.end(jobs[0].__aexit__(type(error)))
             raise
         return Job(jobs[0], self._runner) if jobs else None
+
+    def stop(self) -> None:
+        """
+        End all iterations over this object, now and in future, without waiting.  A job
+        that a worker has already stays claimed, so that the worker can finish it.
+        Any thread and any signal handler may call this.
+        """
+
+        async def stop() -> None:
+            self._inner.stop()
+
+        self._runner.end(stop())
 
     def __iter__(self) -> Self:
         return self
