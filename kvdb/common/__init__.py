@@ -14,5 +14,6 @@ client's wheel contains them too.
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work
+    portable         calls that only Linux has, with fallbacks for other systems
     version          the version of this release
 """

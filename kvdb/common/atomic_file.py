@@ -22,6 +22,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from kvdb.common.portable import sync_file
+
 
 class Part(NamedTuple):
     """An empty file with a temporary name, open for writing."""
@@ -50,7 +52,7 @@ def atomic_file(part: Part, name: Callable[[], Path]) -> Iterator[BinaryIO]:
     try:
         yield part.file
         part.file.flush()
-        os.fsync(part.file.fileno())
+        sync_file(part.file.fileno())
         target = name()
         part.path.replace(target)
     except BaseException:
@@ -121,6 +123,6 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -18,6 +18,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from kvdb.client.network.lookups import Lookups
+from kvdb.common.portable import command_line
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.config.listen_urls import Listener
 from kvdb.server.config.own_id import why_no_id
@@ -231,9 +232,7 @@ def _check_pidfile(path: Path) -> str | None:
 def _is_twistd(process: int) -> bool:
     """Whether a process is running and may be twistd."""
     try:
-        words = Path(f"/proc/{process}/cmdline").read_bytes().split(b"\0")
-    except FileNotFoundError:
-        return False
+        words = command_line(process)
     except OSError:
         return True  # unknown, so assume that it is
     # Only whole file names: an editor of kvdb.toml does not count.

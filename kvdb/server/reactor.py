@@ -16,8 +16,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import Logger
+
+try:
+    from twisted.internet.epollreactor import EPollReactor
+except ImportError:
+    # Only Linux has epoll.  Elsewhere no reactor is of this class, so `global_reactor`
+    # leaves Twisted's default as it is.
+    EPollReactor = object  # type: ignore[assignment,misc]
 
 log = Logger(namespace="kvdb.server")
 

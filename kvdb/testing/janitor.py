@@ -8,7 +8,8 @@ the members and removes the directory.  A member normally ends by itself when it
 does, but a paused member cannot.
 
 Rule: the janitor runs this file as a script, without site-packages so that it starts in
-milliseconds.  The file may therefore import only the standard library.
+milliseconds.  It may therefore import only the standard library and
+`kvdb.common.portable`.
 """
 
 from __future__ import annotations
@@ -24,8 +25,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from kvdb.common.portable import process_states
+
 KILLED_WAIT_SECONDS: Final = 30.0
 """Seconds that the janitor waits for killed members to end before it removes files."""
+
+_RUN_SCRIPT: Final = (
+    "import runpy, sys; sys.path.append(sys.argv.pop());"
+    " runpy.run_path(sys.argv.pop(), run_name='__main__')"
+)
+"""Takes its last argument as the directory of kvdb, and runs the one before it."""
 
 
 class Janitor:
@@ -37,9 +46,10 @@ class Janitor:
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="kvdb-"))
+        arguments = [self.directory, Path(__file__), Path(__file__).parents[2]]
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", __file__, self.directory],
+                [sys.executable, "-I", "-S", "-c", _RUN_SCRIPT, *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -71,13 +81,8 @@ def _start_time(pid: int) -> str | None:
     When a running process started, which tells it from a later process with the same
     id; None if the process has ended.
     """
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
-    except OSError:
-        return None
-    fields = stat.rpartition(b")")[2].decode().split()
-    state, started = fields[0], fields[19]
-    return None if state == "Z" else started
+    state = process_states(pid).get(pid)
+    return None if state is None else state.started
 
 
 def _clean_up_after_parent(directory: str) -> None:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from kvdb.client import aio, sync
+from kvdb.common.portable import wait_until_suspended
 from kvdb.embed.process import MemberProcess
 from kvdb.testing.clients import Clients
 from kvdb.testing.janitor import Janitor
@@ -141,8 +140,7 @@ class Member:
         self._signal(signal.SIGSTOP)
         self._is_paused = True
         # Signals are asynchronous, so the member could still answer another request.
-        with suppress(ChildProcessError):
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        wait_until_suspended(self.pid)
 
     def resume(self) -> None:
         """

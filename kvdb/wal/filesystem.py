@@ -31,6 +31,7 @@ from typing import Any, Final, Protocol
 from attrs import define, frozen
 from twisted.internet.defer import Deferred
 
+from kvdb.common import portable
 from kvdb.wal.sync_thread import (
     FIRST_PAUSE_SECONDS,
     LONGEST_PAUSE_SECONDS,
@@ -292,7 +293,7 @@ class RealFile:
     def allocate(self, length: int) -> None:
         before = self.size()
         try:
-            os.posix_fallocate(self._fd, 0, length)
+            portable.allocate(self._fd, length)
         except OSError as error:
             if error.errno in _NO_SPACE:
                 raise _disk_full(self.path, error) from error
@@ -308,7 +309,7 @@ class RealFile:
 
     def sync(self) -> None:
         try:
-            os.fdatasync(self._fd)
+            portable.sync_data(self._fd)
         except OSError as error:
             raise SyncFailed(
                 f"the disk could not sync {self.path} ({error.strerror}): the last"
@@ -408,7 +409,7 @@ class RealFileSystem:
     def sync_directory(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            portable.sync_file(fd)
         except OSError as error:
             raise SyncFailed(
                 f"the disk could not sync the directory {path} ({error.strerror}): the"

@@ -20,11 +20,12 @@ import signal
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from glob import glob
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
+
+from kvdb.common.portable import process_states
 
 SIGNALLED: Final = 128
 """
@@ -206,7 +207,7 @@ class ChildProcess:
         now = self._reactor.seconds()
         if now >= self._look_at and not self._has_terminal and os.isatty(0):
             self._look_at = now + TERMINAL_POLL_SECONDS
-            found = _processes().values()
+            found = process_states().values()
             self._needs_terminal |= any(
                 one.is_suspended and one.group in self._groups for one in found
             )
@@ -216,32 +217,12 @@ class ChildProcess:
         return process.returncode
 
 
-class _State(NamedTuple):
-    is_suspended: bool
-    parent: int
-    group: int
-
-
-def _processes() -> dict[int, _State]:
-    """
-    Read the state of every process on this machine, by process id (proc_pid_stat(5)).
-    """
-    found = {}
-    for path in glob("/proc/[0-9]*/stat"):
-        with suppress(OSError, ValueError), open(path, "rb") as file:  # it may be gone
-            state, parent, group = file.read().rpartition(b")")[2].split()[:3]
-            found[int(path.split("/")[2])] = _State(
-                state == b"T", int(parent), int(group)
-            )
-    return found
-
-
 def _with_descendants(groups: set[int]) -> set[int]:
     """
     Return the process groups `groups`, and the groups that their processes have
     created, as the program `timeout` does.
     """
-    found = _processes()
+    found = process_states()
     made = {
         (found[one.parent].group, pid)
         for pid, one in found.items()
