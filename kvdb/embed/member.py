@@ -6,6 +6,7 @@ import atexit
 import os
 import sys
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from threading import TIMEOUT_MAX, Lock, Thread
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
@@ -63,6 +64,7 @@ def start(
     if on_exit is not None and not callable(on_exit):
         raise TypeError(f"on_exit: requires a function, not {on_exit!r}")
     process = MemberProcess(data_dir, options, use_environment=use_environment)
+    _refuse_second_member(process.data_dir)
     member = Member(process, Supervisor(process, restart, on_exit), wait, timeout)
     process.start()
     _running.add(member)
@@ -72,6 +74,23 @@ def start(
     else:
         member._finish_start()
     return member
+
+
+def _refuse_second_member(data_dir: str) -> None:
+    """
+    Raise `StartError` if this process already runs a member in `data_dir`, as when a
+    notebook's cell is run twice.  The new member would only find the directory locked.
+    """
+    for member in list(_running):
+        process = member._process
+        with suppress(OSError):  # a directory that does not exist is not in use
+            is_same = os.path.samefile(process.data_dir, data_dir)
+            if is_same and process.is_owned and process.is_running:
+                raise StartError(
+                    f"data_dir: this program has already started a member in {data_dir}"
+                    f" (process {process.pid}): use that member, or call its stop()"
+                    " first"
+                )
 
 
 def _checked_timeout(timeout: object) -> float | None:

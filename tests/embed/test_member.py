@@ -32,9 +32,12 @@ def test_a_member_outlives_its_thread_a_crash_and_a_taken_peer_port(
         client = member.client(timeout=PATIENCE)
         client.put("/a", "1")
         with pytest.raises(
-            StartError, match=r"^data_dir: .* in use by another process"
+            StartError, match=r"^data_dir: this program has already started .* stop\(\)"
         ):
-            start(tmp_path, **PATIENT)
+            start(tmp_path / ".." / tmp_path.name, **PATIENT)
+        second = f"import kvdb; kvdb.embed.start({str(tmp_path)!r})"
+        with application(tmp_path, "-c", second) as other:
+            assert "in use by another process" in after(other, "StartError: data_dir: ")
         assert exits.empty()
         pid, url = member.pid, member.url
         os.kill(pid, signal.SIGKILL)

@@ -1,12 +1,15 @@
 """The code of docs/using/embedding.md, run as the page says."""
 
 import contextlib
+import os
+import shutil
 import signal
 from pathlib import Path
 
 import pytest
 
 from tests.embed.applications import after, application, has_ended
+from tests.support import ROOT
 from tests.support.pages import python_blocks
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
@@ -60,7 +63,11 @@ from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 from django.urls import path
 import views
-settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
+settings.configure(
+    ROOT_URLCONF=__name__,
+    ALLOWED_HOSTS=["*"],
+    MIDDLEWARE=["django.middleware.csrf.CsrfViewMiddleware"],  # as in a new project
+)
 urlpatterns = [path("", views.greeting)]
 application = get_wsgi_application()
 """
@@ -98,6 +105,31 @@ def test_django_under_gunicorn(tmp_path):
         master.terminate()
         assert master.wait(PATIENCE) == 0
         assert has_ended(member)
+
+
+def test_one_scheduler_among_several_workers(tmp_path):
+    pytest.importorskip("apscheduler")
+    pytest.importorskip("gunicorn")
+    shutil.copy(ROOT / "examples/one_scheduler.py", tmp_path)
+    command = ["-m", "gunicorn", "--config", "one_scheduler.py", "--bind=127.0.0.1:0"]
+    home = {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+    with application(tmp_path, *command, "one_scheduler:app", **home) as master:
+        url = after(master, "Listening at: ").split()[0]
+
+        def sender():
+            return int(after(master, "was sent by worker "))
+
+        leader = sender()
+        for number in (signal.SIGKILL, signal.SIGTERM):
+            assert [sender(), sender()] == [leader, leader]
+            os.kill(leader, number)
+            while (successor := sender()) == leader:
+                pass
+            leader = successor
+        assert int(ask("GET", url).body.split()[0]) >= 7
+        master.terminate()
+        output, _ = master.communicate(timeout=PATIENCE)
+    assert master.returncode == 0 and "Traceback" not in output, output
 
 
 def test_twisted(tmp_path):
