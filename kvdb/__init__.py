@@ -14,10 +14,13 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import `kvdb.embed` on first use.  The client's own wheel lacks it."""
+        """Import `kvdb.embed` on first use."""
         if name == "embed":
-            from importlib import import_module, util
+            from importlib import import_module
 
-            if util.find_spec("kvdb.embed") is not None:
+            try:
                 return import_module("kvdb.embed")
+            except ModuleNotFoundError as error:
+                # Only the client is installed, and `hasattr` must still work.
+                raise AttributeError(str(error)) from None
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -105,6 +106,7 @@ def test_from_the_wheel_to_the_first_response(tmp_path: Path, home: Path) -> Non
     assert [one.name for one in home.iterdir()] == ["data"]
     embed_a_member(programs, tmp_path / "application")
     use_the_fixtures(programs, tmp_path / "project")
+    add_and_remove_the_client(programs, tmp_path)
     follow_the_unit_file(release, tmp_path)
 
 
@@ -136,6 +138,24 @@ def use_the_fixtures(programs: Path, directory: Path) -> None:
     assert "\n2 passed in" in run([programs / "pytest", "-q", "-Werror"], directory)
 
 
+def add_and_remove_the_client(programs: Path, directory: Path) -> None:
+    """Install the client from a git URL beside the full package, and remove it."""
+    repository = directory / "repository"
+    for name in ("kvdb", "scripts", "docs/using"):
+        ignore = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(ROOT / name, repository / name, ignore=ignore)
+    for name in ("LICENSE", "pyproject.toml"):
+        shutil.copy(ROOT / name, repository)
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    for words in (["init"], ["add", "."], ["commit", "--no-gpg-sign", "-m", "kvdb"]):
+        run([*git, *words], repository)
+    url = f"git+{repository.as_uri()}#subdirectory=scripts/client"
+    imports = "import kvdb.client.sync, kvdb.client.testing, kvdb.testing; kvdb.embed"
+    for words in (["install", url], ["uninstall", "--yes", "kvdb-raft-client"]):
+        assert "kvdb-raft-client-" in run([programs / "pip", *words], programs)
+        run([programs / "python", "-c", imports], programs)
+
+
 def follow_the_unit_file(release: Path, directory: Path) -> None:
     """
     Type the steps of the unit file in the source distribution, except for those that
@@ -164,10 +184,27 @@ IMPORT_ALL = """
 import pkgutil, sys
 import kvdb.client
 for module in pkgutil.walk_packages(kvdb.client.__path__, "kvdb.client."):
-    __import__(module.name)
+    if not module.name.endswith(".testing"):  # these need the server
+        __import__(module.name)
 from twisted.internet import reactor
 kvdb.client.Client(reactor, "http://127.0.0.1:12380")
 print(sorted({name.split(".")[1] for name in sys.modules if name.startswith("kvdb.")}))
+"""
+
+USE_THE_SERVER = """
+import kvdb
+assert not hasattr(kvdb, "embed")
+for code in (
+    "kvdb.embed",
+    "import kvdb.embed",
+    "from kvdb import embed",
+    "import kvdb.testing",
+    "import kvdb.client.testing",
+):
+    try:
+        exec(code)
+    except (AttributeError, ImportError) as error:
+        print(error)
 """
 
 
@@ -177,6 +214,8 @@ def test_the_client_alone(tmp_path: Path) -> None:
     programs = environment_in(tmp_path)
     install(programs, wheel)
     assert run([programs / "python", "-c", IMPORT_ALL], tmp_path) == KVDB_MODULES
+    errors = run([programs / "python", "-c", USE_THE_SERVER], tmp_path)
+    assert errors.count("needs kvdb's server, but only the client") == 5
     installed = run([programs / "pip", "list", "--format=freeze"], tmp_path).lower()
     assert "kvdb-raft-client==" in installed
     for name in ("rocksdict", "klein", "protobuf", "click"):

@@ -48,8 +48,8 @@ def check_url(url: str) -> None:
             )
         if importlib.util.find_spec("obstore") is None:
             raise StorageError(
-                "backups in S3 need the package obstore: install kvdb with its extra"
-                " s3, as in: pip install 'kvdb-raft[s3]'"
+                "backups in S3 need the package obstore: run 'pip install obstore' in"
+                " the environment of kvdb"
             )
     elif not url or "\0" in unquote(url) or (is_url(url) and not _FILE.fullmatch(url)):
         raise StorageError(

@@ -122,7 +122,7 @@ def test_bad_variables_are_named(name, value):
 
 def test_s3_without_its_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
-    with pytest.raises(StorageError, match=r"kvdb-raft\[s3\]"):
+    with pytest.raises(StorageError, match="pip install obstore"):
         check_url("s3://bucket")
 
 
