@@ -127,6 +127,32 @@ def test_a_lock_is_free_whenever_its_acquisition_is_cancelled(cluster):
         assert cluster.run(client.count("/l/")) == 0
 
 
+def test_a_job_keeps_its_place_whenever_its_claim_is_cancelled(cluster):
+    queue = cluster.client().queue("/q")
+    cluster.members[1].latency = 0.01
+    cluster.run(queue.put("0"))
+    for hundredths in range(16):
+        cluster.run(queue.put(str(hundredths + 1)))
+        claiming = spawn(queue.claim())
+        cluster.advance(hundredths / 100)
+        claiming.cancel()
+        try:
+            job = cluster.run(claiming)
+        except CancelledError:
+            job = cluster.run(queue.claim(timeout=0))
+        assert (int(job.value), job.attempt) == (hundredths, 1)
+        cluster.run(job.ack())
+
+
+def test_waits_for_a_job_end_near_their_limits_in_an_outage(cluster):
+    queue = cluster.client().queue("/q")
+    waiting = spawn(queue.claim(timeout=3))
+    cluster.advance(1)
+    on_all(cluster, "freeze")
+    assert cluster.run(waiting, 3) is None
+    assert seconds_until(cluster, Unavailable, queue.claim(timeout=1)) <= 2
+
+
 def test_waits_for_a_lock_end_near_their_limits_in_an_outage(cluster):
     client = cluster.client()
     cluster.run(client.lock("/l", ttl=100).acquire())

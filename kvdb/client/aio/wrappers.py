@@ -135,7 +135,9 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Wait for the lock, and return whether it was acquired.
 
-        @param timeout: seconds to wait for other holders, or 0; by default, no limit.
+        @param timeout: seconds to wait; by default, no limit.  With 0, try once.
+        @raise LeaseLost: the lease was lost, or the client closed, during the wait.
+        @raise Unavailable: the cluster did not respond in time.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         results: list[bool] = []
@@ -254,7 +256,7 @@ class WorkQueue:
 
         @param timeout: seconds to wait for a job, or 0; by default, no limit.
         @return: None if no job came in time, or if the client was closed.
-        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        @raise ClientError: the cluster did not respond in time.
         """
         return await self._claim(self._inner.claim(timeout=timeout))
 
@@ -262,9 +264,9 @@ class WorkQueue:
         jobs: list[queue.Job] = []
         try:
             await run(keep_job(claim, jobs))
-        except asyncio.CancelledError as error:
+        except asyncio.CancelledError:
             if jobs:  # it succeeded just as the caller was interrupted
-                await run(jobs[0].__aexit__(type(error)))
+                await run(jobs[0]._undo_claim())
             raise
         return Job(jobs[0]) if jobs else None
 

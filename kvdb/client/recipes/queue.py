@@ -34,9 +34,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Self
 
+from twisted.internet.defer import CancelledError
+
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes
-from kvdb.client.errors import ClientError, Conflict, OutcomeUnknown
+from kvdb.client.errors import (
+    CHECK_MAJORITY,
+    ClientError,
+    Conflict,
+    OutcomeUnknown,
+    Unavailable,
+)
 from kvdb.client.key_guard import KeyGuard
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
@@ -44,7 +52,7 @@ from kvdb.client.model import KeyValue, Value
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import retries
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
-from kvdb.client.recipes.tasks import Flag, Task, is_discarded, sleep
+from kvdb.client.recipes.tasks import Flag, Overdue, Task, is_discarded, sleep
 from kvdb.client.txn import Compare, Delete, Get, Operation, Put
 from kvdb.common.api_limits import MAX_TTL
 
@@ -111,6 +119,24 @@ class _Keys:
                 done = await self._client.txn([], [Delete(self.pick(idle).key)])
                 if done.results[0]:
                     return
+
+    async def undo_claim(self, waiting: KeyValue[bytes], lease: str) -> None:
+        """
+        Restore the `waiting/` record of a job that `lease` may have claimed, but that
+        the program never got.  If that fails, the job counts as abandoned.
+        """
+        job = waiting.key.rpartition(b"-")[2]
+        with suppress(ClientError):
+            done = await self._client.txn(
+                [Compare(self.owners + job, lease=lease)],
+                [
+                    Delete(self.claimed + job),
+                    Delete(self.owners + job),
+                    Put(waiting.key, waiting.value),
+                ],
+            )
+            if done.succeeded:
+                await self.wake_worker()
 
     async def put_back(self, job: bytes, claim_revision: int, claims: int) -> None:
         """Move a job to the end of the queue, if it still has the given claim."""
@@ -183,6 +209,7 @@ class Job:
         value: bytes,
         attempt: int,
         revision: int,
+        waiting: KeyValue[bytes] | None = None,
     ) -> None:
         self.id = job.decode()
         self.value = value
@@ -192,6 +219,8 @@ class Job:
         self._context = context
         self._keys = keys
         self._id = job
+        self._waiting = waiting  # the record that the claim has replaced
+        self._is_delivered = True  # False if the wait for it was cancelled
         self._is_done = False  # whether the program has asked to acknowledge the job
         self._is_settled = False  # whether the cluster has answered that request
         self._is_acknowledged = False
@@ -237,14 +266,18 @@ class Job:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await (self.ack() if kind is None else self.release())
+        await (self.ack() if kind is None else self._finish(kind))
 
-    async def _finish(self) -> None:
+    async def _undo_claim(self) -> None:
+        """Give the job back unchanged, because the wait for it was cancelled."""
+        self._is_delivered = False
+        await self._finish(CancelledError)
+
+    async def _finish(self, kind: object = None) -> None:
         self._finished.set()
         # If this wait is cancelled, the task goes on: a finished job must not run again
         # only because its worker is being shut down.
-        await self._task.ended.wait()
-        await self._task.result()
+        await self._task.finish(kind)
 
     async def _hold(self) -> None:
         """Keep the claim until the program finishes the job, or closes the client."""
@@ -261,13 +294,15 @@ class Job:
         finally:
             if not is_discarded():
                 guard.stop()
-                await self._give_up()
+                await context.tasks.clean_up(self._give_up())
 
     async def _give_up(self) -> None:
         """End the claim.  If that fails, another worker puts the job back later."""
         self.lease.stop_renewing()
         with suppress(ClientError):
-            if self._delay:
+            if not self._is_delivered and self._waiting is not None:
+                await self._keys.undo_claim(self._waiting, self.lease.id)
+            elif self._delay:
                 await self._postpone()
             elif not self._is_done:
                 await self._keys.put_back(self._id, self.revision, self.attempt)
@@ -335,6 +370,7 @@ class WorkQueue:
         self._keys = _Keys(context, arguments.key_of("name", name))
         self._ttl = arguments.number("ttl", ttl, 1, MAX_TTL)
         self._next_check = 0.0
+        self._empty_at = -math.inf  # when a claim last found no waiting job
         self._is_stopped = False
         self._iterating: set[Task[None]] = set()  # the claims that `stop` ends
 
@@ -373,27 +409,32 @@ class WorkQueue:
 
         @param timeout: seconds to wait for a job, or 0; by default, no limit.
         @return: None if no job came in time, or if the client was closed.
-        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        @raise ClientError: the cluster did not respond in time.
         """
         deadline = float("inf")
         if timeout is not None:
             deadline = self._context.now()
             if timeout != 0:
-                deadline += arguments.seconds("timeout", timeout)
-        return await self._claim_in_task(deadline, set())
+                timeout = arguments.seconds("timeout", timeout)
+                deadline += timeout
+        return await self._claim_in_task(deadline, set(), timeout or None)
 
     async def _claim_in_task(
-        self, deadline: float, running: set[Task[None]]
+        self, deadline: float, running: set[Task[None]], timeout: float | None = None
     ) -> Job | None:
         """Claim a job in a task that is in `running` meanwhile, and can be stopped."""
         claimed: list[Job] = []
+        begun = self._context.now()
         task = self._context.tasks.start(self._claim(deadline, claimed.append))
         running.add(task)
         try:
-            await task.result()
+            await task.result(timeout)
+        except Overdue:
+            if self._empty_at < begun:
+                raise Unavailable("no response in time", hint=CHECK_MAJORITY) from None
         except BaseException:
             for job in claimed:  # it succeeded just as the caller was cancelled
-                await job.release()
+                await job._undo_claim()
             raise
         finally:
             running.remove(task)
@@ -460,7 +501,8 @@ class WorkQueue:
                 if job is not None:
                     return job
                 continue
-            left = deadline - self._context.now()
+            self._empty_at = self._context.now()
+            left = deadline - self._empty_at
             if left <= 0:
                 return None
             if not idle_since:
@@ -483,38 +525,46 @@ class WorkQueue:
     ) -> Job | None:
         """Claim the job of one of the `waiting/` records; None if all are gone."""
         keys, record = self._keys, waiting[0]
-        while True:
-            job, attempt = record.key.rpartition(b"-")[2], _claims_of(record) + 1
-            operations: list[Operation] = [
-                Get(keys.jobs + job),
-                Delete(idle_key),
-                Delete(record.key),
-                Put(keys.claimed + job, b"%d" % attempt),
-                Put(keys.owners + job, b"%d" % attempt, lease.id),
-            ]
-            done = await self._client.txn(
-                [Compare(record.key, revision=record.revision)], operations
-            )
-            if done.succeeded:
-                break
-            waiting.remove(record)
-            if not waiting:
+        try:
+            while True:
+                job, attempt = record.key.rpartition(b"-")[2], _claims_of(record) + 1
+                operations: list[Operation] = [
+                    Get(keys.jobs + job),
+                    Delete(idle_key),
+                    Delete(record.key),
+                    Put(keys.claimed + job, b"%d" % attempt),
+                    Put(keys.owners + job, b"%d" % attempt, lease.id),
+                ]
+                done = await self._client.txn(
+                    [Compare(record.key, revision=record.revision)], operations
+                )
+                if done.succeeded:
+                    break
+                waiting.remove(record)
+                if not waiting:
+                    return None
+                # The other losers would also try the next job.
+                record = keys.pick(waiting)
+            if is_idle and not done.results[1]:
+                # This worker was just woken for another job.
+                await keys.wake_worker()
+            stored = done.results[0]
+            if isinstance(stored, KeyValue):
+                value = stored.value or b""
+            elif large := await self._client.get(keys.jobs + job, default=None):
+                value = large.value  # too large for the response to a transaction
+            else:  # an operator has deleted the job
+                await self._client.txn(
+                    [], [Delete(keys.claimed + job), Delete(keys.owners + job)]
+                )
                 return None
-            record = keys.pick(waiting)  # the other losers would also try the next job
-        if is_idle and not done.results[1]:
-            await keys.wake_worker()  # this worker was just woken for another job
-        stored = done.results[0]
-        if isinstance(stored, KeyValue):
-            value = stored.value or b""
-        elif large := await self._client.get(keys.jobs + job, default=None):
-            value = large.value  # too large for the response to a transaction
-        else:  # an operator has deleted the job
-            await self._client.txn(
-                [], [Delete(keys.claimed + job), Delete(keys.owners + job)]
+            lease.check()
+            return Job(
+                self._context, keys, lease, job, value, attempt, done.revision, record
             )
-            return None
-        lease.check()
-        return Job(self._context, keys, lease, job, value, attempt, done.revision)
+        except CancelledError:
+            await self._context.tasks.clean_up(keys.undo_claim(record, lease.id))
+            raise
 
     async def _recover_abandoned_jobs(self) -> None:
         """Put back the jobs that have lost their workers or records, if that is due."""

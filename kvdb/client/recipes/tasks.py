@@ -127,6 +127,19 @@ class Task(Generic[T]):
             self._reactor.callLater(0, self._running.cancel)
         await self._wait_for_cleanup(None)
 
+    async def finish(self, kind: object = None) -> None:
+        """
+        Wait for the coroutine without ever stopping it, and raise its error.  A caller
+        that is cancelled, or that cleans up because it was, waits for at most
+        `CLEANUP_SECONDS`.
+
+        @param kind: the class of the exception that has ended the caller's block.
+        """
+        is_cancelled = _is_cancellation(kind) or _is_cancellation(type(sys.exception()))
+        await self._wait_for_cleanup(CLEANUP_SECONDS if is_cancelled else None)
+        if self.ended.is_set:
+            await self.result()
+
     async def _wait_for_cleanup(self, seconds: float | None) -> None:
         """
         Wait until the coroutine has ended or `seconds` have passed.  A cancellation
@@ -212,20 +225,13 @@ class Tasks:
         self, work: Coroutine[Any, Any, None], kind: object = None
     ) -> None:
         """
-        Run `work`, which gives something back to the cluster, and wait for it.  A
-        caller that is cancelled, or that cleans up because it was, waits for at most
-        `CLEANUP_SECONDS`, and `work` goes on in the background.
-
-        @param kind: the class of the exception that has ended the caller's block.
+        Run `work`, which gives something back to the cluster, in the background, and
+        wait for it as `Task.finish` does.  Closing the client lets it run briefly.
         """
         if is_discarded():
             work.close()
             return
-        is_cancelled = _is_cancellation(kind) or _is_cancellation(type(sys.exception()))
-        task = self._add(_Cleanup(self._reactor, work))
-        await task._wait_for_cleanup(CLEANUP_SECONDS if is_cancelled else None)
-        if task.ended.is_set:
-            await task.result()
+        await self._add(_Cleanup(self._reactor, work)).finish(kind)
 
     async def stop(self) -> None:
         """Stop all tasks at the same time, and wait until they have cleaned up."""

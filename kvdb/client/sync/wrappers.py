@@ -140,7 +140,9 @@ class Lock(_Block[locks.Lock], LockState):
         """
         Wait for the lock, and return whether it was acquired.
 
-        @param timeout: seconds to wait for other holders, or 0; by default, no limit.
+        @param timeout: seconds to wait; by default, no limit.  With 0, try once.
+        @raise LeaseLost: the lease was lost, or the client closed, during the wait.
+        @raise Unavailable: the cluster did not respond in time.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         results: list[bool] = []
@@ -265,7 +267,7 @@ class WorkQueue:
 
         @param timeout: seconds to wait for a job, or 0; by default, no limit.
         @return: None if no job came in time, or if the client was closed.
-        @raise ClientError: the cluster is unavailable when `timeout` runs out.
+        @raise ClientError: the cluster did not respond in time.
         """
         return self._claim(self._inner.claim(timeout=timeout))
 
@@ -273,9 +275,9 @@ class WorkQueue:
         jobs: list[queue.Job] = []
         try:
             self._runner.run(keep_job(claim, jobs))
-        except BaseException as error:
+        except BaseException:
             if jobs:  # it succeeded just as the caller was interrupted
-                self._runner.end(jobs[0].__aexit__(type(error)))
+                self._runner.end(jobs[0]._undo_claim())
             raise
         return Job(jobs[0], self._runner) if jobs else None
 
