@@ -70,30 +70,28 @@ def allocate(descriptor: int, length: int) -> None:
 
 class ProcessState(NamedTuple):
     """
-    What the system says about a process that has not ended.
+    What the system says about a process.
 
+    @ivar has_ended: whether the process only waits for its parent to reap it.
     @ivar started: a word for the time of the process's start, which tells the process
         from a later one with the same id.
     """
 
     is_suspended: bool
+    has_ended: bool
     parent: int
     group: int
     started: str
 
 
 def process_states(pid: int | None = None) -> dict[int, ProcessState]:
-    """
-    Return the state of every process by its id, or only that of the process `pid`.
-    Processes that have ended are left out, even if their parents have not reaped them.
-    """
+    """Return the state of every process by its id, or only that of process `pid`."""
     rows = _rows_from_proc(pid) if _has_proc() else _rows_from_ps(pid)
     return {
         int(number): ProcessState(
-            state.startswith("T"), int(parent), int(group), "-".join(started)
+            state[0] == "T", state[0] == "Z", int(parent), int(group), "-".join(started)
         )
         for number, state, parent, group, *started in rows
-        if not state.startswith("Z")
     }
 
 
@@ -155,5 +153,7 @@ def wait_until_suspended(pid: int) -> None:
         with suppress(ChildProcessError):
             os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         return
-    while (state := process_states(pid).get(pid)) and not state.is_suspended:
+    while state := process_states(pid).get(pid):
+        if state.is_suspended or state.has_ended:
+            return
         time.sleep(0.01)

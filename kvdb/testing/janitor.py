@@ -82,7 +82,7 @@ def _start_time(pid: int) -> str | None:
     id; None if the process has ended.
     """
     state = process_states(pid).get(pid)
-    return None if state is None else state.started
+    return None if state is None or state.has_ended else state.started
 
 
 def _clean_up_after_parent(directory: str) -> None:

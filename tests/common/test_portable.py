@@ -13,7 +13,7 @@ import pytest
 from kvdb.common import portable
 from kvdb.embed.ports import reserve_port
 from tests.embed.applications import application
-from tests.support.processes import PATIENCE
+from tests.support.processes import PATIENCE, until
 
 
 @pytest.fixture
@@ -74,12 +74,15 @@ def test_the_life_of_a_process(monkeypatch, tmp_path, is_linux):
             os.write(child.stdin.fileno(), b"x")
             assert child.stdout.read(1) == b"x"
             state = portable.process_states()[pid]
-            assert state[:3] == (False, os.getpid(), pid)
+            assert state[:4] == (False, False, os.getpid(), pid)
             assert portable.command_line(pid)[:2] == [b"cat", b"-u"]
             child.send_signal(signal.SIGSTOP)
             portable.wait_until_suspended(pid)
             suspended = state._replace(is_suspended=True)
             assert portable.process_states(pid) == {pid: suspended}
+            child.kill()
+            until(lambda: portable.process_states(pid)[pid].has_ended, "the end")
+            portable.wait_until_suspended(pid)
         finally:
             child.kill()
     assert portable.process_states(pid) == {}
