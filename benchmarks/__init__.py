@@ -19,6 +19,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `open_loop`            the suite open
 `comparison`           the suites tls, small-pages, leader and renewals
 `counts`               the suite counts
+`python_client`        the suite client
 `certificates`         the certificates of the suite tls
 `availability`, `footprint`, `recovery`   the suites failover, memory and costs
 `watch`                the suite watch

@@ -34,6 +34,7 @@ from benchmarks.machine import machine, warnings
 from benchmarks.open_loop import open_loop
 from benchmarks.process import Failed
 from benchmarks.progress import Progress
+from benchmarks.python_client import python_client
 from benchmarks.run import Run
 from benchmarks.scale import scale
 from benchmarks.settings import SUITES, Settings
@@ -54,6 +55,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "leader": leader,
     "renewals": renewals,
     "counts": counts,
+    "client": python_client,
     "failover": failover,
     "memory": memory,
     "costs": costs,
@@ -64,7 +66,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
 }
 
 _GOALS: Final[dict[str, object]] = {
-    "suites": ("tls", "small-pages", "renewals", "counts", "memory", "slow"),
+    "suites": ("tls", "small-pages", "renewals", "counts", "client", "memory", "slow"),
     "systems": ("kvdb-grpc", "etcd-grpc"),
     "rounds": 5,
     "seconds": 1,
@@ -77,7 +79,7 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
     "performance": {
         **_GOALS,
         "suites": (
-            *("tls", "small-pages", "leader", "renewals", "counts"),
+            *("tls", "small-pages", "leader", "renewals", "counts", "client"),
             *("failover", "memory", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),

@@ -14,7 +14,7 @@ from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
     *("puts", "reads", "mix", "open", "grpc"),
-    *("tls", "small-pages", "leader", "renewals", "counts"),
+    *("tls", "small-pages", "leader", "renewals", "counts", "client"),
     *("failover", "memory", "costs", "watch", "scale", "long-ranges", "slow"),
 )
 """In the order in which they run."""

@@ -35,7 +35,7 @@ from kvdb.cli.runtime.console import (
     error_json,
     note,
 )
-from kvdb.cli.runtime.options import Invocation, is_json, make_client, uses_tls
+from kvdb.cli.runtime.options import Invocation, is_json, make_client
 from kvdb.cli.runtime.session import Job, NotWritten, Session, ShortJob
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
@@ -317,7 +317,7 @@ def _main(arguments: Sequence[str], streams: StandardStreams) -> int:
         asked = read(arguments, streams)
         if isinstance(asked, int):
             return asked
-        if isinstance(asked.job, ShortJob) and not uses_tls(asked.kept):
+        if isinstance(asked.job, ShortJob):
             return _run_blocking(asked, streams)
         return _run_in_reactor(asked, streams)
     except KeyboardInterrupt:
@@ -329,13 +329,11 @@ def _make_client(kept: dict[str, Any], reactor: Any) -> Client:
 
 
 def _run_blocking(asked: ParsedCommand, streams: StandardStreams) -> int:
-    from kvdb.cli.runtime import blocking
+    from kvdb.client.network.blocking import run
+    from kvdb.client.settings import Clock
 
     handle_signals(lambda number, _: os._exit(status_of(number)))
-    try:
-        return blocking.run(perform(asked, blocking.Clock(), streams, _make_client))
-    except blocking.NeedsReactor:
-        return _run_in_reactor(asked, streams)
+    return run(perform(asked, Clock(), streams, _make_client))
 
 
 def _run_in_reactor(asked: ParsedCommand, streams: StandardStreams) -> int:

@@ -46,7 +46,7 @@ MAX_HISTORY: Final = 1000
 """The maximum number of lines in the history of `kvdbctl shell`."""
 
 PRELOADED: Final = (
-    "kvdb.cli.runtime.blocking",
+    "kvdb.cli.runtime.command_client",
     "kvdb.cli.runtime.reactor_run",
     "kvdb.client.network.transport",
 )

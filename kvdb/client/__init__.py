@@ -6,12 +6,13 @@ Begin with `client`, and then read `network/calls.py`.
 ::
 
     client                the Twisted client, with cluster_calls and lease_calls
-    aio/, sync/           the asyncio client and the blocking one, built on adapters
+    aio/, sync/           the asyncio client and the blocking one, built on settings
+                          and adapters
     watch, leases, locks  watches, leases that are kept alive, and locks
     recipes/              queues, leadership, mappings and the like
     txn                   the conditions and operations of transactions
     listing               the iterators of results that come in pages
-    model, errors         what calls return and raise
+    model, value, errors  what calls return and raise
     profile, environment  endpoints and credentials from files and variables
     credentials           chooses among them, for kvdbctl too
     clock                 the time of timers and deadlines, which cannot be set
@@ -70,7 +71,6 @@ if TYPE_CHECKING:
         Traffic,
         TxnResult,
         Usage,
-        Value,
     )
     from kvdb.client.recipes.counter import Counter
     from kvdb.client.recipes.leadership import Leadership
@@ -78,6 +78,7 @@ if TYPE_CHECKING:
     from kvdb.client.recipes.queue import Job, WorkQueue
     from kvdb.client.recipes.registration import Registration
     from kvdb.client.tls import TLS
+    from kvdb.client.value import Value
     from kvdb.client.watch import Watch
 
 __all__ = [
@@ -133,9 +134,10 @@ __all__ = [
 
 _MODULES = (
     "errors",
+    "value",
+    "tls",
     "model",
     "client",
-    "tls",
     "leases",
     "locks",
     "watch",

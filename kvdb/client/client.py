@@ -53,8 +53,9 @@ from kvdb.client.network.addresses import (
     key_path,
     query,
 )
-from kvdb.client.network.calls import Attempts, Calls, Endpoints
+from kvdb.client.network.calls import Attempts, Calls, Endpoints, Wiring
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
+from kvdb.client.value import Value
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.version import __version__
 
@@ -135,7 +136,8 @@ class Client(LeaseCalls, ClusterCalls):
         @param tls: the trusted CAs and the client certificate for `https` endpoints;
             by default, the system's CAs.
         @param timeout: seconds for a call, including all attempts; by default, 10.
-        @param attempt_timeout: seconds for one endpoint to respond.
+        @param attempt_timeout: seconds for one endpoint to respond before the next one
+            is tried as well.
         @param token: sent as `Authorization: Bearer`.
         @param user: with `password`, sent as `Authorization: Basic`.
         @param spread: choose among the endpoints at random, and return to the chosen
@@ -145,6 +147,8 @@ class Client(LeaseCalls, ClusterCalls):
             idempotency keys and the choice of endpoints.
         @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
+        wiring = reactor if isinstance(reactor, Wiring) else Wiring(reactor)
+        reactor = wiring.reactor
         if isinstance(reactor, (str, bytes, list, tuple, set)):
             raise TypeError(
                 "reactor: requires a reactor: write Client(endpoints=...), or use"
@@ -170,9 +174,15 @@ class Client(LeaseCalls, ClusterCalls):
             "User-Agent": f"kvdb-client/{__version__}",
             **_authorization(token, user, password),
         }
-        self._calls = Calls(
+        if tls is not None:
+            _check_tls(tls)
+        if wiring.transport is None:
+            transport = _reactor_transport()(self._reactor, headers, tls, agent)
+        else:
+            transport = wiring.transport(headers, tls)
+        self._calls = wiring.calls(
             reactor,
-            self._transport(headers, tls, agent),
+            transport,
             Endpoints(urls),
             timeout,
             min(attempt_timeout, timeout),
@@ -180,11 +190,6 @@ class Client(LeaseCalls, ClusterCalls):
         )
         if arguments.flag("spread", spread) and len(urls) > 1:
             self._calls.endpoints = _spreading()(self._calls)
-
-    def _transport(
-        self, headers: dict[str, str], tls: TLS | None, agent: IAgent | None
-    ) -> Transport:
-        return _reactor_transport()(self._reactor, headers, tls, agent)
 
     @property
     def endpoints(self) -> Sequence[str]:
@@ -239,7 +244,7 @@ class Client(LeaseCalls, ClusterCalls):
         default: Bytes | str = ...,
         stale: bool = False,
         revision: int | None = None,
-    ) -> model.Value: ...
+    ) -> Value: ...
 
     @overload
     async def get(
@@ -249,7 +254,7 @@ class Client(LeaseCalls, ClusterCalls):
         default: None,
         stale: bool = False,
         revision: int | None = None,
-    ) -> model.Value | None: ...
+    ) -> Value | None: ...
 
     async def get(
         self,
@@ -258,7 +263,7 @@ class Client(LeaseCalls, ClusterCalls):
         default: Bytes | str | EllipsisType | None = ...,
         stale: bool = False,
         revision: int | None = None,
-    ) -> model.Value | None:
+    ) -> Value | None:
         """
         Read a key.
 
@@ -278,7 +283,7 @@ class Client(LeaseCalls, ClusterCalls):
         }
         missing = None
         if default is not ... and default is not None:
-            missing = self._value(value_bytes(default, "default"), 0)
+            missing = Value(value_bytes(default, "default"), 0)
         request = HTTPRequest("GET", key_path(key) + query(parameters))
         try:
             response = await self._calls.call(request)
@@ -287,10 +292,7 @@ class Client(LeaseCalls, ClusterCalls):
                 error.name_key(key_of("key", key))
                 raise
             return missing
-        return self._value(response.body, self._revision(response))
-
-    def _value(self, value: bytes, revision: int) -> model.Value:
-        return model.Value(value, revision)
+        return Value(response.body, self._revision(response))
 
     async def put(
         self,
@@ -609,8 +611,8 @@ class Client(LeaseCalls, ClusterCalls):
 
         @param stale: whether a member without a majority can serve the request.
         """
-        await self._calls.call(HTTPRequest("GET", "/version" if stale else "/health"))
-        return self._calls.within(LONG_SECONDS, LONG_SECONDS)
+        probe = HTTPRequest("GET", "/version" if stale else "/health")
+        return await self._calls.for_long_request(probe, LONG_SECONDS)
 
     async def txn(
         self,
@@ -1004,6 +1006,13 @@ def _spreading() -> Callable[[Calls], Endpoints]:
     from kvdb.client.network.spreading import SpreadEndpoints
 
     return SpreadEndpoints.of
+
+
+def _check_tls(tls: object) -> None:
+    from kvdb.client.tls import TLS
+
+    if not isinstance(tls, TLS):
+        raise TypeError("tls: requires a TLS, or None")
 
 
 def _authorization(

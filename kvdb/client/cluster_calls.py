@@ -27,7 +27,6 @@ class ClusterCalls:
 
     _calls: Calls
     _is_secure: bool
-    _stream_seconds: float = STREAM_SECONDS
 
     async def members(self, *, of_leader: bool = False) -> Sequence[model.Member]:
         """
@@ -172,7 +171,7 @@ class ClusterCalls:
         if endpoint is not None:
             url = endpoint_url(endpoint, self._is_secure)
         try:
-            response = await self._calls.transport.ask(
+            response = await self._calls.ask(
                 url, HTTPRequest("GET", "/health"), self._calls.attempt_timeout
             )
         except NoResponse as error:
@@ -208,7 +207,7 @@ class ClusterCalls:
         check = EndCheck()
         why = "its end is missing"
         try:
-            while data := await body.read(self._stream_seconds):
+            while data := await body.read(self._calls.stream_seconds or STREAM_SECONDS):
                 file.write(data)
                 check.feed(data)
                 progress(check.size)

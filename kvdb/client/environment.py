@@ -12,15 +12,17 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvdb.client import arguments
 from kvdb.client.credentials import choose_credentials
 from kvdb.client.network.addresses import endpoint_urls
 from kvdb.client.profile import Credentials, choose_profile
-from kvdb.client.tls import TLS
 from kvdb.common.saved_text import read_secret_file, typed_path
 from kvdb.former_names import keep_former_names
+
+if TYPE_CHECKING:
+    from kvdb.client.tls import TLS
 
 _LOGINS: Final = {"KVDB_USER", "KVDB_TOKEN", "KVDB_TOKEN_FILE", "KVDB_CERT", "KVDB_KEY"}
 _PASSWORDS: Final = {"KVDB_PASSWORD", "KVDB_PASSWORD_FILE"}

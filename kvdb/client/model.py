@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic
 from attrs import frozen
 
 from kvdb.client.errors import UnexpectedResponse
+from kvdb.client.value import Value as Value  # noqa: PLC0414 (exported)
 from kvdb.common.json_fields import parse_json
 from kvdb.former_names import keep_former_names
 
@@ -28,18 +29,6 @@ else:
     from typing import TypeVar
 
     V_co = TypeVar("V_co", bound=bytes | None, covariant=True)
-
-
-@frozen(slots=True)
-class Value:
-    """
-    The value of a key.
-
-    @ivar revision: the revision of the key's last change.
-    """
-
-    value: bytes
-    revision: int
 
 
 @frozen(slots=True)

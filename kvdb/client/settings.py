@@ -1,17 +1,30 @@
 """
-The settings and listings of the asyncio client and the blocking client.
+What the asyncio client and the blocking client share for their plain calls.
+
+Each of them runs the coroutines of `kvdb.client.client.Client`, in two instances::
+
+    plain calls              a transport over sockets, in the caller's thread or task
+    watches, kept leases,    Twisted's transport on an event loop, imported and created
+    recipes, backups         when it is first needed
+
+Both instances share what is known about the endpoints.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, MutableSequence, Sequence
+from collections.abc import AsyncIterator, Iterable, MutableSequence, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvdb.client.client import ATTEMPT_TIMEOUT, Client
-from kvdb.client.environment import completed
-from kvdb.client.tls import TLS
+from kvdb.client.clock import now
+from kvdb.client.network.calls import Wiring
+from kvdb.client.network.sockets import SocketTransport
+
+if TYPE_CHECKING:
+    from kvdb.client.tls import TLS
 
 T = TypeVar("T")
 
@@ -19,11 +32,32 @@ AHEAD_ITEMS: Final = 100
 """How many items of a listing an adapter fetches from the Twisted client at a time."""
 
 
+class Clock:
+    """The clock that replaces the reactor in a client over plain sockets."""
+
+    seconds = staticmethod(now)
+
+
+class LateModule:
+    """A stand-in for a module that imports it when one of its names is first used."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return vars(self).setdefault(name, getattr(import_module(self._name), name))
+
+
 class Settings:
     """
-    The settings of an asyncio or blocking client, from which the underlying Twisted
-    client is created at the first call.
+    The base of the asyncio client and the blocking client, which holds their settings.
+
+    @ivar _idle: the client for plain calls.
     """
+
+    _transport: ClassVar[type[SocketTransport]]
 
     def __init__(
         self,
@@ -50,7 +84,8 @@ class Settings:
         @param tls: the trusted CAs and the client certificate for `https` endpoints;
             by default, the system's CAs.
         @param timeout: seconds for a call, including all attempts; by default, 10.
-        @param attempt_timeout: seconds for one endpoint to respond.
+        @param attempt_timeout: seconds for one endpoint to respond before the next one
+            is tried as well.
         @param token: sent as `Authorization: Bearer`.
         @param user: with `password`, sent as `Authorization: Basic`.
         @param spread: choose among the endpoints at random, and return to the chosen
@@ -58,6 +93,8 @@ class Settings:
         @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
         if endpoints is None or profile is not None:
+            from kvdb.client.environment import completed
+
             endpoints, tls, timeout, (token, user, password) = completed(
                 os.environ, tls, timeout, (token, user, password), profile, endpoints
             )
@@ -69,13 +106,18 @@ class Settings:
             token=token,
             user=user,
             password=password,
-            spread=spread,
         )
-        # This client has no reactor and sends nothing.  It validates the arguments now.
-        self._idle = make(None, endpoints)
-        self._make: Callable[[Any], Client] = partial(
-            make, endpoints=self._idle.endpoints
-        )
+        wiring = Wiring(Clock, self._transport)
+        self._idle = make(wiring, endpoints, spread=spread)
+        self._process = os.getpid()
+        self._create = partial(make, endpoints=self._idle.endpoints)
+        self._make_plain = partial(self._create, wiring, spread=spread)
+
+    def _make(self, reactor: Any) -> Client:
+        """Create the client on `reactor` for everything but plain calls."""
+        plain = self._idle._calls
+        wiring = Wiring(reactor, None, lambda *given: plain.over(*given[:2]))
+        return self._create(wiring, spread=False)  # it shares the spread endpoints
 
     @property
     def endpoints(self) -> Sequence[str]:

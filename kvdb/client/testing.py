@@ -48,9 +48,8 @@ from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import implementer
 
 from kvdb.client.client import Client
-from kvdb.client.network.exchange import IDLE_SECONDS
+from kvdb.client.network.exchange import IDLE_CONNECTIONS, IDLE_SECONDS
 from kvdb.client.network.memory_connection import End, connect
-from kvdb.client.network.transport import IDLE_CONNECTIONS
 from kvdb.common.version import __version__
 from kvdb.database import (
     Backup,

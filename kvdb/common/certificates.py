@@ -19,7 +19,6 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 from service_identity import CertificateError
 from service_identity.hazmat import DNS_ID, DNSPattern
-from twisted.internet.abstract import isIPAddress, isIPv6Address
 
 MAX_SHOWN_NAMES: Final = 10
 """Maximum number of a certificate's names in a message."""
@@ -118,4 +117,8 @@ def server_name(host: str) -> str | None:
 
 
 def _is_address(host: str) -> bool:
-    return isIPAddress(host) or isIPv6Address(host)
+    try:
+        ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    return True

@@ -19,7 +19,7 @@ MODULES: Final = {
     "kvdb.cli.backup_source": "kvdb.transfer.backup_source",
     "kvdb.cli.bench": "kvdb.cli.cluster.bench",
     "kvdb.cli.blocking": "kvdb.cli.runtime.blocking",
-    "kvdb.cli.blocking_http": "kvdb.cli.runtime.blocking_http",
+    "kvdb.cli.blocking_http": "kvdb.former_names.blocking_http",
     "kvdb.cli.cert": "kvdb.cli.machines.cert",
     "kvdb.cli.check": "kvdb.cli.files.check",
     "kvdb.cli.cluster": "kvdb.cli.cluster.state",
@@ -269,6 +269,12 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.cli.runtime.options": {
         "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
     },
+    "kvdb.cli.runtime.blocking": {
+        "BlockingClient": "kvdb.cli.runtime.command_client:CommandClient",
+        "BlockingTransport": "kvdb.client.network.blocking:BlockingTransport",
+        "Clock": "kvdb.client.settings:Clock",
+        "NeedsReactor": "kvdb.former_names.blocking_http:NeedsReactor",
+    },
     "kvdb.client.adapters": {
         "AHEAD_ITEMS": "kvdb.client.settings:AHEAD_ITEMS",
         "Settings": "kvdb.client.settings:Settings",
@@ -320,11 +326,19 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "WorkQueue": "kvdb.client.sync.wrappers:WorkQueue",
     },
     "kvdb.client.tls": {
+        "MAX_PEM_BYTES": "kvdb.client.network.trust:MAX_PEM_BYTES",
+        "Policy": "kvdb.client.network.twisted_tls:Policy",
+        "Untrusted": "kvdb.client.network.trust:Untrusted",
         "MAX_SHOWN_BYTES": "kvdb.common.certificates:MAX_SHOWN_BYTES",
         "MAX_SHOWN_NAMES": "kvdb.common.certificates:MAX_SHOWN_NAMES",
     },
     "kvdb.etcd.services.watch": {
         "Kept": "kvdb.etcd.services.watch:EventOptions",
+    },
+    "kvdb.former_names.blocking_http": {
+        "MAX_LINE_BYTES": "kvdb.client.network.http1:MAX_LINE_BYTES",
+        "MAX_RESPONSE_HEADERS": "kvdb.client.network.http1:MAX_RESPONSE_HEADERS",
+        "SOCKET_READ_BYTES": "kvdb.client.network.sockets:SOCKET_READ_BYTES",
     },
     "kvdb.http.compression": {
         "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",

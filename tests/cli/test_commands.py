@@ -1122,7 +1122,7 @@ def test_options_before_and_after_the_subcommand(
 ) -> None:
     default = options("get", "/k")
     assert list(default.endpoints) == ["http://127.0.0.1:12380"]
-    assert default._calls.timeout == 5
+    assert default._calls.timeout == 8
     monkeypatch.setenv("KVDB_ENDPOINTS", "a:1,b:2")
     assert list(options("get", "/k").endpoints) == ["http://a:1", "http://b:2"]
     before = options("--endpoints", "c:1", "get", "/k")

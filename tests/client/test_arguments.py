@@ -142,12 +142,12 @@ def test_invalid_arguments_are_not_sent(
     client = cluster.client()
     asked: list[Any] = []
 
-    async def ask(*words: Any) -> Any:
+    def ask(*words: Any) -> Any:
         asked.append(words)
         raise AssertionError(f"{name} was sent")
 
-    monkeypatch.setattr(HTTPTransport, "ask", ask)
-    monkeypatch.setattr(HTTPTransport, "open", ask)
+    monkeypatch.setattr(HTTPTransport, "start", ask)
+    monkeypatch.setattr(HTTPTransport, "start_stream", ask)
 
     async def call(**words: Any) -> None:
         found = getattr(client, name)(**words)

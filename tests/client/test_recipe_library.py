@@ -527,7 +527,7 @@ def cost_of_a_job(monkeypatch, *, waiting=0, claimed=0, idle=0):
 
     with monkeypatch.context() as patch:
         patch.setattr(End, "write", counting(End.write, "bytes", len))
-        for name in ("ask", "open"):
+        for name in ("start", "start_stream"):
             send = getattr(HTTPTransport, name)
             patch.setattr(HTTPTransport, name, counting(send, "requests", lambda *_: 1))
         cluster.run(queue.put("job"))

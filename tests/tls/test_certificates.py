@@ -8,7 +8,8 @@ from cryptography import x509
 from OpenSSL import crypto
 from twisted.logger import capturedLogs, formatEvent
 
-from kvdb.client.tls import MAX_PEM_BYTES, TLS
+from kvdb.client.network.trust import MAX_PEM_BYTES
+from kvdb.client.tls import TLS
 from kvdb.common.certificates import server_name, shown_names, valid_for
 from kvdb.tls.reload import RealFiles
 from kvdb.tls.settings import TLSFiles

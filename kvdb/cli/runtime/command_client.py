@@ -1,7 +1,7 @@
 """
 The client that `kvdbctl` commands use, with timeouts for a person who is waiting.
 
-A silent member gets at most half of the timeout if there is another endpoint.  An
+Another endpoint is tried after at most half of the timeout if a member is silent.  An
 explicit timeout also limits calls that may otherwise take longer.  Without an explicit
 timeout, a command fails at once if all endpoints refuse its first connections.  Once
 any endpoint has not refused, the command keeps retrying, and so outlasts restarts.
@@ -10,17 +10,24 @@ any endpoint has not refused, the command keeps retrying, and so outlasts restar
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from kvdb.client import lazy_model as model
 from kvdb.client.client import Client
 from kvdb.client.errors import Unavailable
-from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.blocking import BlockingTransport
+from kvdb.client.network.calls import Attempts, Calls, Wiring
 from kvdb.client.network.exchange import REASONS, HTTPRequest, HTTPResponse
+from kvdb.client.settings import Clock
 
-COMMAND_SECONDS: Final = 5.0
-"""The timeout of a command's calls, in seconds, if `--timeout` is not given."""
+COMMAND_SECONDS: Final = 8.0
+"""
+The timeout of a command's calls, in seconds, if `--timeout` is not given.  It is longer
+than the 7 s that a member gives a request, so that a slow cluster can still respond.
+"""
+
+SILENT_MEMBER_SECONDS: Final = 2.5
+"""The most seconds that a command waits for one member before it also tries another."""
 
 LEAST_SECONDS: Final = 0.1
 """The timeout in seconds of a further request after a command's time is used up."""
@@ -31,40 +38,48 @@ START_A_MEMBER: Final = (
 )
 
 
-@dataclass(eq=False, repr=False)
 class _CommandCalls(Calls):
     """
     The retry policy of a `kvdbctl` command, which gives up sooner than the library's.
 
     @ivar fails_fast: whether the next call fails as soon as all endpoints have refused
         its connections.
+    @ivar limit: the value of `--timeout`, in seconds; None if it was not given.
     @ivar until: the deadline for requests to single members.
     """
 
-    fails_fast: bool = field(default=False, init=False)
-    until: float | None = field(default=None, init=False)
+    fails_fast = False
+    limit: float | None = None
+    until: float | None = None
+    _impatient: Attempts | None = None
 
-    async def _retry(
-        self, attempt: Any, request: HTTPRequest, attempts: Attempts, deadline: Any
-    ) -> Any:
-        fails_fast, self.fails_fast = self.fails_fast, False
-
-        def all_refused() -> bool:
-            reasons = {attempts.last.get(url) for url in self.endpoints.urls}
-            return reasons == {REASONS["ConnectionRefusedError"]}
-
-        async def checked(*given: Any) -> Any:
-            result = await attempt(*given)
-            if result is None and fails_fast and all_refused() and not attempts.unknown:
-                raise attempts.given_up()
-            return result
-
+    async def retry(
+        self, attempts: Attempts, deadline: float, is_stream: bool
+    ) -> tuple[HTTPResponse, Any]:
+        if self.fails_fast:
+            self.fails_fast, self._impatient = False, attempts
         try:
-            return await super()._retry(checked, request, attempts, deadline)
+            return await super().retry(attempts, deadline, is_stream)
         except Unavailable as error:
-            if all_refused():
+            if self._all_refused(attempts):
                 error.hint = START_A_MEMBER
             raise
+
+    def gives_up_early(self, attempts: Attempts) -> bool:
+        is_impatient = attempts is self._impatient
+        return is_impatient and self._all_refused(attempts) and not attempts.unknown
+
+    def _all_refused(self, attempts: Attempts) -> bool:
+        reasons = {attempts.last.get(url) for url in self.endpoints.urls}
+        return reasons == {REASONS["ConnectionRefusedError"]}
+
+    async def for_long_request(self, probe: HTTPRequest, seconds: float) -> Calls:
+        begun = self.reactor.seconds()
+        calls = await super().for_long_request(probe, seconds)
+        if self.limit is None:
+            return calls
+        left = max(begun + self.limit - self.reactor.seconds(), LEAST_SECONDS)
+        return calls.within(left, left)
 
     async def ask_one(self, endpoint: str, request: HTTPRequest) -> HTTPResponse:
         if self.until is None:
@@ -80,36 +95,35 @@ class CommandClient(Client):
     an explicit timeout it fails at once if all endpoints refuse its first connections.
     """
 
-    _calls: _CommandCalls
-
-    def __init__(self, *given: Any, timeout: float | None = None, **more: Any) -> None:
+    def __init__(
+        self, reactor: Any, *given: Any, timeout: float | None = None, **more: Any
+    ) -> None:
         """
         Create the client of a command.
 
+        @param reactor: a reactor, or a `Clock` for a client whose calls block.  That
+            client has no watches, kept leases or backups.
         @param timeout: the value of `--timeout`, in seconds; None if it was not given.
         """
+
+        def make_calls(*parts: Any) -> Calls:
+            calls = self._policy = _CommandCalls(*parts)
+            calls.fails_fast = timeout is None
+            calls.limit = calls.stream_seconds = timeout
+            if len(calls.endpoints.urls) > 1:
+                most = min(calls.timeout / 2, SILENT_MEMBER_SECONDS)
+                calls.attempt_timeout = min(calls.attempt_timeout, most)
+            return calls
+
+        transport = BlockingTransport if isinstance(reactor, Clock) else None
         more["timeout"] = COMMAND_SECONDS if timeout is None else timeout
-        super().__init__(*given, **more)
-        self._timeout = timeout
-        self._stream_seconds = timeout or self._stream_seconds
-        parts = {f.name: getattr(self._calls, f.name) for f in fields(Calls) if f.init}
-        calls = self._calls = _CommandCalls(**parts)
-        calls.fails_fast = timeout is None
-        if len(self.endpoints) > 1:
-            calls.attempt_timeout = min(calls.attempt_timeout, calls.timeout / 2)
+        super().__init__(Wiring(reactor, transport, make_calls), *given, **more)
 
     async def members(self, *, of_leader: bool = False) -> Sequence[model.Member]:
         """
         Return the members of the cluster.  Later requests to single members share this
         call's deadline.
         """
-        self._calls.until = self._reactor.seconds() + self._calls.timeout
+        calls = self._policy
+        calls.until = calls.reactor.seconds() + calls.timeout
         return await super().members(of_leader=of_leader)
-
-    async def _long_calls(self, stale: bool = False) -> Calls:
-        begun = self._reactor.seconds()
-        calls = await super()._long_calls(stale)
-        if self._timeout is None:
-            return calls
-        left = max(begun + self._timeout - self._reactor.seconds(), LEAST_SECONDS)
-        return calls.within(left, left)

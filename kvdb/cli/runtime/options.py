@@ -309,7 +309,6 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
 
     @raise click.UsageError: an option or the profile is invalid.
     """
-    from kvdb.cli.runtime.blocking import BlockingClient, Clock
     from kvdb.cli.runtime.command_client import CommandClient
     from kvdb.client.credentials import choose_credentials
     from kvdb.client.network.addresses import endpoint_urls
@@ -334,8 +333,7 @@ def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) ->
                 " --user, and --password-file or KVDB_PASSWORD"
             )
         endpoints = endpoint_urls(named, tls is not None or profile.uses_tls)
-        kind = BlockingClient if isinstance(reactor, Clock) else CommandClient
-        return kind(
+        return CommandClient(
             reactor,
             endpoints,
             tls=tls,

@@ -78,8 +78,9 @@ class Session(NamedTuple):
     async def gather(self, works: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
         """Run coroutines at the same time, and return their results."""
         from kvdb.cli.runtime import blocking
+        from kvdb.client.settings import Clock
 
-        if isinstance(self.reactor, blocking.Clock):
+        if isinstance(self.reactor, Clock):
             return blocking.gather(works)
         from twisted.internet.defer import Deferred, gatherResults
 

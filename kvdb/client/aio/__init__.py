@@ -4,18 +4,22 @@ The kvdb client for asyncio programs.  See docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
+from typing import TYPE_CHECKING
+
 from kvdb.client.aio.client import Client
-from kvdb.client.aio.wrappers import (
-    Counter,
-    Job,
-    KeptLease,
-    Lock,
-    Registration,
-    Watch,
-    WatchedMapping,
-    WorkQueue,
-)
-from kvdb.client.recipes.leadership import Leadership
+
+if TYPE_CHECKING:
+    from kvdb.client.aio.wrappers import (
+        Counter,
+        Job,
+        KeptLease,
+        Lock,
+        Registration,
+        Watch,
+        WatchedMapping,
+        WorkQueue,
+    )
+    from kvdb.client.recipes.leadership import Leadership
 
 __all__ = [
     "Client",
@@ -29,3 +33,22 @@ __all__ = [
     "WatchedMapping",
     "WorkQueue",
 ]
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+if not TYPE_CHECKING:  # a type checker would accept any name otherwise
+
+    def __getattr__(name: str) -> object:
+        # These classes import Twisted, which plain calls do not need.
+        if name == "Leadership":
+            from kvdb.client.recipes.leadership import Leadership
+
+            return Leadership
+        if name in __all__:
+            from kvdb.client.aio import wrappers
+
+            return getattr(wrappers, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,7 +1,8 @@
 """
 The client of a cluster for asyncio.
 
-This client runs the coroutines of the Twisted client on the caller's event loop.
+This client runs the coroutines of the Twisted client on the caller's event loop, over
+two transports; see `kvdb.client.settings`.
 
 Rules:
 
@@ -13,33 +14,44 @@ Rules:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+)
+from contextlib import suppress
 from functools import cache, wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from kvdb.client import client as twisted
-from kvdb.client.aio.wrappers import (
-    Counter,
-    KeptLease,
-    Lock,
-    Registration,
-    Watch,
-    WatchedMapping,
-    WorkQueue,
-    _call_in_task,
-    run,
-)
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.client import LeaderFunction
 from kvdb.client.listing import Listing
 from kvdb.client.listing_types import ListMethod, PagesMethod
-from kvdb.client.model import KeyValue, Page, Value
 from kvdb.client.network.addresses import Key
-from kvdb.client.network.loop_reactor import LoopReactor
-from kvdb.client.recipes import leadership, mapping
-from kvdb.client.recipes.mapping import Change
-from kvdb.client.settings import AHEAD_ITEMS, Settings, next_items
+from kvdb.client.network.on_loop import LoopTransport
+from kvdb.client.settings import AHEAD_ITEMS, LateModule, Settings, next_items
+from kvdb.client.value import Value
 from kvdb.former_names import keep_former_names
+
+if TYPE_CHECKING:
+    from kvdb.client.aio import wrappers
+    from kvdb.client.model import KeyValue, Page
+    from kvdb.client.recipes.mapping import Change
+else:
+    wrappers = LateModule("kvdb.client.aio.wrappers")  # it imports Twisted
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -49,10 +61,13 @@ R = TypeVar("R")
 
 def _call(
     method: Callable[Concatenate[twisted.Client, P], Coroutine[Any, Any, T]],
+    is_plain: bool = True,
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     @wraps(method)
     async def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await run(method(self._client(), *args, **kwargs))
+        if is_plain:
+            return await self._run(method(self._plain(), *args, **kwargs))
+        return await wrappers.run(method(self._client(), *args, **kwargs))
 
     return call
 
@@ -67,10 +82,10 @@ def _items(
 
         @cache  # no event loop may be running before the first wait
         def given() -> AsyncIterator[T]:
-            return method(self._client(), *args, **kwargs)
+            return method(self._plain(), *args, **kwargs)
 
         async def fetch(_: object) -> tuple[list[T], object]:
-            await run(next_items(given(), ahead, taken))
+            await self._run(next_items(given(), ahead, taken))
             batch = taken.copy()
             taken.clear()
             return batch, len(batch) == ahead or None
@@ -81,13 +96,29 @@ def _items(
 
 
 def _block(
-    method: Callable[Concatenate[twisted.Client, P], R], kind: Callable[[R], W]
+    method: Callable[Concatenate[twisted.Client, P], R],
+    kind: Callable[[], Callable[[R], W]],
 ) -> Callable[Concatenate[Client, P], W]:
     @wraps(method)
     def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
-        return kind(method(self._client(), *args, **kwargs))
+        return kind()(method(self._client(), *args, **kwargs))
 
     return block
+
+
+async def _close_with_loop(client: twisted.Client) -> AsyncGenerator[None]:
+    """
+    Close the idle connections of Twisted's transport before their event loop ends.
+    `asyncio.run` closes unfinished asynchronous generators, and has no other such hook.
+    """
+
+    async def close() -> None:
+        await client._calls.transport.close()
+
+    try:
+        yield
+    finally:
+        await wrappers.run(close())
 
 
 class _Get(Protocol):
@@ -127,12 +158,13 @@ class Client(Settings):
     Keys and values are bytes or text.  Import results and errors from `kvdb.client`.
     """
 
+    _transport = LoopTransport
     _loop: asyncio.AbstractEventLoop | None = None
-    _bound: twisted.Client
+    _bound: twisted.Client | None = None
 
-    def _client(self) -> twisted.Client:
+    def _plain(self) -> twisted.Client:
         """
-        The Twisted client for the running event loop.
+        The client for plain calls, whose coroutines go through `_run`.
 
         @raise RuntimeError: no event loop is running, or another loop uses this client.
         """
@@ -140,11 +172,43 @@ class Client(Settings):
         if self._loop is not loop:
             if self._loop is not None and not self._loop.is_closed():
                 raise RuntimeError("another event loop uses this client")
-            self._loop, self._bound = loop, self._make(LoopReactor(loop))
+            self._loop, self._bound = loop, None
+        return self._idle
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        """Make a plain call awaitable.  Only that of a fake cluster is not already."""
+        return work
+
+    def _client(self) -> twisted.Client:
+        """
+        The client over Twisted's transport for the running event loop.
+
+        @raise RuntimeError: no event loop is running, or another loop uses this client.
+        """
+        self._plain()
+        if self._bound is None:
+            from kvdb.client.network.loop_reactor import LoopReactor
+
+            self._bound = self._make(LoopReactor(asyncio.get_running_loop()))
+            self._closer = _close_with_loop(self._bound)
+            with suppress(StopIteration):
+                self._closer.asend(None).send(None)
         return self._bound
 
+    async def close(self) -> None:
+        """
+        Close the client's connections, watches and recipes.  Using the client
+        afterwards reopens it with a warning.
+        """
+        plain = self._plain()
+        try:
+            if self._bound is not None:
+                await wrappers.run(self._bound.close())
+        finally:
+            await self._run(plain.close())
+
     async def __aenter__(self) -> Self:
-        await self._client().__aenter__()
+        await self._plain().__aenter__()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -157,7 +221,7 @@ class Client(Settings):
         *,
         decode: None = None,
         on_change: Callable[[Change[bytes]], object] | None = None,
-    ) -> WatchedMapping[bytes]: ...
+    ) -> wrappers.WatchedMapping[bytes]: ...
 
     @overload
     def watched_mapping(
@@ -166,7 +230,7 @@ class Client(Settings):
         *,
         decode: Callable[[bytes], T],
         on_change: Callable[[Change[T]], object] | None = None,
-    ) -> WatchedMapping[T]: ...
+    ) -> wrappers.WatchedMapping[T]: ...
 
     def watched_mapping(
         self,
@@ -174,7 +238,7 @@ class Client(Settings):
         *,
         decode: Callable[[bytes], Any] | None = None,
         on_change: Callable[[Change[Any]], object] | None = None,
-    ) -> WatchedMapping[Any]:
+    ) -> wrappers.WatchedMapping[Any]:
         """
         Return a local, read-only mapping of the keys that begin with `prefix`.  It
         follows their changes during an `async with` block, or from `start` to `close`.
@@ -184,8 +248,10 @@ class Client(Settings):
         @param on_change: called with a `Change` for the first contents, and after
             changes.  It may be a coroutine function, and must not block.
         """
-        context = self._client()._context(_call_in_task)
-        return WatchedMapping(
+        from kvdb.client.recipes import mapping
+
+        context = self._client()._context(wrappers._call_in_task)
+        return wrappers.WatchedMapping(
             mapping.WatchedMapping(context, prefix, decode, on_change)
         )
 
@@ -207,21 +273,21 @@ class Client(Settings):
         @param value: what `owner` returns to others while this process leads.
         @param ttl: seconds after which another process leads if this one dies.
         """
-        context = self._client()._context(_call_in_task)
-        await run(leadership.lead(context, name, function, value, ttl))
+        from kvdb.client.recipes import leadership
 
-    close = _call(twisted.Client.close)
+        context = self._client()._context(wrappers._call_in_task)
+        await wrappers.run(leadership.lead(context, name, function, value, ttl))
 
     get = cast(_Get, _call(twisted.Client.get))
     put = _call(twisted.Client.put)
     compare_and_set = _call(twisted.Client.compare_and_set)
     delete = _call(twisted.Client.delete)
     pages = cast(
-        PagesMethod[AsyncIterator[Page[bytes]], AsyncIterator[Page]],
+        "PagesMethod[AsyncIterator[Page[bytes]], AsyncIterator[Page]]",
         _items(twisted.Client.pages, 1),
     )
     list = cast(
-        ListMethod[AsyncIterator[KeyValue[bytes]], AsyncIterator[KeyValue]],
+        "ListMethod[AsyncIterator[KeyValue[bytes]], AsyncIterator[KeyValue]]",
         _items(twisted.Client.list),
     )
     count = _call(twisted.Client.count)
@@ -233,7 +299,7 @@ class Client(Settings):
     revision_at = _call(twisted.Client.revision_at)
     compact = _call(twisted.Client.compact)
     call_etcd = _call(twisted.Client.call_etcd)
-    watch = _block(twisted.Client.watch, Watch)
+    watch = _block(twisted.Client.watch, lambda: wrappers.Watch)
 
     create_lease = _call(twisted.Client.create_lease)
     renew_lease = _call(twisted.Client.renew_lease)
@@ -242,16 +308,16 @@ class Client(Settings):
     lease = _call(twisted.Client.lease)
     lease_keys = _items(twisted.Client.lease_keys)
     leases = _items(twisted.Client.leases)
-    kept_lease = _block(twisted.Client.kept_lease, KeptLease)
-    keep_alive = _block(twisted.Client.keep_alive, KeptLease)
-    lock = _block(twisted.Client.lock, Lock)
-    elect = _block(twisted.Client.elect, Lock)
+    kept_lease = _block(twisted.Client.kept_lease, lambda: wrappers.KeptLease)
+    keep_alive = _block(twisted.Client.keep_alive, lambda: wrappers.KeptLease)
+    lock = _block(twisted.Client.lock, lambda: wrappers.Lock)
+    elect = _block(twisted.Client.elect, lambda: wrappers.Lock)
     owner = _call(twisted.Client.owner)
 
-    registration = _block(twisted.Client.registration, Registration)
-    queue = _block(twisted.Client.queue, WorkQueue)
-    semaphore = _block(twisted.Client.semaphore, Lock)
-    counter = _block(twisted.Client.counter, Counter)
+    registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
+    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
+    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)
@@ -261,7 +327,7 @@ class Client(Settings):
     status = _call(twisted.Client.status)
     top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
-    snapshot = _call(twisted.Client.snapshot)
+    snapshot = _call(twisted.Client.snapshot, is_plain=False)
 
 
 keep_former_names(__name__)

@@ -16,10 +16,10 @@ FastAPI's `TestClient` does.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -28,9 +28,12 @@ from twisted.python.failure import Failure
 from kvdb.client import client as twisted
 from kvdb.client.aio.client import Client
 from kvdb.client.aio.shared_time import LoopTimers, SharedTime
+from kvdb.client.aio.wrappers import run
 from kvdb.client.testing import FakeMember, MemoryCluster
 
 __all__ = ["FakeCluster"]
+
+T = TypeVar("T")
 
 
 @frozen(slots=True)
@@ -79,7 +82,7 @@ class _Client(Client):
 
     def __init__(self, make: Callable[[Any], twisted.Client], time: SharedTime) -> None:
         self._idle = make(time.members)  # validates the arguments now
-        self._make = make
+        self._make_on = make
         self._time = time
         self._clients: dict[LoopTimers, twisted.Client] = {}
 
@@ -89,8 +92,14 @@ class _Client(Client):
         timers = self._time.here()
         with self._time.lock:
             if timers not in self._clients:
-                self._clients[timers] = self._make(timers)
+                self._clients[timers] = self._make_on(timers)
             return self._clients[timers]
+
+    def _plain(self) -> twisted.Client:
+        return self._client()
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        return run(work)
 
 
 class FakeCluster(MemoryCluster):

@@ -7,19 +7,23 @@ Rules:
   done and another member may succeed (`kvdb.client.errors.Fate`); then this call and
   later ones use the next.  After a round over all endpoints without success, a call
   pauses; it fails at its deadline, or when no endpoint has disk space;
+* a slow attempt is not cut off.  After `attempt_timeout` the next endpoint is tried as
+  well, and the first response counts.  So a hung member costs little time, and a slow
+  cluster still serves.  A request that cannot be repeated waits for its one attempt;
+* a cancelled call leaves what it has learned in `kvdb.client.network.silences`;
 * the endpoints are used in the given order, or in that of
   `kvdb.client.network.spreading`;
 * a write that was sent and got no response has an unknown outcome, until a retry gets a
-  response that only the replicated log can give.
+  response that only the replicated log can give;
+* several threads may make calls at the same time.
 """
 
 from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 
 from kvdb.client import arguments
 from kvdb.client.errors import (
@@ -38,15 +42,17 @@ from kvdb.client.errors import (
     error_of_read,
 )
 from kvdb.client.network.exchange import (
+    Exchange,
     HTTPRequest,
     HTTPResponse,
     NoResponse,
-    Slots,
     Transport,
 )
+from kvdb.client.network.silences import Silences
 
 if TYPE_CHECKING:
     from kvdb.client.network.transport import Body
+    from kvdb.client.tls import TLS
 
 T = TypeVar("T")
 
@@ -60,9 +66,19 @@ amount of up to a half.
 
 MAX_REQUESTS: Final = 64
 """
-The maximum number of requests that a client has in flight.  Further calls wait for a
-free slot until their deadline.
+The maximum number of calls for which a client has requests in flight.  Further calls
+wait for a free slot until their deadline.
 """
+
+MAX_OVERLAP: Final = 3
+"""
+The maximum number of attempts that one call has in flight.  A further one replaces the
+latest, because the earlier ones are closer to their responses if the cluster is slow.
+"""
+
+_NEVER: Final = float("inf")
+_PASSED_ON: Final = RETRY_STATUSES | UNKNOWN_STATUSES
+"""The statuses after which another endpoint may succeed."""
 
 
 TOKEN_BYTES: Final = 16
@@ -76,14 +92,14 @@ key, so that a blind retry could apply it twice.
 """
 
 
-@dataclass(eq=False, repr=False)
 class Endpoints:
     """
     The URLs of a client's endpoints, used in the given order, and which one is in use.
     """
 
-    urls: list[str]
-    _next: int = 0
+    def __init__(self, urls: list[str]) -> None:
+        self.urls = urls
+        self._next = 0
 
     @property
     def current(self) -> str:
@@ -96,7 +112,11 @@ class Endpoints:
         has.
         """
         if url == self.current:
-            self._next = (self._next + 1) % len(self.urls)
+            self._next = (self.urls.index(url) + 1) % len(self.urls)
+
+    def recovered(self, url: str) -> None:
+        """Return to `url`, which was taken for failed but was only slow."""
+        self._next = self.urls.index(url)
 
     def for_watch(self) -> Endpoints:
         """
@@ -149,7 +169,6 @@ class Usage:
         self.is_closed = False
 
 
-@dataclass(eq=False, repr=False)
 class Attempts:
     """
     The results of the attempts of one call.
@@ -163,14 +182,16 @@ class Attempts:
     @ivar last: the last error of each endpoint.
     """
 
-    request: HTTPRequest
-    repeatable: bool = True
-    unknown: bool = False
-    hopeless: bool = False
-    untrusted: bool = False
-    full: set[str] = field(default_factory=set)
-    last: dict[str, str] = field(default_factory=dict)
-    remedy: str = ""
+    unknown = False
+    hopeless = False
+    untrusted = False
+    remedy = ""
+
+    def __init__(self, request: HTTPRequest, repeatable: bool = True) -> None:
+        self.request = request
+        self.repeatable = repeatable
+        self.full: set[str] = set()
+        self.last: dict[str, str] = {}
 
     @property
     def changes(self) -> bool:
@@ -245,42 +266,98 @@ class Attempts:
         )
 
 
-@dataclass(eq=False, repr=False)
+class _Attempt:
+    """
+    One attempt in flight.
+
+    @ivar is_overdue: whether its endpoint was taken for failed because it is slow.
+    """
+
+    is_overdue = False
+
+    def __init__(self, endpoint: str, exchange: Exchange[Any], begun: float) -> None:
+        self.endpoint = endpoint
+        self.exchange = exchange
+        self.begun = begun
+
+
 class Calls:
     """
     Sends requests to the endpoints, with retries.
 
     @ivar timeout: seconds for a call, including all attempts.
-    @ivar attempt_timeout: seconds for one endpoint to respond.
+    @ivar attempt_timeout: seconds for one endpoint to respond before the next is tried.
+    @ivar stream_seconds: seconds after which a silent snapshot is lost, if not 30.
     @ivar entropy: returns the requested number of random bytes, for the jitter of
         pauses and for idempotency keys.
     """
 
-    reactor: Any
-    transport: Transport
-    endpoints: Endpoints
-    timeout: float
-    attempt_timeout: float
-    entropy: Callable[[int], bytes]
-    usage: Usage = field(default_factory=Usage)
-    _slots: Slots = field(init=False)
+    stream_seconds: float | None = None
 
-    def __post_init__(self) -> None:
-        self._slots = self.transport.slots(MAX_REQUESTS)
+    def __init__(
+        self,
+        reactor: Any,
+        transport: Transport,
+        endpoints: Endpoints,
+        timeout: float,
+        attempt_timeout: float,
+        entropy: Callable[[int], bytes],
+        usage: Usage | None = None,
+        silences: Silences | None = None,
+    ) -> None:
+        self.reactor = reactor
+        self.transport = transport
+        self.endpoints = endpoints
+        self.timeout = timeout
+        self.attempt_timeout = attempt_timeout
+        self.entropy = entropy
+        self.usage = usage or Usage()
+        self.silences = silences or Silences()
+        self._slots = transport.slots(MAX_REQUESTS)
 
-    def within(self, timeout: float, attempt_timeout: float) -> Calls:
+    def over(self, reactor: Any, transport: Transport) -> Self:
+        """
+        Return `Calls` over another transport, which share with these what is known
+        about the endpoints, and whether the client is closed.
+        """
+        return type(self)(
+            reactor,
+            transport,
+            self.endpoints,
+            self.timeout,
+            self.attempt_timeout,
+            self.entropy,
+            self.usage,
+            self.silences,
+        )
+
+    def within(self, timeout: float, attempt_timeout: float) -> Self:
         """
         Return a copy of these `Calls` with other timeouts, whose requests do not queue
         behind the client's other requests.
         """
-        return replace(self, timeout=timeout, attempt_timeout=attempt_timeout)
+        calls = self.over(self.reactor, self.transport)
+        calls.timeout, calls.attempt_timeout = timeout, attempt_timeout
+        return calls
+
+    async def for_long_request(self, probe: HTTPRequest, seconds: float) -> Calls:
+        """
+        Find a member that responds to `probe`, and return `Calls` that give that member
+        `seconds` for a slow request.
+        """
+        await self.call(probe)
+        return self.within(seconds, seconds)
 
     def for_watch(self) -> Calls:
         """
         Return the `Calls` for a new watch, which may have its own order of endpoints.
         """
         own = self.endpoints.for_watch()
-        return self if own is self.endpoints else replace(self, endpoints=own)
+        if own is self.endpoints:
+            return self
+        calls = self.over(self.reactor, self.transport)
+        calls.endpoints = own
+        return calls
 
     def new_idempotency_key(self) -> str:
         """A new random idempotency key."""
@@ -327,52 +404,156 @@ class Calls:
         """
         attempts = attempts or Attempts(request)
         deadline = self.reactor.seconds() + self.timeout
-        response = await self._retry(self._attempt, request, attempts, deadline)
+        response, _ = await self.retry(attempts, deadline, is_stream=False)
         return _settled(response, attempts)
 
-    async def _attempt(
-        self, request: HTTPRequest, attempts: Attempts, deadline: float
-    ) -> HTTPResponse | None:
+    async def retry(
+        self, attempts: Attempts, deadline: float, is_stream: bool
+    ) -> tuple[HTTPResponse, Any]:
         """
-        Send a request once, and return the response, or None to try another endpoint.
+        Try the endpoints in rounds, until one gives a response that no other endpoint
+        would improve on.
+
+        @return: that response, and the body of a stream that has opened, or else None.
+        @raise ClientError: there was no such response in time.
         """
-        if not await self._slots.acquire(max(deadline - self.reactor.seconds(), 0)):
-            raise attempts.given_up()
-        endpoint = self.endpoints.current
+        self.usage.use()
+        self.endpoints.check(self.reactor.seconds())
+        flight: list[_Attempt] = []
+        has_slot, rounds, result = False, 0, None
         try:
-            seconds = self._seconds(attempts, deadline)
-            response = await self.transport.ask(endpoint, request, seconds)
-        except NoResponse as error:
-            self.endpoints.failed(endpoint)
-            attempts.no_response_from(endpoint, error)
-            return None
+            while result is None and (left := deadline - self.reactor.seconds()) > 0:
+                if not (is_stream or has_slot):
+                    has_slot = await self._slots.acquire(left)
+                    if not has_slot:
+                        break
+                hopeless = True
+                for _ in self.endpoints.urls:
+                    result = await self._attempt(flight, attempts, deadline, is_stream)
+                    if result is not None:
+                        break
+                    hopeless = hopeless and attempts.hopeless
+                else:
+                    if not flight and (hopeless or self.gives_up_early(attempts)):
+                        break
+                    if has_slot and not flight:
+                        has_slot = False
+                        self._slots.release()
+                    pause = self._pause_seconds(rounds, deadline)
+                    if await self.transport.wait([a.exchange for a in flight], pause):
+                        result = self._collect(flight, attempts)
+                    rounds += 1
+            while flight:
+                self._abort(flight.pop(), attempts)
         finally:
-            self._slots.release()
-        return self._passed_on(response, attempts)
-
-    def _seconds(self, attempts: Attempts, deadline: float | None) -> float:
-        """
-        Return the timeout in seconds for a call's next attempt, within its deadline.
-        """
-        if deadline is None:
-            return self.attempt_timeout
-        left: float = deadline - self.reactor.seconds()
-        if left <= 0:
+            if has_slot:
+                self._slots.release()
+            for attempt in flight:  # the caller has cancelled the call
+                if attempt.exchange.outcome is None:
+                    waited = self.reactor.seconds() - flight[0].begun
+                    self.silences.abandoned(attempt.endpoint, waited)
+                attempt.exchange.abort()
+        if result is None:
             raise attempts.given_up()
-        return min(left, self.attempt_timeout)
+        return result
 
-    def _passed_on(
-        self, response: HTTPResponse, attempts: Attempts
-    ) -> HTTPResponse | None:
+    def gives_up_early(self, attempts: Attempts) -> bool:
+        """Whether a call ends before its deadline, after a round of failed attempts."""
+        return False
+
+    async def _attempt(
+        self,
+        flight: list[_Attempt],
+        attempts: Attempts,
+        deadline: float,
+        is_stream: bool,
+    ) -> tuple[HTTPResponse, Any] | None:
         """
-        Return `response`, or None if its status means that another endpoint may
-        succeed.
+        Add an attempt to `flight`, and wait until it fails or is overdue, or until any
+        attempt in `flight` has the call's result.
         """
-        if response.status not in RETRY_STATUSES | UNKNOWN_STATUSES:
-            return response
-        self.endpoints.failed(response.endpoint)
-        attempts.not_done(response)
+        begun = self.reactor.seconds()
+        if begun >= deadline:
+            attempts.hopeless = False
+            return None
+        if len(flight) == MAX_OVERLAP:
+            self._abort(flight.pop(), attempts)
+        endpoint = self.endpoints.current
+        start = self.transport.start_stream if is_stream else self.transport.start
+        attempt = _Attempt(endpoint, start(endpoint, attempts.request), begun)
+        flight.append(attempt)
+        patience = self.silences.patience.get(endpoint, _NEVER)
+        due = min(begun + min(patience, self.attempt_timeout), deadline)
+        while attempt in flight:
+            seconds = max(due - self.reactor.seconds(), 0)
+            if await self.transport.wait([one.exchange for one in flight], seconds):
+                if (result := self._collect(flight, attempts)) is not None:
+                    return result
+                continue
+            if not attempt.is_overdue:
+                attempt.is_overdue, attempts.hopeless = True, False
+                self.endpoints.failed(endpoint)
+            if attempts.repeatable or due == deadline:
+                break
+            due = deadline
         return None
+
+    def _collect(
+        self, flight: list[_Attempt], attempts: Attempts
+    ) -> tuple[HTTPResponse, Any] | None:
+        """
+        Take the attempts that have ended out of `flight`, up to the first that has the
+        call's result, and return that result.
+        """
+        for attempt in tuple(flight):
+            outcome, endpoint = attempt.exchange.outcome, attempt.endpoint
+            if outcome is None:
+                continue
+            flight.remove(attempt)
+            if isinstance(outcome, NoResponse):
+                self.endpoints.failed(endpoint)
+                self.silences.no_response(endpoint, outcome)
+                attempts.no_response_from(endpoint, outcome)
+                continue
+            self.silences.responded(endpoint)
+            is_whole = isinstance(outcome, HTTPResponse)
+            response, body = (outcome, None) if is_whole else outcome
+            if response.status not in _PASSED_ON:
+                if attempt.is_overdue:
+                    self.endpoints.recovered(endpoint)
+                return response, body
+            self.endpoints.failed(endpoint)
+            attempts.not_done(response)
+        return None
+
+    def _abort(self, attempt: _Attempt, attempts: Attempts) -> None:
+        """Give up an attempt, which may still be applied if it was sent."""
+        waited = self.reactor.seconds() - attempt.begun
+        error = NoResponse.within(waited, attempt.exchange.abort())
+        if attempt.is_overdue:
+            self.silences.no_response(attempt.endpoint, error)
+        attempts.no_response_from(attempt.endpoint, error)
+
+    async def ask(
+        self, endpoint: str, request: HTTPRequest, seconds: float
+    ) -> HTTPResponse:
+        """
+        Send a request to one endpoint, and return its response of any status.
+
+        @raise NoResponse: no response arrived within `seconds`.
+        """
+        return await self._finish(
+            endpoint, self.transport.start(endpoint, request), seconds
+        )
+
+    async def _finish(self, endpoint: str, exchange: Exchange[T], seconds: float) -> T:
+        try:
+            result = await self.transport.finish(exchange, seconds)
+        except NoResponse as error:
+            self.silences.no_response(endpoint, error)
+            raise
+        self.silences.responded(endpoint)
+        return result
 
     async def ask_one(self, endpoint: str, request: HTTPRequest) -> HTTPResponse:
         """
@@ -382,7 +563,7 @@ class Calls:
         """
         self.usage.use()
         try:
-            response = await self.transport.ask(endpoint, request, self.attempt_timeout)
+            response = await self.ask(endpoint, request, self.attempt_timeout)
         except NoResponse as error:
             raise Unavailable(
                 f"{endpoint}: {error}",
@@ -403,56 +584,13 @@ class Calls:
         @return: the endpoint, and the body of its response.
         @raise ClientError: the stream could not be opened.
         """
-        attempts = Attempts(request)
-        deadline = None if patient else self.reactor.seconds() + self.timeout
-        return await self._retry(self._open, request, attempts, deadline)
-
-    async def _retry(
-        self,
-        attempt: Callable[..., Awaitable[T | None]],
-        request: HTTPRequest,
-        attempts: Attempts,
-        deadline: float | None,
-    ) -> T:
-        """
-        Call `attempt` on the endpoints in rounds, until it returns a result other than
-        None.
-        """
-        self.usage.use()
-        self.endpoints.check(self.reactor.seconds())
-        rounds = 0
-        while True:
-            hopeless = True
-            for _ in self.endpoints.urls:
-                result = await attempt(request, attempts, deadline)
-                if result is not None:
-                    return result
-                hopeless = hopeless and attempts.hopeless
-            if hopeless:
-                raise attempts.given_up()
-            await self.pause(rounds, deadline)
-            rounds += 1
-
-    async def _open(
-        self, request: HTTPRequest, attempts: Attempts, deadline: float | None
-    ) -> tuple[str, Body] | None:
-        from kvdb.client.network.transport import HTTPTransport
-
-        assert isinstance(self.transport, HTTPTransport), "streams need a reactor"
-        endpoint = self.endpoints.current
-        seconds = self._seconds(attempts, deadline)
-        try:
-            response, body = await self.transport.open(endpoint, request, seconds)
-        except NoResponse as error:
-            self.endpoints.failed(endpoint)
-            attempts.no_response_from(endpoint, error)
-            return None
-        if body is not None:
-            return endpoint, body
-        refused = self._passed_on(response, attempts)
-        if refused is not None:
-            raise error_of(refused.status, refused.headers, refused.body, endpoint)
-        return None
+        deadline = _NEVER if patient else self.reactor.seconds() + self.timeout
+        response, body = await self.retry(Attempts(request), deadline, is_stream=True)
+        if body is None:
+            raise error_of(
+                response.status, response.headers, response.body, response.endpoint
+            )
+        return response.endpoint, body
 
     def return_from(self, endpoint: str) -> str | None:
         """
@@ -462,11 +600,10 @@ class Calls:
 
     async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
         """Open a stream at one endpoint only, without retries; None if that fails."""
-        from kvdb.client.network.transport import HTTPTransport
-
-        assert isinstance(self.transport, HTTPTransport), "streams need a reactor"
+        exchange = self.transport.start_stream(endpoint, request)
+        body: Body | None
         try:
-            _, body = await self.transport.open(endpoint, request, self.attempt_timeout)
+            _, body = await self._finish(endpoint, exchange, self.attempt_timeout)
         except NoResponse:
             self.endpoints.failed(endpoint)
             return None
@@ -483,11 +620,30 @@ class Calls:
         Wait before the next round of attempts over the endpoints, with exponential
         backoff.
         """
-        pause = min(FIRST_PAUSE * 2 ** min(rounds, 16), LONGEST_PAUSE)
+        seconds = self._pause_seconds(rounds, _NEVER if deadline is None else deadline)
+        await self.transport.sleep(seconds)
+
+    def _pause_seconds(self, rounds: int, deadline: float) -> float:
+        pause: float = min(FIRST_PAUSE * 2 ** min(rounds, 16), LONGEST_PAUSE)
         pause *= 1 - int.from_bytes(self.entropy(2), "big") / 2**17
-        if deadline is not None:
-            pause = min(pause, max(deadline - self.reactor.seconds(), 0))
-        await self.transport.sleep(pause)
+        left: float = deadline - self.reactor.seconds()
+        return min(pause, max(left, 0))
+
+
+class Wiring(NamedTuple):
+    """
+    What a `kvdb.client.client.Client` can be given in place of a reactor, to run its
+    calls in another way.
+
+    @ivar reactor: a reactor, or only a clock with `seconds` if there is a `transport`.
+    @ivar transport: creates the transport from the client's headers and TLS settings;
+        None for Twisted's.
+    @ivar calls: creates the client's `Calls`, from the arguments of that class.
+    """
+
+    reactor: Any
+    transport: Callable[[dict[str, str], TLS | None], Transport] | None = None
+    calls: Callable[..., Calls] = Calls
 
 
 def _settled(response: HTTPResponse, attempts: Attempts) -> HTTPResponse:

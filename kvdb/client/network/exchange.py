@@ -2,25 +2,31 @@
 The client's HTTP requests and responses, the error for a missing response, and the
 `Transport` interface that sends requests.
 
-Rule: the calls of a client wait only through their `Transport`, and those for single
-keys import neither Twisted nor attrs.  So the same calls run without a reactor, as in
-`kvdbctl get`, which would spend most of its time on these imports.
+Rule: the calls of a client wait only through their `Transport`, and those that need no
+stream do not import Twisted.  So the same calls run in a blocking thread, on asyncio
+and on a reactor, and a short program does not spend most of its time on imports.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
-from typing import Any, Final, NamedTuple, Protocol
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from kvdb.former_names import keep_former_names
+
+T = TypeVar("T")
 
 CONNECT_SECONDS: Final = 2.0
 """The timeout for connecting to an endpoint, in seconds."""
 
 IDLE_SECONDS: Final = 30.0
 """
-Seconds after which the client closes an idle connection.  Members wait 620 seconds.
+Seconds after which an idle connection is not used again.  Members wait 620 seconds.
 """
+
+IDLE_CONNECTIONS: Final = 32
+"""The maximum number of idle connections that are kept for each endpoint."""
 
 REASONS: Final = {
     "ConnectionRefusedError": "connection refused",
@@ -68,7 +74,15 @@ class NoResponse(Exception):
     @classmethod
     def within(cls, seconds: float, sent: bool) -> NoResponse:
         """Create the error for an attempt that timed out after `seconds`."""
-        return cls(f"no response within {seconds:.2g} s", sent, late=True)
+        rounded = float(f"{seconds:.2g}")
+        return cls(f"no response within {rounded:g} s", sent, late=True)
+
+
+def why_tls_failed(reason: str) -> str:
+    """Return the words for an error message about one of OpenSSL's reasons."""
+    if reason == "wrong version number":
+        return "it does not use TLS (use http://)"
+    return f"TLS failed: {reason}"
 
 
 class TooLong(NoResponse):
@@ -113,8 +127,57 @@ class Slots(Protocol):
         """Free a request slot that `acquire` has taken."""
 
 
-class Transport(Protocol):
+class Exchange(ABC, Generic[T]):
+    """
+    A request in flight to one endpoint.  It has no time limit, so whoever starts it
+    must take its outcome or abort it.
+
+    @ivar outcome: the response, or why there is none; None while it is in flight.
+    """
+
+    outcome: T | NoResponse | None = None
+
+    @abstractmethod
+    def abort(self) -> bool:
+        """Give up the request, and return whether it may have reached the endpoint."""
+
+
+class Transport(ABC):
     """Sends requests to single endpoints, without retries."""
+
+    @abstractmethod
+    def start(self, endpoint: str, request: HTTPRequest) -> Exchange[HTTPResponse]:
+        """Begin to send a request and to read its whole response."""
+
+    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Any]:
+        """
+        Begin a request whose outcome is a response and, with status 200, its unread
+        `kvdb.client.network.transport.Body`.  Only Twisted's transport has streams.
+        """
+        raise NotImplementedError("streams need a reactor")
+
+    @abstractmethod
+    async def wait(self, exchanges: Sequence[Any], seconds: float) -> bool:
+        """
+        Wait up to `seconds` until one of `exchanges` has an outcome, and return whether
+        one has.  An exchange may make progress only during such a wait.
+        """
+
+    @abstractmethod
+    def slots(self, count: int) -> Slots:
+        """Create a semaphore that allows `count` requests in flight."""
+
+    @abstractmethod
+    def in_background(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        """Start `work`, and return a function that cancels it if that is possible."""
+
+    @abstractmethod
+    def close(self) -> Awaitable[Any]:
+        """Close the idle connections."""
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait for `seconds`."""
+        await self.wait((), seconds)
 
     async def ask(
         self, endpoint: str, request: HTTPRequest, seconds: float
@@ -124,15 +187,24 @@ class Transport(Protocol):
 
         @raise NoResponse: no response arrived within `seconds`.
         """
+        return await self.finish(self.start(endpoint, request), seconds)
 
-    def slots(self, count: int) -> Slots:
-        """Create a semaphore that allows `count` requests in flight."""
+    async def finish(self, exchange: Exchange[T], seconds: float) -> T:
+        """
+        Wait for the response of `exchange`.
 
-    async def sleep(self, seconds: float) -> None:
-        """Wait for `seconds`."""
-
-    def close(self) -> Awaitable[Any]:
-        """Close the idle connections."""
+        @raise NoResponse: no response arrived within `seconds`.
+        """
+        try:
+            await self.wait((exchange,), seconds)
+        except BaseException:
+            exchange.abort()
+            raise
+        if exchange.outcome is None:
+            raise NoResponse.within(seconds, exchange.abort())
+        if isinstance(exchange.outcome, NoResponse):
+            raise exchange.outcome
+        return exchange.outcome
 
 
 keep_former_names(__name__)

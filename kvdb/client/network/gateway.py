@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Final, Literal, get_args
 
 from kvdb.client.errors import Refused, UnexpectedResponse
@@ -25,11 +24,12 @@ _MAY_BE_APPLIED: Final = (b"request timed out", b"changes may have been made")
 """The texts of those responses with status 503 after which a change may be applied."""
 
 
-@dataclass(eq=False, repr=False)
 class _GatewayAttempts(Attempts):
     """The attempts of a call to etcd's JSON API, where reads are POST requests too."""
 
-    is_change: bool = True
+    def __init__(self, request: HTTPRequest, repeatable: bool, is_change: bool) -> None:
+        super().__init__(request, repeatable)
+        self.is_change = is_change
 
     @property
     def changes(self) -> bool:

@@ -8,16 +8,16 @@ Rules:
   endpoints, and use the first that has not failed; if all have, the one that did so
   longest ago.  So those that leave a member together go to different ones;
 * watches begin with each endpoint in turn;
-* an endpoint counts as failed until it passes a health check, for which no call waits;
+* an endpoint counts as failed until it passes a health check, for which no call waits,
+  or until its late response is the first to complete a call;
 * there are no timers: a client that is not used sends nothing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
-from typing import Any, Final
-
-from twisted.internet.defer import CancelledError, Deferred
+from typing import Final
 
 from kvdb.client.network.calls import Calls, Endpoints
 from kvdb.client.network.exchange import HTTPRequest, NoResponse
@@ -36,39 +36,47 @@ class _Failures:
     The failed endpoints of a client.
 
     @ivar due: the time of each failed endpoint's next health check, ordered by last
-        failure.
+        failure.  It is replaced, never changed, because other threads may read it.
     """
 
     def __init__(self, calls: Calls) -> None:
         self.due: dict[str, float] = {}
         self._reactor = calls.reactor
-        self._transport = calls.transport
-        self._seconds = calls.attempt_timeout
-        self._checks: dict[str, Deferred[Any]] = {}
+        self._calls = calls
+        self._cancels: dict[str, Callable[[], object]] = {}
 
     def add(self, url: str) -> None:
-        self.due.pop(url, None)
-        self.due[url] = self._reactor.seconds() + RETURN_SECONDS
+        self.due = {**self._others(url), url: self._reactor.seconds() + RETURN_SECONDS}
+
+    def remove(self, url: str) -> None:
+        self.due = self._others(url)
+
+    def _others(self, url: str) -> dict[str, float]:
+        return {other: due for other, due in self.due.items() if other != url}
 
     def check(self, now: float) -> None:
-        for url, due in tuple(self.due.items()):
-            last = self._checks.get(url)
-            if due <= now and (last is None or last.called):
-                self.due[url] = now + RETURN_SECONDS
-                self._checks[url] = Deferred.fromCoroutine(self._check(url))
+        for url, due in self.due.items():
+            if due <= now:
+                self.due = {**self.due, url: now + RETURN_SECONDS}
+                start = self._calls.transport.in_background
+                self._cancels[url] = start(self._check(url))
 
     async def _check(self, url: str) -> None:
-        request = HTTPRequest("GET", "/health")
+        # It ends before the next check of the same endpoint begins.
+        seconds = min(self._calls.attempt_timeout, RETURN_SECONDS)
         try:
-            response = await self._transport.ask(url, request, self._seconds)
-        except (NoResponse, CancelledError):
+            response = await self._calls.ask(
+                url, HTTPRequest("GET", "/health"), seconds
+            )
+        except NoResponse:
             return
         if response.status == 200:
-            self.due.pop(url, None)
+            self.remove(url)
 
     def close(self) -> None:
-        while self._checks:
-            self._checks.popitem()[1].cancel()
+        cancels, self._cancels = self._cancels, {}
+        for cancel in tuple(cancels.values()):
+            cancel()
 
 
 class SpreadEndpoints(Endpoints):
@@ -105,6 +113,9 @@ class SpreadEndpoints(Endpoints):
 
     def failed(self, url: str) -> None:
         self._failures.add(url)
+
+    def recovered(self, url: str) -> None:
+        self._failures.remove(url)
 
     def for_watch(self) -> Endpoints:
         first = self._order[self._watches % len(self._order)]

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import io
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -35,7 +35,6 @@ from twisted.internet.error import (
 )
 from twisted.internet.error import TimeoutError as ConnectionTimeout
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from twisted.web.client import (
     Agent,
@@ -50,22 +49,23 @@ from twisted.web.iweb import (
 )
 from zope.interface import implementer
 
-from kvdb.client.logs import logger
 from kvdb.client.network.connecting import EndpointFactory
 from kvdb.client.network.exchange import (
+    IDLE_CONNECTIONS,
     IDLE_SECONDS,
     MAX_RECEIVED_BYTES,
     REASONS,
+    Exchange,
     HTTPRequest,
     HTTPResponse,
     NoResponse,
     TooLong,
+    Transport,
+    why_tls_failed,
 )
-from kvdb.client.tls import TLS, Untrusted
+from kvdb.client.network.trust import Untrusted
+from kvdb.client.tls import TLS
 from kvdb.former_names import keep_former_names
-
-IDLE_CONNECTIONS: Final = 32
-"""The maximum number of idle connections that are kept for each endpoint."""
 
 CLOSE_SECONDS: Final = 1.0
 """Seconds to wait for members to close idle connections too, as TLS requires."""
@@ -198,20 +198,50 @@ class _Slots:
         self._free.release()
 
 
+class _Exchange(Exchange[Any]):
+    """
+    A request in flight on a reactor.
+
+    @ivar on_outcome: called when the request has its outcome.
+    """
+
+    def __init__(self, asking: Coroutine[Any, Any, Any]) -> None:
+        self.on_outcome: Callable[[], object] | None = None
+        self._asking = Deferred.fromCoroutine(asking)
+        self._asking.addBoth(self._ended)
+
+    def _ended(self, result: Any) -> None:
+        if isinstance(result, Failure):
+            result = result.value
+            if not isinstance(result, NoResponse):
+                result = _no_response(result)
+        self.outcome = result
+        if self.on_outcome is not None:
+            self.on_outcome()
+
+    def abort(self) -> bool:
+        self.on_outcome = None
+        self._asking.cancel()
+        outcome = self.outcome
+        if isinstance(outcome, NoResponse):
+            return outcome.sent
+        if outcome is not None and isinstance(outcome[-1], Body):
+            outcome[-1].close()
+        return True
+
+
 @define(slots=True, eq=False)
-class HTTPTransport:
+class HTTPTransport(Transport):
     """
     A `kvdb.client.network.exchange.Transport` on a reactor, which also opens streams.
 
     @ivar headers: sent with each request.
-    @ivar _silent: the endpoints that did not respond to their last request.
     """
 
     reactor: Any
     headers: dict[str, str] = field(repr=False)  # contains credentials
     _http: HTTPClient
     _close: Callable[[], Deferred[Any]]
-    _silent: set[str] = field(factory=set, init=False)
 
     @classmethod
     def for_client(
@@ -224,8 +254,6 @@ class HTTPTransport:
         """
         Create the transport for a client, over `agent` if given, or else over sockets.
         """
-        if not (tls is None or isinstance(tls, TLS)):
-            raise TypeError("tls: requires a TLS, or None")
         if agent is not None:
             return cls.over_agent(reactor, headers, agent)
         return cls.over_sockets(reactor, headers, None if tls is None else tls.policy())
@@ -269,16 +297,30 @@ class HTTPTransport:
     def slots(self, count: int) -> _Slots:
         return _Slots(self.reactor, DeferredSemaphore(count))
 
-    async def sleep(self, seconds: float) -> None:
-        await deferLater(self.reactor, seconds)
+    def start(self, endpoint: str, request: HTTPRequest) -> Exchange[HTTPResponse]:
+        return _Exchange(self._ask(endpoint, request))
 
-    async def ask(
-        self, endpoint: str, request: HTTPRequest, seconds: float
-    ) -> HTTPResponse:
-        response: HTTPResponse = await self._logged(
-            endpoint, self._ask(endpoint, request), seconds
-        )
-        return response
+    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Any]:
+        return _Exchange(self._open(endpoint, request))
+
+    async def wait(self, exchanges: Sequence[_Exchange], seconds: float) -> bool:
+        if any(exchange.outcome is not None for exchange in exchanges):
+            return True
+        woken: Deferred[bool] = Deferred()
+        timer = self.reactor.callLater(seconds, woken.callback, False)
+        for exchange in exchanges:
+            exchange.on_outcome = lambda: woken.callback(True)
+        try:
+            return await woken
+        finally:
+            if timer.active():
+                timer.cancel()
+            for exchange in exchanges:
+                exchange.on_outcome = None
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        working = Deferred.fromCoroutine(work)
+        return working.addErrback(lambda failure: failure.trap(CancelledError)).cancel
 
     async def open(
         self, endpoint: str, request: HTTPRequest, seconds: float
@@ -290,58 +332,10 @@ class HTTPTransport:
         @return: the response, and its body if the status is 200.
         @raise NoResponse: no response began within `seconds`.
         """
-        opened: tuple[HTTPResponse, Body | None] = await self._logged(
-            endpoint, self._open(endpoint, request), seconds
+        opened: tuple[HTTPResponse, Body | None] = await self.finish(
+            self.start_stream(endpoint, request), seconds
         )
         return opened
-
-    async def _logged(self, endpoint: str, coroutine: Any, seconds: float) -> Any:
-        """Run a request, and log when `endpoint` stops or resumes responding."""
-        try:
-            result = await self._in_time(coroutine, seconds)
-        except NoResponse as error:
-            if endpoint not in self._silent:
-                self._silent.add(endpoint)
-                # Once a request was sent, an error may quote bytes of the response.
-                why = "the request failed" if error.sent and not error.late else error
-                logger.warning("no response from %s: %s", endpoint, why)
-            raise
-        if endpoint in self._silent:
-            self._silent.discard(endpoint)
-            logger.info("reconnected to %s", endpoint)
-        return result
-
-    async def _in_time(self, coroutine: Any, seconds: float) -> Any:
-        asking: Deferred[Any] = Deferred.fromCoroutine(coroutine)
-        is_late = is_cancelled = False
-
-        def time_out() -> None:
-            nonlocal is_late
-            is_late = True
-            asking.cancel()
-
-        def cancel(_: Deferred[Any]) -> None:
-            nonlocal is_cancelled
-            is_cancelled = True
-            asking.cancel()
-
-        # A cancelled request can fail with different errors, so remember whether the
-        # timeout or the caller cancelled it.
-        answered: Deferred[Any] = Deferred(cancel)
-        asking.addBoth(answered.callback)
-        call = self.reactor.callLater(seconds, time_out)
-        try:
-            return await answered
-        except (CancelledError, NoResponse) as error:
-            if is_late:
-                sent = not isinstance(error, NoResponse) or error.sent
-                raise NoResponse.within(seconds, sent) from None
-            if is_cancelled:
-                raise CancelledError() from None
-            raise
-        finally:
-            if call.active():
-                call.cancel()
 
     async def _send(self, endpoint: str, request: HTTPRequest) -> Any:
         try:
@@ -421,7 +415,7 @@ def _no_response(error: object) -> NoResponse:
     if isinstance(inner, _NOT_SENT):
         return NoResponse(_words(inner), False)
     if isinstance(inner, Untrusted):
-        return NoResponse(f"its certificate {inner}", False, True, remedy=inner.remedy)
+        return inner.no_response()
     if type(inner).__name__ == "VerificationError":  # from an agent of the caller
         return NoResponse("its certificate is for another host name", False, True)
     text = _words(inner)
@@ -436,10 +430,7 @@ def _words(error: object) -> str:
     if known is not None:
         return known
     if type(error) is SSL.Error and error.args:
-        why = ", ".join(reason for _, _, reason in error.args[0])
-        if why == "wrong version number":
-            return "it does not use TLS (use http://)"
-        return f"TLS failed: {why}"
+        return why_tls_failed(", ".join(reason for _, _, reason in error.args[0]))
     return " ".join((str(error) or type(error).__name__).split())
 
 

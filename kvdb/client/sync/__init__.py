@@ -5,18 +5,22 @@ docs/using/python-client.md.
 Import the classes of errors and results from `kvdb.client`.
 """
 
+from typing import TYPE_CHECKING
+
 from kvdb.client.sync.client import Client
-from kvdb.client.sync.wrappers import (
-    Counter,
-    Job,
-    KeptLease,
-    Leadership,
-    Lock,
-    Registration,
-    Watch,
-    WatchedMapping,
-    WorkQueue,
-)
+
+if TYPE_CHECKING:
+    from kvdb.client.sync.wrappers import (
+        Counter,
+        Job,
+        KeptLease,
+        Leadership,
+        Lock,
+        Registration,
+        Watch,
+        WatchedMapping,
+        WorkQueue,
+    )
 
 __all__ = [
     "Client",
@@ -30,3 +34,18 @@ __all__ = [
     "WatchedMapping",
     "WorkQueue",
 ]
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+if not TYPE_CHECKING:  # a type checker would accept any name otherwise
+
+    def __getattr__(name: str) -> object:
+        # These classes import Twisted, which plain calls do not need.
+        if name in __all__:
+            from kvdb.client.sync import wrappers
+
+            return getattr(wrappers, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,8 +1,9 @@
 """
 The client of a cluster for code that blocks.
 
-This client runs the coroutines of the Twisted client in a thread of its own
-(`kvdb.client.sync.loop_thread`), and waits for their results.
+This client runs the coroutines of the Twisted client in the caller's thread.  Only
+watches, kept leases, recipes and backups run in `kvdb.client.sync.loop_thread`; see
+`kvdb.client.settings`.
 
 Rule: all threads may use a client at the same time, but each watch or listing belongs
 to one thread at a time.
@@ -10,7 +11,8 @@ to one thread at a time.
 
 from __future__ import annotations
 
-import inspect
+import os
+import sys
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -18,40 +20,49 @@ from collections.abc import (
     Iterator,
     MutableSequence,
 )
-from contextlib import suppress
 from functools import cache, update_wrapper
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from types import FunctionType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from kvdb.client import arguments
 from kvdb.client import client as twisted
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.listing import BlockingListing
 from kvdb.client.listing_types import ListMethod, PagesMethod
-from kvdb.client.model import KeyValue, Page, Value
 from kvdb.client.network.addresses import Key
-from kvdb.client.recipes import mapping
-from kvdb.client.recipes.mapping import Change
-from kvdb.client.settings import AHEAD_ITEMS, Settings, next_items
-from kvdb.client.sync.loop_thread import Exiting, LoopThread, Runner, loop_thread
-from kvdb.client.sync.wrappers import (
-    Counter,
-    KeptLease,
-    LeaderFunction,
-    Lock,
-    Registration,
-    Watch,
-    WatchedMapping,
-    WorkQueue,
-    lead,
-)
+from kvdb.client.network.blocking import BlockingTransport, run
+from kvdb.client.settings import AHEAD_ITEMS, LateModule, Settings, next_items
+from kvdb.client.sync.callers import Exiting, check_caller
+from kvdb.client.value import Value
 from kvdb.former_names import keep_former_names
+
+if TYPE_CHECKING:
+    from kvdb.client.model import KeyValue, Page
+    from kvdb.client.recipes.mapping import Change
+    from kvdb.client.sync import wrappers
+    from kvdb.client.sync.loop_thread import Runner
+    from kvdb.client.sync.wrappers import LeaderFunction
+
+    _Session = tuple[twisted.Client, Runner]
+else:
+    wrappers = LateModule("kvdb.client.sync.wrappers")  # it imports Twisted
 
 P = ParamSpec("P")
 T = TypeVar("T")
 W = TypeVar("W")
 R = TypeVar("R")
 
-_Session = tuple[twisted.Client, Runner]
+_Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def _describe(wrapper: Any, method: Callable[..., Any]) -> None:
@@ -60,17 +71,26 @@ def _describe(wrapper: Any, method: Callable[..., Any]) -> None:
     blocking `wrapper`, reworded so that `help` describes blocking code.
     """
     update_wrapper(wrapper, method)
-    signature = inspect.signature(method)
-    result = signature.return_annotation.replace("AsyncIterator", "Iterator")
-    wrapper.__signature__ = signature.replace(return_annotation=result)
+    result = method.__annotations__["return"].replace("AsyncIterator", "Iterator")
+    # The signature is that of `__wrapped__`.  A `__signature__` would need `inspect`,
+    # which is slow to import.
+    shown = FunctionType(method.__code__, method.__globals__, None, method.__defaults__)
+    shown.__kwdefaults__ = method.__kwdefaults__
+    shown.__annotations__ = {**method.__annotations__, "return": result}
+    wrapper.__wrapped__, wrapper.__annotations__ = shown, shown.__annotations__
     wrapper.__module__ = __name__
     wrapper.__doc__ = (method.__doc__ or "").replace("an `async with`", "a `with`")
 
 
 def _call(
     method: Callable[Concatenate[twisted.Client, P], Coroutine[Any, Any, T]],
+    is_plain: bool = True,
 ) -> Callable[Concatenate[Client, P], T]:
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        if is_plain:
+            client, finish = self._plain()
+            result: T = finish(method(client, *args, **kwargs))
+            return result
         client, runner = self._use()
         return runner.run(method(client, *args, **kwargs))
 
@@ -84,13 +104,13 @@ def _items(
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     def items(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
         @cache  # the process may fork before the first wait
-        def opened() -> tuple[AsyncIterator[T], Runner]:
-            client, runner = self._use()
-            return method(client, *args, **kwargs), runner
+        def opened() -> tuple[AsyncIterator[T], _Run]:
+            client, finish = self._plain()
+            return method(client, *args, **kwargs), finish
 
         def fetch(taken: MutableSequence[T]) -> None:
-            given, runner = opened()
-            runner.run(next_items(given, ahead, taken))
+            given, finish = opened()
+            finish(next_items(given, ahead, taken))
 
         return BlockingListing(fetch)
 
@@ -100,11 +120,11 @@ def _items(
 
 def _block(
     method: Callable[Concatenate[twisted.Client, P], R],
-    kind: Callable[[R, Runner], W],
+    kind: Callable[[], Callable[[R, Runner], W]],
 ) -> Callable[Concatenate[Client, P], W]:
     def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
         client, runner = self._use()
-        return kind(method(client, *args, **kwargs), runner)
+        return kind()(method(client, *args, **kwargs), runner)
 
     _describe(block, method)
     return block
@@ -149,20 +169,38 @@ class Client(Settings):
     values are bytes or text.  Import results and errors from `kvdb.client`.
     """
 
+    _transport = BlockingTransport
     _bound: _Session | None = None
+
+    def _own(self) -> twisted.Client:
+        """Return this process's client for plain calls."""
+        if self._process != os.getpid():
+            # Each worker of a server that forks chooses its own endpoint, and none
+            # inherits the request slots of its parent's threads.
+            plain = self._make_plain()
+            plain._calls.usage.is_closed = self._idle._calls.usage.is_closed
+            self._idle, self._bound, self._process = plain, None, os.getpid()
+        return self._idle
+
+    def _plain(self) -> tuple[twisted.Client, _Run]:
+        """Return the client for a plain call, and the function that runs the call."""
+        check_caller()
+        return self._own(), run
 
     def _session(self) -> _Session:
         """
-        Return this process's Twisted client, and the `Runner` that runs its coroutines.
+        Return this process's client over Twisted's transport, and its `Runner`.
         """
-        thread = loop_thread()
-        bound = self._bound
-        if bound is None or bound[1] is not thread:
+        self._own()
+        if self._bound is None:
+            if sys.is_finalizing():  # nothing can be imported any more
+                raise Exiting
+            from kvdb.client.sync.loop_thread import loop_thread
+
+            thread = loop_thread()
             with thread.lock:
-                bound = self._bound
-                if bound is None or bound[1] is not thread:
-                    bound = self._bound = self._make(thread.reactor), thread
-        return bound
+                self._bound = self._bound or (self._make(thread.reactor), thread)
+        return self._bound
 
     def _use(self) -> _Session:
         """
@@ -174,8 +212,7 @@ class Client(Settings):
         return client, runner
 
     def __enter__(self) -> Self:
-        client = self._idle if self._bound is None else self._bound[0]
-        client._calls.usage.is_closed = False
+        self._idle._calls.usage.is_closed = False
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -186,9 +223,13 @@ class Client(Settings):
         Close the client's connections, watches and recipes.  Using the client
         afterwards reopens it with a warning.
         """
-        with suppress(Exiting):  # and no call came before
-            client, runner = self._session()
-            runner.end(client.close())
+        plain = self._own()
+        try:
+            if self._bound is not None:
+                client, runner = self._bound
+                runner.end(client.close())
+        finally:
+            run(plain.close())
 
     @overload
     def watched_mapping(
@@ -197,7 +238,7 @@ class Client(Settings):
         *,
         decode: None = None,
         on_change: Callable[[Change[bytes]], object] | None = None,
-    ) -> WatchedMapping[bytes]: ...
+    ) -> wrappers.WatchedMapping[bytes]: ...
 
     @overload
     def watched_mapping(
@@ -206,7 +247,7 @@ class Client(Settings):
         *,
         decode: Callable[[bytes], T],
         on_change: Callable[[Change[T]], object] | None = None,
-    ) -> WatchedMapping[T]: ...
+    ) -> wrappers.WatchedMapping[T]: ...
 
     def watched_mapping(
         self,
@@ -214,7 +255,7 @@ class Client(Settings):
         *,
         decode: Callable[[bytes], Any] | None = None,
         on_change: Callable[[Change[Any]], object] | None = None,
-    ) -> WatchedMapping[Any]:
+    ) -> wrappers.WatchedMapping[Any]:
         """
         Return a local, read-only mapping of the keys that begin with `prefix`.  It
         follows their changes during a `with` block, or from `start` to `close`.
@@ -224,6 +265,9 @@ class Client(Settings):
         @param on_change: called with a `Change` for the first contents, and after
             changes.  It runs in a thread of its own, and may block or call the client.
         """
+        from kvdb.client.recipes import mapping
+        from kvdb.client.sync.loop_thread import LoopThread
+
         for name, function in (("decode", decode), ("on_change", on_change)):
             if function is not None:
                 arguments.blocking_function(name, function)
@@ -231,7 +275,7 @@ class Client(Settings):
         # An in-memory cluster has no threads, so there the functions are called inline.
         call = runner.call_in_thread if isinstance(runner, LoopThread) else None
         inner = mapping.WatchedMapping(client._context(call), prefix, decode, on_change)
-        return WatchedMapping(inner, runner)
+        return wrappers.WatchedMapping(inner, runner)
 
     def lead(
         self,
@@ -252,18 +296,18 @@ class Client(Settings):
         @param ttl: seconds after which another process leads if this one dies.
         """
         arguments.blocking_function("function", function)
-        lead(*self._use(), name, function, value, ttl)
+        wrappers.lead(*self._use(), name, function, value, ttl)
 
     get = cast(_Get, _call(twisted.Client.get))
     put = _call(twisted.Client.put)
     compare_and_set = _call(twisted.Client.compare_and_set)
     delete = _call(twisted.Client.delete)
     pages = cast(
-        PagesMethod[Iterator[Page[bytes]], Iterator[Page]],
+        "PagesMethod[Iterator[Page[bytes]], Iterator[Page]]",
         _items(twisted.Client.pages, 1),
     )
     list = cast(
-        ListMethod[Iterator[KeyValue[bytes]], Iterator[KeyValue]],
+        "ListMethod[Iterator[KeyValue[bytes]], Iterator[KeyValue]]",
         _items(twisted.Client.list),
     )
     count = _call(twisted.Client.count)
@@ -275,7 +319,7 @@ class Client(Settings):
     revision_at = _call(twisted.Client.revision_at)
     compact = _call(twisted.Client.compact)
     call_etcd = _call(twisted.Client.call_etcd)
-    watch = _block(twisted.Client.watch, Watch)
+    watch = _block(twisted.Client.watch, lambda: wrappers.Watch)
 
     create_lease = _call(twisted.Client.create_lease)
     renew_lease = _call(twisted.Client.renew_lease)
@@ -284,16 +328,16 @@ class Client(Settings):
     lease = _call(twisted.Client.lease)
     lease_keys = _items(twisted.Client.lease_keys)
     leases = _items(twisted.Client.leases)
-    kept_lease = _block(twisted.Client.kept_lease, KeptLease)
-    keep_alive = _block(twisted.Client.keep_alive, KeptLease)
-    lock = _block(twisted.Client.lock, Lock)
-    elect = _block(twisted.Client.elect, Lock)
+    kept_lease = _block(twisted.Client.kept_lease, lambda: wrappers.KeptLease)
+    keep_alive = _block(twisted.Client.keep_alive, lambda: wrappers.KeptLease)
+    lock = _block(twisted.Client.lock, lambda: wrappers.Lock)
+    elect = _block(twisted.Client.elect, lambda: wrappers.Lock)
     owner = _call(twisted.Client.owner)
 
-    registration = _block(twisted.Client.registration, Registration)
-    queue = _block(twisted.Client.queue, WorkQueue)
-    semaphore = _block(twisted.Client.semaphore, Lock)
-    counter = _block(twisted.Client.counter, Counter)
+    registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
+    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
+    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)
@@ -303,7 +347,7 @@ class Client(Settings):
     status = _call(twisted.Client.status)
     top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
-    snapshot = _call(twisted.Client.snapshot)
+    snapshot = _call(twisted.Client.snapshot, is_plain=False)
 
 
 keep_former_names(__name__)

@@ -1,9 +1,9 @@
 """
-The thread that does the network I/O of blocking clients.
+The thread that runs the watches, kept leases, recipes and backups of blocking clients.
 
 Rules:
 
-* a process has one such thread, which the first call of any client starts;
+* a process has one such thread, which starts when a client first needs it;
 * a child process (`os.fork`) starts its own, and uses nothing that it inherited: the
   sockets and the selector are shared with its parent;
 * a call whose caller is interrupted is cancelled, so that it cleans up;
@@ -25,20 +25,12 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvdb.client.network.loop_reactor import LoopReactor
+from kvdb.client.sync.callers import LOOP_THREAD_NAME, Exiting
 
 T = TypeVar("T")
 
 CLEANUP_SECONDS: Final = 1.0
 """Seconds to wait for an interrupted call to clean up."""
-
-
-class Exiting(RuntimeError):
-    """
-    Python is exiting, and the I/O thread of the blocking clients has been stopped.
-    """
-
-    def __init__(self) -> None:
-        super().__init__("Python is exiting: call the client earlier, or in atexit")
 
 
 class Runner(Protocol):
@@ -78,7 +70,7 @@ class LoopThread:
         self.lock = threading.Lock()
         self.is_inherited = False
         self._thread = threading.Thread(
-            target=self._loop.run_forever, name="kvdb-client", daemon=True
+            target=self._loop.run_forever, name=LOOP_THREAD_NAME, daemon=True
         )
         self._thread.start()
 

@@ -16,7 +16,7 @@ or for a change) fails with `NeverFinished`.
 from __future__ import annotations
 
 import threading
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from kvdb.client import client as twisted
@@ -66,6 +66,13 @@ class _Client(Client):
 
     def _session(self) -> tuple[twisted.Client, Runner]:
         return self._idle, self._runner
+
+    def _plain(self) -> tuple[twisted.Client, Callable[..., Any]]:
+        client, runner = self._use()
+        return client, runner.run
+
+    def close(self) -> None:
+        self._runner.end(self._idle.close())
 
 
 class FakeCluster(ClockCluster):

@@ -166,7 +166,7 @@ def test_a_program_exits_while_a_lookup_of_its_client_hangs(tmp_path, client):
     assert status_after_a_lookup(tmp_path, CLIENTS[client], []) == 42
 
 
-@pytest.mark.parametrize("scheme", ["http", "https"], ids=["blocking", "reactor"])
+@pytest.mark.parametrize("scheme", ["http", "https"])
 @pytest.mark.parametrize(
     ("timeout", "number", "status"), [(600, signal.SIGINT, 130), (0.5, None, 6)]
 )

@@ -1,5 +1,6 @@
-"""The transport without a reactor has the results of the one with a reactor."""
+"""The transports over plain sockets have the results of the one with a reactor."""
 
+import asyncio
 import gzip
 import socket
 import threading
@@ -10,8 +11,10 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import deferLater
 
-from kvdb.cli.runtime.blocking import BlockingTransport, NeedsReactor, run
+from kvdb.client.network.blocking import BlockingTransport, run
 from kvdb.client.network.exchange import HTTPRequest, NoResponse
+from kvdb.client.network.http1 import parse
+from kvdb.client.network.on_loop import LoopTransport
 from kvdb.client.network.transport import HTTPTransport
 from tests.support.processes import PATIENCE, free_ports
 
@@ -70,12 +73,13 @@ async def assert_alike(url):
     expected = await result(HTTPTransport.over_sockets(reactor, {}, None), url)
     await deferLater(reactor, 0)  # in which the socket is closed
     assert run(result(BlockingTransport({}), url)) == expected
+    assert asyncio.run(result(LoopTransport({}), url)) == expected
 
 
 @pytest.mark.parametrize("name", RESPONSES)
 @pytest_twisted.ensureDeferred
 async def test_responses(name):
-    with server([RESPONSES[name]], [RESPONSES[name]]) as url:
+    with server(*[[RESPONSES[name]]] * 3) as url:
         await assert_alike(url)
 
 
@@ -123,5 +127,27 @@ def test_a_connection_is_used_until_it_is_closed():
 
 
 def test_nothing_for_tls_is_sent_in_plain_text():
-    with server() as url, pytest.raises(NeedsReactor):
-        run(BlockingTransport({}).ask(url.replace("http", "https"), GET, PATIENCE))
+    with server([VALUE]) as url:
+        found = run(result(BlockingTransport({}), url.replace("http", "https")))
+    assert found == ("it does not use TLS (use http://)", False, False)
+
+
+@pytest.mark.parametrize("name", ["value", "interim", "chunks", "gzip"])
+def test_a_response_may_arrive_byte_by_byte(name):
+    whole = next(parse("", bytearray(RESPONSES[name])))
+    unread = bytearray()
+    parser, results = parse("", unread), []
+    for byte in RESPONSES[name]:
+        unread.append(byte)
+        results.append(next(parser))
+    assert results == [None] * (len(results) - 1) + [whole]
+
+
+def test_a_further_address_of_a_host_is_tried(monkeypatch):
+    def addresses(*_, **__):
+        hosts = ("127.0.0.2", "127.0.0.1")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (one, 0)) for one in hosts]
+
+    with server([VALUE]) as url:
+        monkeypatch.setattr(socket, "getaddrinfo", addresses)
+        assert run(result(BlockingTransport({}), url))[0] == 200

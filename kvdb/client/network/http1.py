@@ -1,0 +1,153 @@
+"""
+HTTP/1.1 as bytes, without any I/O (RFC 9112), for the transports over plain sockets.
+
+`http.client` imports `email`, costs more than the rest of a call, and can only block.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from kvdb.client.network.exchange import (
+    MAX_RECEIVED_BYTES,
+    REASONS,
+    HTTPRequest,
+    HTTPResponse,
+    NoResponse,
+    TooLong,
+)
+
+MAX_LINE_BYTES: Final = 64 << 10
+"""The longest line in the head of a response."""
+
+MAX_RESPONSE_HEADERS: Final = 1000
+"""The maximum number of header fields in a response."""
+
+_STATUS: Final = re.compile(r"(HTTP/\d\.\d) (\d{3})\b")
+
+
+def encoded(request: HTTPRequest, host: str, headers: Mapping[str, str]) -> bytes:
+    """Return the bytes of `request` to `host`, with the client's own `headers`."""
+    fields = {"Host": host, "Accept-Encoding": "gzip", **headers, **request.headers}
+    if request.body or request.method in ("PUT", "POST"):
+        fields["Content-Length"] = str(len(request.body))
+    lines = "".join([f"{name}: {value}\r\n" for name, value in fields.items()])
+    head = f"{request.method} {request.target} HTTP/1.1\r\n{lines}\r\n"
+    return head.encode() + request.body
+
+
+def parse(endpoint: str, unread: bytearray) -> Generator[HTTPResponse | None]:
+    """
+    Take one response out of `unread`, and yield it.  Until the response is complete,
+    yield None whenever the caller must append more bytes to `unread`.
+
+    @raise NoResponse: the response is invalid or too long.
+    """
+    status = 100
+    while 100 <= status < 200:
+        while (line := _line(unread)) is None:
+            yield None
+        found = _STATUS.match(line)
+        if found is None:
+            raise _invalid()
+        version, status = found[1], int(found[2])
+        headers = yield from _fields(unread)
+    if version != "HTTP/1.1":
+        headers["connection"] = "close"
+    if status in (204, 304):
+        body = b""
+    elif headers.get("transfer-encoding", "").lower() == "chunked":
+        body = yield from _chunks(unread)
+    elif "content-length" in headers:
+        body = yield from _take(
+            unread, _bounded(_length(headers["content-length"], 10))
+        )
+    else:
+        # The body's end could not be distinguished from a lost connection.
+        raise NoResponse(REASONS["PotentialDataLoss"], True)
+    if body and headers.get("content-encoding") == "gzip":
+        body = _inflated(body)
+    yield HTTPResponse(endpoint, status, headers, body)
+
+
+def _line(unread: bytearray) -> str | None:
+    """Take a line out of `unread`; None if it is not complete yet."""
+    end = unread.find(b"\n", 0, MAX_LINE_BYTES)
+    if end < 0:
+        if len(unread) >= MAX_LINE_BYTES:
+            raise _invalid()
+        return None
+    line = unread[:end].decode("latin-1")
+    del unread[: end + 1]
+    return line.rstrip("\r")
+
+
+def _fields(unread: bytearray) -> Generator[None, None, dict[str, str]]:
+    fields: dict[str, str] = {}
+    for _ in range(MAX_RESPONSE_HEADERS):
+        while (line := _line(unread)) is None:
+            yield
+        if not line:
+            return fields
+        name, _colon, value = line.partition(":")
+        fields[name.lower()] = value.strip()
+    raise _invalid()
+
+
+def _take(unread: bytearray, size: int) -> Generator[None, None, bytes]:
+    while len(unread) < size:
+        yield
+    data = bytes(unread[:size])
+    del unread[:size]
+    return data
+
+
+def _chunks(unread: bytearray) -> Generator[None, None, bytes]:
+    body = bytearray()
+    while True:
+        while (line := _line(unread)) is None:
+            yield
+        size = _length(line.split(";")[0], 16)
+        if size == 0:
+            yield from _fields(unread)
+            return bytes(body)
+        _bounded(len(body) + size)
+        body += yield from _take(unread, size)
+        while (line := _line(unread)) is None:
+            yield
+        if line:
+            raise _invalid()
+
+
+def _invalid() -> NoResponse:
+    return NoResponse(REASONS["ParseError"], True)
+
+
+def _length(text: str, base: int) -> int:
+    if text.isalnum():
+        try:
+            return int(text, base)
+        except ValueError:
+            pass
+    raise _invalid()
+
+
+def _bounded(size: int) -> int:
+    if size > MAX_RECEIVED_BYTES:
+        raise TooLong(f"the response has more than {MAX_RECEIVED_BYTES} bytes", True)
+    return size
+
+
+def _inflated(body: bytes) -> bytes:
+    import zlib
+
+    gzip = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    with suppress(zlib.error):
+        body = gzip.decompress(body, MAX_RECEIVED_BYTES + 1)
+        _bounded(len(body))
+    if not gzip.eof:
+        raise _invalid()
+    return body

@@ -1,0 +1,111 @@
+"""
+The transport of the asyncio client, which waits on the running event loop.
+
+Rule: a socket is registered with the loop only while a call waits for it.  So an idle
+connection outlives a loop, and serves the next `asyncio.run` instead of leaking.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from select import POLLIN, POLLOUT
+from typing import Any
+
+from kvdb.client.clock import LONGEST_SLEEP, now
+from kvdb.client.network.sockets import SocketExchange, SocketTransport
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
+class _Slots:
+    """
+    `kvdb.client.network.exchange.Slots` for tasks, first come, first served.  Unlike
+    `asyncio.Semaphore`, it is not bound to the first event loop that waits for it.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._free = count
+        self._waiting: dict[asyncio.Future[None], None] = {}
+
+    async def acquire(self, seconds: float) -> bool:
+        if self._free:
+            self._free -= 1
+            return True
+        loop = asyncio.get_running_loop()
+        waiter = loop.create_future()
+        self._waiting[waiter] = None
+        timer = loop.call_later(seconds, _wake, waiter)
+        try:
+            await waiter
+        except BaseException:
+            if waiter not in self._waiting:  # it was given a slot at the same time
+                self.release()
+            raise
+        else:
+            return waiter not in self._waiting
+        finally:
+            timer.cancel()
+            self._waiting.pop(waiter, None)
+
+    def release(self) -> None:
+        for waiter in self._waiting:
+            if not waiter.done() and not waiter.get_loop().is_closed():
+                del self._waiting[waiter]
+                waiter.set_result(None)
+                return
+        self._free += 1
+
+
+class LoopTransport(SocketTransport):
+    """A transport for the tasks of one event loop at a time."""
+
+    async def wait(self, exchanges: Sequence[SocketExchange], seconds: float) -> bool:
+        loop = asyncio.get_running_loop()
+        end = now() + seconds
+        while True:
+            pause = min(seconds, LONGEST_SLEEP)
+            wanted: list[tuple[int, int]] = []
+            for exchange in exchanges:
+                if exchange.outcome is not None:
+                    return True
+                descriptors, longest = exchange.wanted
+                wanted += descriptors
+                pause = min(pause, longest)
+            if seconds <= 0:
+                return False
+            waiter = loop.create_future()
+            timer = loop.call_later(pause, _wake, waiter)
+            try:
+                for descriptor, events in wanted:
+                    if events & POLLIN:
+                        loop.add_reader(descriptor, _wake, waiter)
+                    if events & POLLOUT:
+                        loop.add_writer(descriptor, _wake, waiter)
+                await waiter
+            finally:
+                timer.cancel()
+                for descriptor, events in wanted:
+                    if events & POLLIN:
+                        loop.remove_reader(descriptor)
+                    if events & POLLOUT:
+                        loop.remove_writer(descriptor)
+            for exchange in exchanges:
+                exchange.advance()
+            seconds = end - now()
+
+    def slots(self, count: int) -> _Slots:
+        return _Slots(count)
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        task = asyncio.ensure_future(work)
+
+        def cancel() -> None:
+            with suppress(RuntimeError):  # its event loop is closed
+                task.cancel()
+
+        return cancel

@@ -1,0 +1,155 @@
+"""
+TLS with the standard library, for the transports over plain sockets.
+
+Rule: OpenSSL verifies a member's chain of certificates, and `kvdb.common.certificates`
+decides about its host name, as for the Twisted client.  No request is sent before both
+have passed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from ipaddress import ip_address
+from select import POLLIN, POLLOUT
+from typing import Any, Final
+
+from kvdb.client.network.trust import (
+    CERTIFICATE,
+    KEY_WITHOUT_CERT,
+    Reloader,
+    Untrusted,
+    bad_cacert,
+    bad_pair,
+)
+from kvdb.common.saved_text import plain_pem
+
+NOT_READY: Final = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
+"""The errors with which a TLS socket says that it would block."""
+
+Contexts = Reloader[ssl.SSLContext]
+"""The source of the context for each new connection."""
+
+_KEY: Final = re.compile(
+    rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.+?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL
+)
+
+
+def system_contexts() -> Contexts:
+    """Return the contexts of a client that trusts the system's CAs."""
+    return Reloader(context_of, {"cacert": None, "cert": None, "key": None}, {})
+
+
+def context_of(
+    cacert: bytes | None, cert: bytes | None, key: bytes | None
+) -> ssl.SSLContext:
+    """
+    Create the context for a client's trusted CAs, certificate and key, all in PEM.
+
+    @raise ValueError: a certificate or the key is invalid.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # `shake_hands` does, and can say which names it saw
+    context.verify_mode = ssl.CERT_REQUIRED
+    if cert is not None:
+        chain = b"\n".join(CERTIFICATE.findall(plain_pem(cert)))
+        # The key may be in the same data as the certificate.
+        keys = _KEY.findall(plain_pem(key or b"")) or _KEY.findall(plain_pem(cert))
+        try:
+            with _as_file(chain) as certfile, _as_file(b"".join(keys[:1])) as keyfile:
+                # Without a password, OpenSSL would ask for one on the terminal.
+                context.load_cert_chain(certfile, keyfile, password=b"")
+        except OSError:
+            raise bad_pair(cert, key) from None
+    elif key is not None:
+        raise ValueError(KEY_WITHOUT_CERT)
+    if cacert is None:
+        context.load_default_certs()
+        return context
+    try:
+        trusted = b"\n".join(CERTIFICATE.findall(plain_pem(cacert)))
+        context.load_verify_locations(cadata=trusted.decode("ascii"))
+    except (OSError, ValueError):
+        raise bad_cacert(cacert) from None
+    # As in curl and Go, every given certificate is trusted, also one that is not
+    # self-signed.  An embedded member's client may know only the member's.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+@contextmanager
+def _as_file(pem: bytes) -> Iterator[str]:
+    """
+    Yield a path from which `pem` can be read once.  `ssl` loads a key only by its path,
+    and a pipe keeps the key off the disk.
+    """
+    reader, writer = os.pipe()
+    try:
+        try:
+            os.set_blocking(writer, False)
+            if os.write(writer, pem + b"\n") <= len(pem):
+                raise ValueError(
+                    "cert and key: longer than a pipe of this system holds"
+                )
+        finally:
+            os.close(writer)
+        yield f"/dev/fd/{reader}"
+    finally:
+        os.close(reader)
+
+
+def wrap(context: ssl.SSLContext, plain: socket.socket, host: str) -> ssl.SSLSocket:
+    """Turn a connected socket into a TLS socket, which must then `shake_hands`."""
+    return context.wrap_socket(
+        plain, server_hostname=host.removesuffix("."), do_handshake_on_connect=False
+    )
+
+
+def shake_hands(secured: ssl.SSLSocket, host: str) -> int:
+    """
+    Continue the handshake, and return the `poll` events that it waits for; 0 once the
+    member is verified.
+
+    @raise NoResponse: the member's certificate is not trusted.
+    @raise OSError: the handshake has failed for another reason.
+    """
+    try:
+        secured.do_handshake()
+    except ssl.SSLWantReadError:
+        return POLLIN
+    except ssl.SSLWantWriteError:
+        return POLLOUT
+    except ssl.SSLCertVerificationError as error:
+        raise Untrusted.by_openssl(error.verify_code).no_response() from None
+    if not _names_exactly(secured, host):
+        # Only wildcards and errors need these modules, which are slow to import.
+        from cryptography import x509
+
+        from kvdb.common.certificates import shown_names, valid_for
+
+        try:
+            found = x509.load_der_x509_certificate(secured.getpeercert(True) or b"")
+            if not valid_for(found, host):
+                names = shown_names(found, b"not a host name")
+                raise Untrusted.for_hosts(names).no_response()
+        except (ValueError, x509.InvalidVersion):
+            raise Untrusted("cannot be read").no_response() from None
+    return 0
+
+
+def _names_exactly(secured: ssl.SSLSocket, host: str) -> bool:
+    """Whether `host` itself is one of the alternative names of the certificate."""
+    with suppress(ValueError):
+        certificate: dict[str, Any] = secured.getpeercert() or {}
+        names = certificate.get("subjectAltName", ())
+        try:
+            address = ip_address(host)
+        except ValueError:
+            return ("DNS", host.removesuffix(".")) in names
+        addresses = (name.strip() for kind, name in names if kind == "IP Address")
+        return address in map(ip_address, addresses)
+    return False
