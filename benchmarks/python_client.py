@@ -26,7 +26,7 @@ from kvdb.client import TLS, ClientError, aio, sync
 
 SUITE: Final = "client"
 
-TIMED_CALLS: Final = 200
+TIMED_CALLS: Final = 100
 """The number of calls in one measurement."""
 
 STANDARD: Final = "standard library"
@@ -78,7 +78,7 @@ def python_client(run: Run) -> None:
 
 def _round(system: Kvdb) -> Iterator[tuple[str, str, str, float]]:
     """Yield what was measured, with which client, the unit, and the value."""
-    port = system.leader().port
+    port = int(system.leader().address.rpartition(":")[2])
     url, tls = system.url(port), None
     connection = HTTPConnection(LOOPBACK, port, PATIENCE_SECONDS)
     if system.certificates is not None:
@@ -110,19 +110,19 @@ def _ask(connection: HTTPConnection, method: str, path: str, body: str | None) -
 
 def _timed(call: Callable[[], object]) -> float:
     call()  # connects, and imports what the call needs
-    before = time.thread_time()
+    before = time.process_time()
     for _ in range(TIMED_CALLS):
         call()
-    return (time.thread_time() - before) / TIMED_CALLS * 1e6
+    return (time.process_time() - before) / TIMED_CALLS * 1e6
 
 
 async def _timed_in_task(client: aio.Client, call: Callable[[Any], Any]) -> float:
     async with client:
         await call(client)
-        before = time.thread_time()
+        before = time.process_time()
         for _ in range(TIMED_CALLS):
             await call(client)
-        return (time.thread_time() - before) / TIMED_CALLS * 1e6
+        return (time.process_time() - before) / TIMED_CALLS * 1e6
 
 
 def _program_milliseconds(program: str) -> float:

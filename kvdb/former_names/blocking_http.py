@@ -1,13 +1,17 @@
 """
-The former blocking connection of `kvdbctl`, over `kvdb.client.network.blocking`.
+What `kvdbctl` had before it shared the transport of `kvdb.client.network.blocking`.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
+from typing import Any
 
+from kvdb.cli.runtime.options import profile_in_use
 from kvdb.client.network.blocking import BlockingTransport, run
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.profile import Environment
 from kvdb.former_names import keep_former_names
 
 
@@ -36,6 +40,19 @@ class Connection:
         """
         request = request._replace(headers={**headers, **request.headers})
         return run(self._transport.ask(self._endpoint, request, seconds))
+
+
+def uses_tls(kept: dict[str, Any], environment: Environment = os.environ.get) -> bool:
+    """Whether the common options or the profile ask for TLS."""
+    if (
+        any(map(kept.get, ("cacert", "cert", "key")))
+        or "https:" in kept.get("endpoints", "").lower()
+    ):
+        return True
+    try:
+        return profile_in_use(kept, environment).uses_tls
+    except ValueError:
+        return False  # `make_client` reports it
 
 
 keep_former_names(__name__)

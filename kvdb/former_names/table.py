@@ -267,6 +267,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Asked": "kvdb.cli.main:ParsedCommand",
     },
     "kvdb.cli.runtime.options": {
+        "uses_tls": "kvdb.former_names.blocking_http:uses_tls",
         "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
     },
     "kvdb.cli.runtime.blocking": {

@@ -293,16 +293,6 @@ def profile_variables(kept: dict[str, Any]) -> dict[str, str]:
     return {} if named is None else {"KVDB_PROFILE": os.path.abspath(named)}
 
 
-def uses_tls(kept: dict[str, Any], environment: Environment = os.environ.get) -> bool:
-    """Whether the common options or the profile ask for TLS."""
-    if any(map(kept.get, _TLS_FILES)) or "https:" in kept.get("endpoints", "").lower():
-        return True
-    try:
-        return profile_in_use(kept, environment).uses_tls
-    except ValueError:
-        return False  # `make_client` reports it
-
-
 def make_client(kept: dict[str, Any], reactor: Any, environment: Environment) -> Client:
     """
     Create a client from the common options and the profile.
