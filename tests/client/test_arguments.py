@@ -11,6 +11,7 @@ import inspect
 import io
 import math
 from collections.abc import Callable
+from datetime import datetime
 from enum import Enum
 from typing import Any, Final
 
@@ -71,6 +72,12 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "decode": (5, "utf-8"),
     "on_change": (5, "text"),
     "holders": (*NO_NUMBERS, 0, None),
+    "before": NO_NUMBERS,
+    "page_changes": (*NO_NUMBERS, 0, 1001, None),
+    "time": (-1, math.nan, math.inf, True, "1", None, datetime(2026, 1, 1)),
+    "path": (*NO_TEXTS, None, ""),
+    "fields": (5, None, "{}", [], {"key": object()}),
+    "effect": (5, None, "twice"),
     # Parameters of the constructor.
     "endpoints": (5, b"http://a:1", [], [b"http://a:1"], [5], "", None, "ftp://a:1"),
     "spread": (*NO_FLAGS, None),
@@ -100,6 +107,9 @@ RIGHT: Final[dict[str, Any]] = {
     "document": {},
     "function": print,
     "holders": 2,
+    "time": 1.0,
+    "path": "auth/user/list",
+    "fields": {},
     "reactor": Clock(),
 }
 """For required parameters."""

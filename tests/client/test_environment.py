@@ -36,7 +36,7 @@ def test_variables_are_read_only_without_endpoints(kind, monkeypatch):
 
 
 def test_the_reactor():
-    assert Client(endpoints="a:1")._reactor is reactor
+    assert Client(endpoints="a:1")._reactor.connectTCP == reactor.connectTCP
     with pytest.raises(TypeError, match="endpoints="):
         Client("a:1")
 

@@ -1927,7 +1927,7 @@ MUTANTS: Final = (
     Mutant(
         "clients get no time to reconnect after an outage",
         "node/leases/working_time.py",
-        "return max(ends, default=None)",
+        "return reconnect_deadline(self._outages, ttl)",
         "return None",
         tests="tests/node/leases/test_lease_outages.py",
     ),
