@@ -121,6 +121,18 @@ async def _close_with_loop(client: twisted.Client) -> AsyncGenerator[None]:
         await wrappers.run(close())
 
 
+def _reopening(
+    method: Callable[Concatenate[twisted.Client, P], R],
+    kind: Callable[[], Callable[[R, Callable[[], R]], W]],
+) -> Callable[Concatenate[Client, P], W]:
+    @wraps(method)
+    def recipe(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
+        validated = method(self._idle, *args, **kwargs)
+        return kind()(validated, lambda: method(self._client(), *args, **kwargs))
+
+    return recipe
+
+
 class _Get(Protocol):
     """
     The overloaded type of `Client.get`, spelled out because a `ParamSpec` would keep
@@ -315,9 +327,9 @@ class Client(Settings):
     owner = _call(twisted.Client.owner)
 
     registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
-    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    queue = _reopening(twisted.Client.queue, lambda: wrappers.WorkQueue)
     semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
-    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
+    counter = _reopening(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -225,14 +225,33 @@ class Job(_Block[queue.Job], JobState):
         await run(self._inner.release(delay=delay))
 
 
-class WorkQueue:
+class _Reopening(Generic[T]):
+    """
+    The base of the recipes that hold nothing between calls.  Unlike a lock or a watch,
+    they can therefore be created outside an event loop, and outlast one.  For each new
+    loop, `reopen` creates the wrapped recipe anew.
+    """
+
+    def __init__(self, inner: T, reopen: Callable[[], T] | None = None) -> None:
+        self._opened = inner
+        self._reopen = reopen
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    @property
+    def _inner(self) -> T:
+        loop = asyncio.get_running_loop()
+        if self._reopen and self._loop is not loop:
+            self._opened, self._loop = self._reopen(), loop
+        return self._opened
+
+
+class WorkQueue(_Reopening[queue.WorkQueue]):
     """
     A queue of jobs, each of which one worker at a time claims.  Iterating over the
     queue claims one job after another until `stop` is called or the client is closed.
     """
 
-    def __init__(self, inner: queue.WorkQueue) -> None:
-        self._inner = inner
+    _is_stopped = False
 
     async def put(
         self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
@@ -275,19 +294,20 @@ class WorkQueue:
         End all iterations over this object, now and in future, without waiting.  A job
         that a worker has already stays claimed, so that the worker can finish it.
         """
-        self._inner.stop()
+        self._is_stopped = True
+        self._opened.stop()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Job:
-        job = await self._claim(self._inner.next_job())
+        job = None if self._is_stopped else await self._claim(self._inner.next_job())
         if job is None:
             raise StopAsyncIteration
         return job
 
 
-class Counter:
+class Counter(_Reopening[counter.Counter]):
     """
     An integer that any number of clients change atomically.  It is stored as decimal
     text, and a missing key counts as 0.
@@ -295,9 +315,13 @@ class Counter:
     @ivar key: the counter's key.
     """
 
-    def __init__(self, inner: counter.Counter) -> None:
+    def __init__(
+        self,
+        inner: counter.Counter,
+        reopen: Callable[[], counter.Counter] | None = None,
+    ) -> None:
+        super().__init__(inner, reopen)
         self.key = inner.key
-        self._inner = inner
 
     async def get(self) -> int:
         """

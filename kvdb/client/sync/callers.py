@@ -17,8 +17,10 @@ class Exiting(RuntimeError):
     Python is exiting, so it imports no modules and runs no other threads any more.
     """
 
-    def __init__(self) -> None:
-        super().__init__("Python is exiting: call the client earlier, or in atexit")
+    def __init__(
+        self, message: str = "Python is exiting: call the client earlier, or in atexit"
+    ) -> None:
+        super().__init__(message)  # `pickle` and `copy` pass the message
 
 
 def check_caller() -> None:

@@ -130,6 +130,21 @@ def _block(
     return block
 
 
+def _reopening(
+    method: Callable[Concatenate[twisted.Client, P], R],
+    kind: Callable[[], Callable[[R, Runner, Callable[[], R]], W]],
+) -> Callable[Concatenate[Client, P], W]:
+    def recipe(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
+        def open_here() -> R:
+            return method(self._session()[0], *args, **kwargs)
+
+        _, runner = self._use()
+        return kind()(open_here(), runner, open_here)
+
+    _describe(recipe, method)
+    return recipe
+
+
 class _Get(Protocol):
     """
     The overloaded type of `Client.get`, spelled out because a `ParamSpec` would keep
@@ -335,9 +350,9 @@ class Client(Settings):
     owner = _call(twisted.Client.owner)
 
     registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
-    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    queue = _reopening(twisted.Client.queue, lambda: wrappers.WorkQueue)
     semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
-    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
+    counter = _reopening(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)

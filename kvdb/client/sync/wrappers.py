@@ -6,7 +6,7 @@ counterpart of the Twisted client, and runs that in `kvdb.client.sync.loop_threa
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from kvdb.client import arguments, leases, locks, watch
 from kvdb.client import client as twisted
@@ -29,7 +29,7 @@ from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.mapping import Snapshot
 from kvdb.client.recipes.service import Service
-from kvdb.client.sync.loop_thread import LoopThread, Runner
+from kvdb.client.sync.loop_thread import LoopThread, Runner, loop_thread
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Service)
@@ -237,15 +237,42 @@ class Job(_Block[queue.Job], JobState):
         self._runner.end(self._inner.release(delay=delay))
 
 
-class WorkQueue:
+class _Reopening(Generic[T]):
+    """
+    The base of the recipes that hold nothing between calls.  Unlike a lock or a watch,
+    they can therefore open again in a forked child.  There, `reopen` creates the
+    wrapped recipe anew.
+    """
+
+    def __init__(
+        self, inner: T, runner: Runner, reopen: Callable[[], T] | None = None
+    ) -> None:
+        self._first_runner = runner
+        self._opened = {runner: inner}
+        self._reopen = reopen
+
+    @property
+    def _runner(self) -> Runner:
+        first = self._first_runner
+        if self._reopen and isinstance(first, LoopThread) and first.is_inherited:
+            return loop_thread()
+        return first
+
+    @property
+    def _inner(self) -> T:
+        runner = self._runner
+        if runner not in self._opened and self._reopen:
+            self._opened.setdefault(runner, self._reopen())  # threads may race here
+        return self._opened[runner]
+
+
+class WorkQueue(_Reopening[queue.WorkQueue]):
     """
     A queue of jobs, each of which one worker at a time claims.  Iterating over the
     queue claims one job after another until `stop` is called or the client is closed.
     """
 
-    def __init__(self, inner: queue.WorkQueue, runner: Runner) -> None:
-        self._inner = inner
-        self._runner = runner
+    _is_stopped = False
 
     def put(self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None) -> str:
         """
@@ -289,21 +316,22 @@ class WorkQueue:
         """
 
         async def stop() -> None:
-            self._inner.stop()
+            inner.stop()
 
+        inner, self._is_stopped = self._inner, True
         self._runner.end(stop())
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job:
-        job = self._claim(self._inner.next_job())
+        job = None if self._is_stopped else self._claim(self._inner.next_job())
         if job is None:
             raise StopIteration
         return job
 
 
-class Counter:
+class Counter(_Reopening[counter.Counter]):
     """
     An integer that any number of clients change atomically.  It is stored as decimal
     text, and a missing key counts as 0.
@@ -311,10 +339,14 @@ class Counter:
     @ivar key: the counter's key.
     """
 
-    def __init__(self, inner: counter.Counter, runner: Runner) -> None:
+    def __init__(
+        self,
+        inner: counter.Counter,
+        runner: Runner,
+        reopen: Callable[[], counter.Counter] | None = None,
+    ) -> None:
+        super().__init__(inner, runner, reopen)
         self.key = inner.key
-        self._inner = inner
-        self._runner = runner
 
     def get(self) -> int:
         """
