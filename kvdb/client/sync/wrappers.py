@@ -5,7 +5,7 @@ counterpart of the Twisted client, and runs that in `kvdb.client.sync.loop_threa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, MutableSequence, Sequence
 from typing import Any, Generic, Self, TypeVar
 
 from kvdb.client import arguments, leases, locks, watch
@@ -23,6 +23,7 @@ from kvdb.client.adapters import (
 )
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import OutcomeUnknown
+from kvdb.client.listing import BlockingListing
 from kvdb.client.logs import logger
 from kvdb.client.model import Event
 from kvdb.client.network.addresses import Key
@@ -102,8 +103,12 @@ class Watch(_Block[watch.Watch], WatchState):
 
     def by_revision(self) -> Iterator[Sequence[Event]]:
         """Yield the events grouped by revision, so that a transaction comes whole."""
-        while events := self.next_revision():
-            yield events
+
+        def fetch(taken: MutableSequence[Sequence[Event]]) -> None:
+            if events := self.next_revision():
+                taken.append(events)
+
+        return BlockingListing(fetch)
 
     def next_revision(self, timeout: float | None = None) -> Sequence[Event]:
         """
