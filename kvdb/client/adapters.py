@@ -56,9 +56,17 @@ class Wrapper(Generic[B]):
         await self._inner.__aenter__()
         results.append(True)
 
+    async def _undo_enter(self, error: BaseException) -> None:
+        """Leave a context that was entered just as `error` interrupted the caller."""
+        await self._inner.__aexit__(type(error), error, None)
+
 
 class WatchState(Wrapper[Watch]):
     """The read-only properties that asyncio watches and blocking watches share."""
+
+    async def _undo_enter(self, error: BaseException) -> None:
+        # Closing is final: the next attempt to enter would give a watch without events.
+        self._inner._disconnect()
 
     @property
     def revision(self) -> int | None:

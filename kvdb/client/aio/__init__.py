@@ -13,13 +13,13 @@ if TYPE_CHECKING:
         Counter,
         Job,
         KeptLease,
+        Leadership,
         Lock,
         Registration,
         Watch,
         WatchedMapping,
         WorkQueue,
     )
-    from kvdb.client.recipes.leadership import Leadership
 
 __all__ = [
     "Client",
@@ -43,10 +43,6 @@ if not TYPE_CHECKING:  # a type checker would accept any name otherwise
 
     def __getattr__(name: str) -> object:
         # These classes import Twisted, which plain calls do not need.
-        if name == "Leadership":
-            from kvdb.client.recipes.leadership import Leadership
-
-            return Leadership
         if name in __all__:
             from kvdb.client.aio import wrappers
 

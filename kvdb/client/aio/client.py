@@ -35,9 +35,9 @@ from typing import (
     overload,
 )
 
+from kvdb.client import arguments
 from kvdb.client import client as twisted
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
-from kvdb.client.client import LeaderFunction
 from kvdb.client.listing import Listing
 from kvdb.client.listing_types import ListMethod, PagesMethod
 from kvdb.client.network.addresses import Key
@@ -57,6 +57,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 W = TypeVar("W")
 R = TypeVar("R")
+
+LeaderFunction = Callable[["wrappers.Leadership"], Awaitable[object]]
+"""The type of the function that `Client.lead` runs while its process leads."""
 
 
 def _call(
@@ -287,8 +290,12 @@ class Client(Settings):
         """
         from kvdb.client.recipes import leadership
 
+        def call(won: leadership.Leadership) -> Awaitable[object]:
+            return function(wrappers.Leadership(won._lock, won._over))
+
+        arguments.function("function", function)
         context = self._client()._context(wrappers._call_in_task)
-        await wrappers.run(leadership.lead(context, name, function, value, ttl))
+        await wrappers.run(leadership.lead(context, name, call, value, ttl))
 
     get = cast(_Get, _call(twisted.Client.get))
     put = _call(twisted.Client.put)

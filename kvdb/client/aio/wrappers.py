@@ -28,7 +28,7 @@ from kvdb.client.adapters import (
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.model import Event
-from kvdb.client.recipes import counter, mapping, queue, registration
+from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.service import Service
 
 T = TypeVar("T")
@@ -63,7 +63,7 @@ class _Block(Wrapper[B]):
             await run(self._enter(results))
         except asyncio.CancelledError as error:
             if results:  # it succeeded just as the task was cancelled
-                await self.__aexit__(type(error), error, None)
+                await run(self._undo_enter(error))
             raise
         return self
 
@@ -342,6 +342,24 @@ class Counter(_Reopening[counter.Counter]):
         @raise OutcomeUnknown: the addition may have been applied, or may yet be.
         """
         return await run(self._inner.add(amount, retry_of=retry_of))
+
+
+class Leadership(leadership.Leadership):
+    """
+    One period in which this process leads, as the function of `Client.lead` sees it.
+
+    @ivar key: this process's key in the election.
+    @ivar revision: the fencing token, which is the revision that created `key`.  It is
+        higher for each new leader.
+    """
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """
+        Wait until the leadership ends, and return whether it has ended.
+
+        @param timeout: the longest time to wait in seconds; by default, no limit.
+        """
+        return await run(super().wait(timeout))
 
 
 def _call_in_task(function: Callable[[], Any]) -> Deferred[Any]:
