@@ -58,7 +58,7 @@ class _Block(Wrapper[B]):
             self._runner.run(self._enter(results), self._patience)
         except BaseException as error:
             if results:  # it succeeded just as the caller was interrupted
-                self.__exit__(type(error), error, None)
+                self._runner.end(self._undo_enter(error))
             raise
         return self
 
