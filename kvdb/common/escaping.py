@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import unicodedata
 from collections.abc import Callable
 
@@ -25,6 +26,17 @@ def printable(text: str, escape: Callable[[str], str] | None = None) -> str:
         return text
     escape = escape or _escape
     return "".join(c if c.isprintable() else escape(c) for c in text)
+
+
+def shell_word(word: bytes | str) -> str:
+    """
+    Return `word` quoted for a command that the user may paste into a shell.  Characters
+    that cannot be shown are written in `$'...'`, which bash, zsh and ksh understand.
+    """
+    text = word.decode("utf-8", "surrogateescape") if isinstance(word, bytes) else word
+    if text.isprintable():
+        return shlex.quote(text)
+    return "$'" + printable(text.replace("\\", "\\\\").replace("'", "\\'")) + "'"
 
 
 def json_escape(character: str) -> str:

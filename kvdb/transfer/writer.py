@@ -42,6 +42,16 @@ MAX_NAMED_KEYS: Final = 1000
 """The number of keys of each kind that `rollback` names.  The others are counted."""
 
 
+def is_neighbour(prefix: bytes, key: bytes) -> bool:
+    """
+    Whether `key`, which begins with `prefix`, is outside the directory of that name, as
+    /apple is for /app.  A user who has left out the slash does not mean such a key.
+    """
+    if not prefix or prefix.endswith(b"/"):
+        return False
+    return key != prefix and not key.startswith(prefix + b"/")
+
+
 class Fate(enum.Enum):
     """What is done with a key that differs.  The value is its name in JSON."""
 

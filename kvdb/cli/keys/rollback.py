@@ -25,11 +25,11 @@ from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.client.errors import Compacted, OutcomeUnknown, Refused
 from kvdb.common.api_limits import MAX_REVISION
-from kvdb.common.escaping import escaped
+from kvdb.common.escaping import escaped, shell_word
 from kvdb.common.json_fields import text_field
 from kvdb.transfer.rollback_plan import LeasePolicy, Plan, Planner, current_revision
 from kvdb.transfer.sorted_keys import sorted_keys
-from kvdb.transfer.writer import IF_UNCHANGED, WRITES, Fate, Tally, Writer
+from kvdb.transfer.writer import IF_UNCHANGED, WRITES, Fate, Tally, Writer, is_neighbour
 
 MAX_PREVIEW_KEYS: Final = 20
 """The number of keys of each kind that the preview lists without `--json`."""
@@ -148,6 +148,7 @@ async def _roll_back(session: Session, options: _Options) -> int:
         }
         if not session.as_json:
             _preview(session, options.prefix, plan, revision, current)
+        _point_out_neighbours(session, options.prefix, plan)
         if options.dry_run or not plan.tally.writes:
             if session.as_json:
                 fields = _tally_json(plan.tally)
@@ -217,6 +218,18 @@ def _preview(
             f"{plan.without_lease} of the keys to write had a lease that has ended, and"
             " will no longer expire"
         )
+
+
+def _point_out_neighbours(session: Session, prefix: bytes, plan: Plan) -> None:
+    """Warn if the rollback of a prefix such as /app changes a key such as /apple."""
+    for step in plan:
+        if is_neighbour(prefix, step.key):
+            directory = prefix + b"/"
+            session.note(
+                f"{escaped(prefix)} also includes {escaped(step.key)}: for only the keys"
+                f" under {escaped(directory)}, give the prefix {shell_word(directory)}"
+            )
+            return
 
 
 def _list_keys(

@@ -61,6 +61,18 @@ def make_a_mistake(shell):
     return good
 
 
+def test_the_preview_points_out_the_neighbours_of_a_directory(shell):
+    good = apply(shell, Put(b"/a b", b"old"))
+    apply(shell, Put(b"/a b", b"new"), Put(b"/a b/c", b"new"))
+    command = "rollback", "/a b", f"--revision={good}", "--dry-run"
+    shell.run(*command)
+    assert "also includes" not in shell.error
+    apply(shell, Put(b"/a by", b"new"))
+    shell.run(*command)
+    assert "/a b also includes /a by" in shell.error
+    assert "give the prefix '/a b/'" in shell.error
+
+
 def test_preview_rollback_and_undo(shell):
     good = make_a_mistake(shell)
     before = contents(shell)
