@@ -137,6 +137,17 @@ def test_a_value_that_cannot_be_decoded_is_left_out(cluster, client):
     assert (found["a"], dict(found.errors)) == (4, {})
 
 
+def test_the_first_exception_of_a_decoder_is_logged_as_an_error(
+    cluster, client, caplog
+):
+    put_all(cluster, {"/m/a": "{", "/m/b": "{"})
+    cluster.run(client.watched_mapping("/m/", decode=json.loads).start())
+    [error] = [record for record in caplog.records if record.levelname == "ERROR"]
+    kind, _, traceback = error.exc_info
+    assert kind is json.JSONDecodeError
+    assert traceback is not None
+
+
 def test_a_slow_or_failing_callback_gets_merged_changes(cluster, client, caplog):
     changes, busy = [], Deferred()
 

@@ -396,6 +396,8 @@ def _decode_all(
         try:
             values[name] = decode(value)
         except Exception as error:
+            if not errors:  # one bug may make every value fail
+                logger.exception("the decoder of a watched mapping has failed")
             # The traceback would keep all values of this revision in memory.
             errors[name] = error.with_traceback(None)
     return values, errors
