@@ -96,7 +96,7 @@ class Lock:
         self._name = name.decode(errors="backslashreplace")
         self._state: _State = "never acquired"
         self._is_used = False
-        self._has_seen_holder = False  # during the latest `acquire`
+        self._has_response = False  # from the cluster, during the latest `acquire`
         self._guard: KeyGuard | None = None
 
     def __repr__(self) -> str:
@@ -126,7 +126,7 @@ class Lock:
 
         @param timeout: seconds to wait; by default, no limit.  With 0, try once.
         @raise LeaseLost: the lease was lost, or the client closed, during the wait.
-        @raise Unavailable: the cluster did not respond in time.
+        @raise Unavailable: the cluster did not respond at all within `timeout`.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
         self._is_used = True
@@ -156,14 +156,14 @@ class Lock:
 
     async def _wait(self, deadline: float | None, timeout: float | None) -> bool:
         """Contend in a task of the client, so that closing the client ends the wait."""
-        self._has_seen_holder = False
+        self._has_response = False
         contending = self.lease._tasks.start(self._contend(deadline))
         try:
             is_oldest = await contending.result(
                 timeout, lambda _: self.lease.__aexit__()
             )
         except Overdue:
-            if self._has_seen_holder:
+            if self._has_response:  # a cluster that is only slow causes no error
                 return False
             raise Unavailable("no response in time", hint=CHECK_MAJORITY) from None
         if is_oldest is None:
@@ -177,6 +177,7 @@ class Lock:
         """
         is_oldest = False
         await self.lease.__aenter__()
+        self._has_response = True
         try:
             self.key = self._prefix + b"%x" % int(self.lease.id, 16)
             try:
@@ -186,7 +187,6 @@ class Lock:
             except NotFound as error:
                 raise LeaseLost(f"lease {self.lease.id} has ended") from error
             while (older := await self._next_older()) is not None:
-                self._has_seen_holder = True
                 left = None if deadline is None else deadline - self._reactor.seconds()
                 if left is not None and left <= 0:
                     return False

@@ -172,6 +172,15 @@ def test_waits_for_a_lock_end_near_their_limits_in_an_outage(cluster):
     assert cluster.run(client.count("/l/")) == 1, "the cleanup went on"
 
 
+def test_a_wait_for_a_lock_on_a_slow_cluster_ends_without_an_error(cluster):
+    for member in cluster.members.values():
+        member.latency = 1.5
+    lock = cluster.client().lock("/l", ttl=100)
+    assert cluster.run(lock.acquire(timeout=3)) is False
+    assert cluster.reactor.seconds() <= 4.1
+    assert cluster.run(lock.acquire(timeout=30)) is True
+
+
 def test_repeated_cancellation_does_not_abort_a_release():
     """A cancelled scope of anyio cancels its task at every turn of the event loop."""
 
