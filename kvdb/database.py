@@ -605,6 +605,9 @@ class Database(Protocol):
         This member's view of itself and the cluster, without contacting other members.
         """
 
+    def agreed_time(self) -> float:
+        """The time that a write would record now, in seconds since 1970."""
+
     def is_in_outage(self) -> bool:
         """Whether this member has known no leader for longer than an election takes."""
 

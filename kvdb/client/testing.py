@@ -204,6 +204,9 @@ class _Database(Unreplicated):
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
         return self.read_barrier().addCallback(lambda _: self._cluster.hand_over(to))
 
+    def agreed_time(self) -> float:
+        return self._cluster.reactor.seconds()
+
     def status(self) -> NodeStatus:
         cluster, own = self._cluster, self._member
         members = [self._status_of(node) for node in sorted(cluster.members)]

@@ -15,5 +15,6 @@ client's wheel contains them too.
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work
     portable         calls that only Linux has, with fallbacks for other systems
+    recorded_times   maps a time to a revision, or finds that it is ambiguous
     version          the version of this release
 """

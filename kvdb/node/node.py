@@ -498,6 +498,9 @@ class Node(PumpObserver):
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
         return self.leadership.transfer(to)
 
+    def agreed_time(self) -> float:
+        return self.pump.time_of_day()
+
     def status(self) -> NodeStatus:
         warnings = chain(
             self.capabilities.warnings(),

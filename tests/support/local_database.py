@@ -150,6 +150,9 @@ class LocalDatabase(Unreplicated):
         self.asked.append(("lead", to))
         return self._answer(to or 2)
 
+    def agreed_time(self) -> float:
+        return self.time_ms / 1000
+
     def status(self) -> NodeStatus:
         member = MemberStatus(1, "http://h:1", "leader", 3, 0, None)
         return NodeStatus(

@@ -5,12 +5,14 @@ Rules:
 
 * the state at a revision is the last one with that revision, so it includes the changes
   of users, roles and leases up to the next write;
-* the state at a time ends before the first entry that was proposed later;
+* the state at a time ends before the first entry that was proposed later, and a
+  time that the recorded times leave ambiguous is refused (`time_choice`);
 * if the requested state cannot be reached, nothing else is restored in its place.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Final
@@ -21,9 +23,9 @@ from kvdb.backup.catalog import Catalog, Period
 from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import read_owner
-from kvdb.backup.segment import entry_time_ms
 from kvdb.backup.storage.interface import Storage
 from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
+from kvdb.offline.backups.time_choice import index_at
 from kvdb.offline.directory import Progress
 from kvdb.store.engine.base import Engines
 from kvdb.store.store import Store
@@ -33,8 +35,6 @@ CLOCK_SKEW_MS: Final = 300_000
 How long before a requested time a full backup must have been taken to be trusted to
 contain no later write.  After that backup, the time of each entry is looked at.
 """
-
-_SEE_LIST: Final = "`kvdbctl snapshot list` shows what can be restored"
 
 
 @frozen(slots=True)
@@ -210,40 +210,8 @@ def _why_not(store: Store, periods: Sequence[Period], damage: Sequence[str]) -> 
 
 def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int) -> int:
     """Return the index of the last entry of the state at `time_ms`."""
-    url = catalog.storage.url
-    start = catalog.fulls[0]
-    for full in catalog.fulls:
-        if full.time_ms <= time_ms - CLOCK_SKEW_MS:
-            start = full
-    periods = catalog.periods(start)
-    begun = [one for one in periods if one.fulls[0].time_ms <= time_ms]
-    if not begun:
-        raise BadBackup(f"{url}: the backup begins after that time; {_SEE_LIST}")
-    period = begun[-1]
-    index, revision = period.fulls[0].last, period.fulls[0].revision
-    problem = ""
-    for segment in in_order(period):
-        if segment.first > index + 1:
-            break
-        if segment.last <= index:
-            continue
-        if segment.time_ms > time_ms:
-            try:
-                entries = reader.read_segment(segment)
-            except BadObject as error:
-                problem = str(error)
-                continue
-            for entry in entries:
-                if entry.index > index and entry_time_ms(entry) > time_ms:
-                    return entry.index - 1
-        index, revision = segment.last, max(revision, segment.revision)
-    if index == period.last:
-        if time_ms <= period.time_ms or (period is periods[-1] and not period.missing):
-            return index
-        problem = "that time is in a gap of the backup"
-        if period.missing:
-            problem = f"{period.missing} is missing"
-    raise BadBackup(
-        f"{url}: {problem}.  The last revision that can be restored before that is"
-        f" {revision}: pass --revision {revision}"
-    )
+    early = [one for one in catalog.fulls if one.time_ms <= time_ms - CLOCK_SKEW_MS]
+    # The newest of them may only seem early, if it was taken while a clock was behind.
+    start = early[-2] if len(early) > 1 else catalog.fulls[0]
+    url, now_ms = catalog.storage.url, int(time.time() * 1000)
+    return index_at(url, catalog.periods(start), reader.read_segment, time_ms, now_ms)

@@ -14,6 +14,7 @@ from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
+from kvdb.common.recorded_times import choose, sample
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
@@ -70,7 +71,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
 def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `GET /_/revision`: return the newest revision that was proposed at or before a
-    time.  A binary search reads at most 64 entries of the history.
+    time, or refuse a time that is ambiguous (`kvdb.common.recorded_times`).
     """
     check_query(request.args, ("time", "consistency"))
     linearizable = consistency_of(request.args)
@@ -82,17 +83,25 @@ def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
         yield context.database.read_barrier()
     database = context.database
     # Revision 1 is the empty store, which precedes every time.
-    low, high = max(database.store.history_start, 1), database.store.revision
-    low_ms = None
-    while low < high:
+    store = database.store
+    start, records = max(store.history_start, 1), []
+    for record in sample(
+        lambda revision: database.store.time_of(revision),
+        start,
+        store.revision,
+        wanted_ms,
+    ):
+        records.append(record)
         yield context.turns.turn()
-        middle = (low + high + 1) // 2
-        # Only the oldest revisions lack a time: compacted ones, and those from etcd.
-        time_ms = database.store.time_of(middle) or None
-        if time_ms is None or time_ms <= wanted_ms:
-            low, low_ms = middle, time_ms
-        else:
-            high = middle - 1
+    choice = choose(start, records, wanted_ms, int(database.agreed_time() * 1000))
+    if choice.is_ambiguous:
+        raise Problem(
+            409,
+            choice.doubt(choice.place, choice.latest),
+            'Use a revision: "kvdbctl history KEY" shows the changes of a key.',
+        )
+    # Only the oldest revisions lack a time: compacted ones, and those from etcd.
+    low, low_ms = choice.place, choice.time_ms or None
     if low < database.store.compacted_revision or (low_ms is None and low > 1):
         raise Problem(
             410,

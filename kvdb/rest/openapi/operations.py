@@ -290,7 +290,7 @@ _KEYS: Final[dict[Row, Operation]] = {
             ),
             _CONSISTENCY,
         ),
-        errors=(410,),
+        errors=(409, 410),
     ),
     ("GET", "/_/usage"): Operation(
         "getUsage",

@@ -132,12 +132,22 @@ def test_every_kind_of_entry_is_replayed(storage):
     assert restored(storage, cluster.store.revision) == state_of(cluster.store)
 
 
-def test_a_time_includes_no_write_after_one_with_a_later_time(storage, cluster):
+def test_a_time_that_a_slow_clock_leaves_ambiguous_is_refused(storage, cluster):
     before = cluster.now_ms
     cluster.write(Put(b"/on time", b""))
     cluster.write(Put(b"/slow clock", b""), skew_ms=-9 * HOUR_MS)
     cluster.segment()
-    assert restored(storage, time_ms=before + 1)[0] == 9
+    with pytest.raises(BadBackup, match=r"clock.* revision 9, revision 11"):
+        restored(storage, time_ms=before + 1)
+
+
+def test_a_clock_that_jumps_and_returns_drops_no_later_writes(storage, cluster):
+    cluster.now_ms += 100 * HOUR_MS
+    cluster.puts(1)
+    cluster.now_ms -= 100 * HOUR_MS
+    cluster.puts(10)
+    with pytest.raises(BadBackup, match=r"clock.* revision 9, revision 19"):
+        restored(storage, time_ms=cluster.now_ms - 1)
 
 
 def test_a_clock_far_ahead_does_not_hide_later_writes(storage, cluster):

@@ -119,6 +119,10 @@ class RevisionAtTests(SynchronousTestCase):
         times = 0, 0.999, 1, 2.4999, 2.5, 3, 4, 10**11
         self.assertEqual([self.at(time) for time in times], [1, 1, 2, 2, 4, 4, 5, 5])
 
+    def test_a_time_that_a_wrong_clock_leaves_ambiguous(self) -> None:
+        self.write_at(100_000, 120_000, 10_000, 130_000, 140_000)
+        self.assertEqual((self.at(110), self.at(135)), ("409", 5))
+
     def test_compacted_times(self) -> None:
         self.write_at(1000, 2000, 3000)
         for revision in (2, 3, 4):

@@ -1,0 +1,129 @@
+"""
+Finds the log entry that a continuous backup had reached at a time, by the rule of
+`kvdb.common.recorded_times`.
+
+The name of each object has a time, so the rule sees the whole stretch without a
+download.  Only the segments around the wanted time are read, for their entries' times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvdb.backup.catalog import Period
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.names import Full, Segment
+from kvdb.backup.segment import entry_time_ms
+from kvdb.common.recorded_times import choose
+from kvdb.offline.backups.replay import BadObject
+from kvdb.raft.messages import Entry
+
+NEIGHBOUR_SEGMENTS: Final = 3
+"""How many segments are read on each side of the place of a wanted time."""
+
+
+def index_at(
+    url: str,
+    periods: Sequence[Period],
+    read: Callable[[Segment], Sequence[Entry]],
+    time_ms: int,
+    now_ms: int | None = None,
+) -> int:
+    """
+    Return the index of the last entry of the state at `time_ms`.
+
+    @param periods: the periods from a full backup well before that time to the end.
+    @param read: returns the entries of a segment, or raises `BadObject`.
+    @param now_ms: the current time, if known.
+    @raise BadBackup: the time is ambiguous, or its state cannot be restored.
+    """
+    records = [(full.last, full.time_ms) for one in periods for full in one.fulls]
+    times: dict[int, int] = {}  # of the entries that were read; 0 if they have none
+    damage: dict[Segment, str] = {}
+    near = _near(sorted(s for one in periods for s in one.segments), time_ms)
+    for period in periods:
+        for segment in period.segments:
+            if segment in near:
+                try:
+                    entries = read(segment)
+                except BadObject as error:
+                    damage[segment] = str(error)  # an overlapping one may stand in
+                else:
+                    times |= _times(segment, entries, period.fulls[0].last, time_ms)
+                    continue
+            records.append((segment.last, segment.time_ms))
+    records += [(index, time) for index, time in times.items() if time]
+    choice = choose(-1, sorted(records), time_ms, now_ms)
+    index = choice.place
+    if choice.is_ambiguous:
+        low, high = _revisions_around(periods, index, choice.latest)
+        if low != high:
+            raise BadBackup(f"{url}: {choice.doubt(low, high)}: choose with --revision")
+    if index < 0:
+        raise BadBackup(
+            f"{url}: the backup begins after that time; `kvdbctl snapshot list` shows"
+            " what can be restored"
+        )
+    while times.get(index + 1) == 0:
+        index += 1
+    period = next(one for one in periods if index <= one.last)
+    problem = ""
+    if index < period.last and index + 1 not in times:
+        problem = "; ".join(
+            text for one, text in damage.items() if one.first <= index + 1 <= one.last
+        )
+    elif index == period.last and time_ms > period.time_ms:
+        if period.missing:
+            problem = f"{period.missing} is missing"
+        elif period is not periods[-1]:
+            problem = "that time is in a gap of the backup"
+    if problem:
+        revision, _ = _revisions_around(periods, index, index)
+        raise BadBackup(
+            f"{url}: {problem}.  The last revision that can be restored before that is"
+            f" {revision}: pass --revision {revision}"
+        )
+    return index
+
+
+def _times(
+    segment: Segment, entries: Sequence[Entry], after: int, time_ms: int
+) -> dict[int, int]:
+    """Map the indexes above `after` in a segment to their times; 0 for none."""
+    times = {one.index: entry_time_ms(one) for one in entries if one.index > after}
+    if segment.time_ms > time_ms:
+        return times
+    # The segment was stored before the wanted time, so its entries are no later than
+    # that, even if their proposer's clock was ahead.
+    return {index: min(time, segment.time_ms) for index, time in times.items()}
+
+
+def _near(segments: Sequence[Segment], time_ms: int) -> set[Segment]:
+    """Return the segments around the first and the last place that passes `time_ms`."""
+    is_later = [one.time_ms > time_ms for one in segments]
+    first = [*is_later, True].index(True)
+    last = len(segments) - [*reversed(is_later), False].index(False)
+    return {
+        one
+        for at in (first, last)
+        for one in segments[max(at - NEIGHBOUR_SEGMENTS, 0) : at + NEIGHBOUR_SEGMENTS]
+    }
+
+
+def _revisions_around(
+    periods: Sequence[Period], first: int, last: int
+) -> tuple[int, int]:
+    """
+    Return the closest revisions that the names of objects show at or before the index
+    `first`, and at or after the index `last`.
+    """
+    objects: list[Full | Segment] = []
+    for period in periods:
+        objects += [*period.fulls, *(one for one in period.segments if one.revision)]
+    before = [one.revision for one in objects if one.last <= first]
+    after = [one.revision for one in objects if one.last >= last]
+    return (
+        max(before, default=objects[0].revision),
+        min(after, default=periods[-1].revision),
+    )
