@@ -15,26 +15,37 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.common.escaping import escaped
+from kvdb.common.escaping import escaped, shell_word
 from kvdb.common.json_fields import MAX_SHOWN_NAME
 from kvdb.transfer.caller import Caller
 from kvdb.transfer.formats.detection import Format
 from kvdb.transfer.formats.entries import InvalidInput, Located, read_document
 from kvdb.transfer.formats.env_file import read_env
-from kvdb.transfer.formats.json_document import read_consul_export, read_json_object
+from kvdb.transfer.formats.json_document import (
+    read_consul_export,
+    read_etcdctl_dump,
+    read_json_object,
+)
 from kvdb.transfer.formats.json_lines import read_json_lines
 from kvdb.transfer.formats.toml_document import read_toml
+from kvdb.transfer.formats.yaml_document import read_yaml_document
 from kvdb.transfer.import_target import ImportTarget
 from kvdb.transfer.key_source import SourceKey, SourcePage, in_pages
 from kvdb.transfer.sorted_keys import SortedKeys
+from kvdb.transfer.writer import is_neighbour
 
 KEYS_PER_TURN: Final = 1000
 """How many keys are read from a file before the reactor may handle a signal."""
+
+_USUAL_KEY_BYTES: Final = 4096
+"""The default limit on keys.  A longer key is tried on the cluster as it is read."""
 
 _DOCUMENT_READERS: Final = {
     Format.JSON: read_json_object,
     Format.CONSUL: read_consul_export,
     Format.TOML: read_toml,
+    Format.YAML: read_yaml_document,
+    Format.ETCDCTL: read_etcdctl_dump,
     Format.ENV: read_env,
 }
 
@@ -69,6 +80,10 @@ class Selection:
         """Return a key of the source under the name that it gets in the cluster."""
         key = self.dest_prefix + entry.key[len(self.prefix) :]
         return SourceKey(key, entry.value, entry.has_lease)
+
+    def original(self, key: bytes) -> bytes:
+        """Return the name that a `key` of the cluster has in the source."""
+        return self.prefix + key[len(self.dest_prefix) :]
 
 
 @frozen(slots=True)
@@ -116,6 +131,8 @@ async def validate(
     longest: Located | None = None
     largest: Located | None = None
     excluded = 0
+    target = ImportTarget(session.client)
+    tried_length = 0
     for number, one in enumerate(found, 1):
         if number % KEYS_PER_TURN == 0:
             await session.sleep(0)
@@ -132,15 +149,26 @@ async def validate(
             raise InvalidInput(f"{one.place}: the key is empty without its prefix")
         if longest is None or len(entry.key) > len(longest.entry.key):
             longest = one
+        if len(entry.key) > max(_USUAL_KEY_BYTES, 2 * tried_length):
+            # Each key repeats the names above it, so one long name in a small document
+            # could fill the disk before the check at the end.
+            tried_length = len(entry.key)
+            await _check_limits(target, selection, one)
         if largest is None or entry.size > largest.entry.size:
             largest = one
     if excluded:
         _report_excluded(session, excluded, selection.prefix, len(keys))
     # The limits are settings of the members.  If these two keys pass, all others do.
-    target = ImportTarget(session.client)
     for extreme in (longest,) if longest is largest else (longest, largest):
-        if extreme and (why := await target.refusal(selection.renamed(extreme.entry))):
-            raise InvalidInput(f"{extreme.place}: {why}")
+        if extreme:
+            await _check_limits(target, selection, extreme)
+
+
+async def _check_limits(
+    target: ImportTarget, selection: Selection, one: Located
+) -> None:
+    if why := await target.refusal(selection.renamed(one.entry)):
+        raise InvalidInput(f"{one.place}: {why}")
 
 
 async def protect_neighbours(
@@ -162,10 +190,10 @@ async def protect_neighbours(
     for start in (prefix + b"\0", prefix + b"0"):
         pages = session.client.pages(prefix, start=start, page_keys=1, keys_only=True)
         for one in (await anext(pages)).entries:
-            if not one.key.startswith(prefix + b"/"):
-                options = f"--prefix {escaped(selection.prefix)}/"
+            if is_neighbour(prefix, one.key):
+                options = "--prefix " + shell_word(selection.prefix + b"/")
                 if prefix != selection.prefix:
-                    options += f" --dest-prefix {escaped(prefix)}/"
+                    options += " --dest-prefix " + shell_word(prefix + b"/")
                 raise InvalidInput(
                     f"its keys go under {escaped(prefix)}/, but --delete would also"
                     f" delete {escaped(one.key)}: use {options}"
@@ -177,6 +205,6 @@ def _report_excluded(session: Caller, count: int, prefix: bytes, others: int) ->
     if not others:
         raise InvalidInput(
             f"none of its keys begins with {shown}.  --prefix selects keys; to write"
-            f" them all under a prefix, use --dest-prefix {shown}"
+            f" them all under a prefix, use --dest-prefix {shell_word(prefix)}"
         )
     session.note(f"not copied, as they do not begin with {shown}: {count}")

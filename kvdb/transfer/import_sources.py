@@ -7,7 +7,7 @@ import re
 import shutil
 import stat
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -26,9 +26,16 @@ from kvdb.transfer.file_source import (
     read_text_file,
     validate,
 )
-from kvdb.transfer.formats.detection import DETECTION_BYTES, Format, detect_format
-from kvdb.transfer.formats.directory import read_directory
+from kvdb.transfer.formats.detection import (
+    DETECTION_BYTES,
+    Format,
+    detect_format,
+    is_backup,
+    unknown_format_hint,
+)
+from kvdb.transfer.formats.directory import is_skipped_file, read_directory
 from kvdb.transfer.formats.entries import InvalidInput, Located
+from kvdb.transfer.importer import Named
 from kvdb.transfer.key_source import KeySource, in_pages
 from kvdb.transfer.sorted_keys import sorted_keys
 
@@ -49,12 +56,18 @@ class Stored:
     @ivar name: for messages.
     @ivar location: its path or URL.
     @ivar file: its content; None for a directory or a continuous backup.
+    @ivar is_guessed: whether it is a directory whose format the user has not named.
     """
 
     name: str
     location: str
     kind: Format
     file: BinaryIO | None = None
+    is_guessed: bool = False
+
+    def has_skipped(self, key: bytes) -> bool:
+        """Whether the source has `key` in a file that is not read."""
+        return self.kind is Format.DIRECTORY and is_skipped_file(self.location, key)
 
 
 def find_stored(
@@ -73,7 +86,7 @@ def find_stored(
         elif kind in (None, Format.BACKUP) and is_continuous(source):
             return Stored(name, source, Format.BACKUP)
         elif os.path.isdir(source) and (found := _directory_format(source, kind)):
-            return Stored(name, source, found)
+            return Stored(name, source, found, is_guessed=kind is None)
         else:
             file, location = cleanup.enter_context(open(source, "rb")), source
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
@@ -93,10 +106,8 @@ def find_stored(
         raise Refused(f"{name} is empty")
     kind = kind or detect_format(source, start)
     if kind is None:
-        known = ", ".join(one.value for one in Format)
         raise Refused(
-            f"{name}: its format is not recognized",
-            hint=f"Name it with --format: {known}.",
+            f"{name}: its format is not recognized", hint=unknown_format_hint(start)
         )
     return Stored(name, location, kind, file)
 
@@ -173,7 +184,7 @@ async def open_stored(
                     return ValidatedKeys(keys, revision)
                 found = (Located(escaped(one.key), one) for one in entries)
             elif stored.file is None:
-                found = read_directory(stored.location)
+                found = _read_tree(session, stored)
             else:
                 deleting = selection.prefix if delete else None
                 found = read_text_file(stored.kind, stored.file, deleting)
@@ -186,3 +197,17 @@ async def open_stored(
         what = error.filename or stored.name
         raise ValueError(f"{what} cannot be read: {error.strerror}") from None
     return ValidatedKeys(keys, revision)
+
+
+def _read_tree(session: Caller, stored: Stored) -> Iterator[Located]:
+    """Yield the keys of a directory, and then name the files that were skipped."""
+    skipped = Named()
+    for one in read_directory(stored.location, lambda at: skipped.add(os.fsencode(at))):
+        if stored.is_guessed and is_backup(one.entry.value):
+            raise InvalidInput(
+                f"{one.place}: is a backup: import that file to copy its keys, or use"
+                " --format directory to store each file as a value"
+            )
+        yield one
+    if skipped.count:
+        session.note(f"skipped, as their names begin with a dot: {skipped}")

@@ -15,6 +15,7 @@ Rules:
 * Surplus keys are deleted only with `--delete`, and only after the whole source has
   been read and has had at least one key.  A key that the source has is never surplus,
   even if it is not copied.
+* A key that has a lease in the cluster is not written, which would make it permanent.
 * A key is deleted only if it has no lease and has not changed since the import began.
   Any other key belongs to a program that is using the cluster, perhaps as its lock.
 * Keys of etcd that keep their names get revisions far beyond etcd's, and older ones
@@ -40,7 +41,7 @@ from kvdb.transfer.import_target import ImportTarget, Listing
 from kvdb.transfer.key_differences import Difference, Kind, differences, next_or_none
 from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
 from kvdb.transfer.sorted_keys import SortedKeys, sorted_keys
-from kvdb.transfer.writer import OVERWRITE, Outcome, Step, Writer, WriteRules
+from kvdb.transfer.writer import UNLESS_LEASED, Fate, Outcome, Step, Writer, WriteRules
 
 MAX_LISTED_KEYS: Final = 1000
 """
@@ -49,9 +50,29 @@ How many refused keys `import` names in its summary.  Further ones are only coun
 
 MAX_LISTED_SURPLUS: Final = 20
 """
-How many of the surplus keys that remain `import` names in its summary.  Further ones
-are only counted.
+How many keys `import` names of each kind that it leaves alone, such as surplus keys.
+Further ones are only counted.
 """
+
+
+@define(slots=True)
+class Named:
+    """A number of keys or files, and the first `MAX_LISTED_SURPLUS` of their names."""
+
+    count: int = 0
+    names: list[bytes] = field(factory=list)
+
+    def add(self, name: bytes) -> None:
+        """Count a key or file."""
+        self.count += 1
+        if len(self.names) < MAX_LISTED_SURPLUS:
+            self.names.append(name)
+
+    def __str__(self) -> str:
+        more = self.count - len(self.names)
+        return ", ".join(map(escaped, self.names)) + (
+            f" and {more} more" if more else ""
+        )
 
 
 @define(slots=True, kw_only=True)
@@ -61,6 +82,8 @@ class Summary:
 
     @ivar revision: the revision at which the source was read; 0 if it has none.
     @ivar leased: keys that were not copied, as they have a lease.
+    @ivar live_leases: keys that were not written, as they have a lease in the cluster.
+    @ivar skipped: keys of the cluster whose files the source has skipped.
     @ivar left_out: keys that the cluster refused.
     @ivar surplus: keys with the prefix that the cluster has and the source lacks; None
         if the cluster's keys were not listed.
@@ -75,6 +98,8 @@ class Summary:
     written: int = 0
     unchanged: int = 0
     leased: int = 0
+    live_leases: Named = field(factory=Named)
+    skipped: Named = field(factory=Named)
     left_out: int = 0
     surplus: int | None = 0
     deleted: int | None = None
@@ -86,7 +111,8 @@ class Summary:
     @property
     def read(self) -> int:
         """The number of keys that were read from the source of the import."""
-        return self.written + self.unchanged + self.leased + self.left_out
+        not_copied = self.leased + self.live_leases.count + self.left_out
+        return self.written + self.unchanged + not_copied
 
     def count_writes(self, count: int, refused: dict[bytes, BadRequest]) -> None:
         """Count a batch of `count` writes, including those that were `refused`."""
@@ -99,14 +125,17 @@ class Summary:
 
     def count_write(self, outcome: Outcome) -> None:
         """
-        Count a key that was written, or that the cluster refused as invalid.
+        Count a key that was written, kept for its lease, or refused as invalid.
 
         @raise ClientError: any other refusal, which would meet the later keys too.
         """
         error = outcome.error
         if error is not None and not isinstance(error, BadRequest):
             raise error
-        self.count_writes(1, {} if error is None else {outcome.step.key: error})
+        if outcome.fate is Fate.CONFLICT:
+            self.live_leases.add(outcome.step.key)
+        else:
+            self.count_writes(1, {} if error is None else {outcome.step.key: error})
 
     def count_deletion(self, outcome: Outcome) -> None:
         """
@@ -136,6 +165,7 @@ async def run_import(
     find_surplus: bool,
     preview: Callable[[Difference], None] | None,
     progress: Callable[[int, int], None],
+    is_skipped: Callable[[bytes], bool] = lambda key: False,
 ) -> Summary:
     """
     Copy the selected keys of `source` into the cluster.
@@ -145,9 +175,10 @@ async def run_import(
     @param find_surplus: list the cluster's keys with that prefix, as `delete` requires.
     @param preview: if given, it is called with each change, and none is made.
     @param progress: called with the numbers of finished keys and of all keys.
+    @param is_skipped: whether the source has a key that it does not yield.
     @raise Refused: `delete` is set and the source has no selected key.
     """
-    of_copy, leased = selection.dest_prefix, selection.leased
+    of_copy = selection.dest_prefix
     target = ImportTarget(caller.client)
     pages = source.pages(selection.prefix)
     first = await anext(pages)
@@ -172,8 +203,12 @@ async def run_import(
                 + (f" that begins with {escaped(of_copy)}" if of_copy else ""),
                 hint="Check the source and --prefix, or use kvdbctl delete --prefix.",
             )
+    delete = delete and listing is not None
+    done.deleted = 0 if delete else None
+    found = _with_progress(found, lambda: progress(done.read, first.left))
+    changes = _changes(found, selection, is_skipped, delete, done)
     if preview is not None:
-        await _preview(preview, found, leased, delete, done)
+        await _preview(preview, changes, done)
         if advance:
             caller.note(
                 "the import would advance the revision beyond etcd's, which discards"
@@ -182,17 +217,13 @@ async def run_import(
         return done
     if advance:
         await _advance(caller, first.revision)
-    found = _with_progress(found, lambda: progress(done.read, first.left))
-    writer = Writer(caller.client, OVERWRITE, done.count_write)
-    if listing is None or not delete:
-        await _write(writer, found, leased, done, None)
-        return done
     with sorted_keys() as surplus:
-        await _write(writer, found, leased, done, surplus)
-        done.deleted = 0
-        rules = surplus_rules(listing.revision)
-        deleter = Writer(caller.client, rules, done.count_deletion)
-        await deleter.write(Step(one.key, None, 0) for one in surplus)
+        writer = Writer(caller.client, UNLESS_LEASED, done.count_write)
+        await _write(writer, changes, surplus)
+        if listing is not None:
+            rules = surplus_rules(listing.revision)
+            deleter = Writer(caller.client, rules, done.count_deletion)
+            await deleter.write(Step(one.key, None, 0) for one in surplus)
     return done
 
 
@@ -222,59 +253,60 @@ async def _with_progress(
         progress()
 
 
-async def _preview(
-    show: Callable[[Difference], None],
+async def _changes(
     found: AsyncIterator[Difference],
-    leased: bool,
+    selection: Selection,
+    is_skipped: Callable[[bytes], bool],
     delete: bool,
     done: Summary,
-) -> None:
-    """Show the changes that an import would make, and count each key."""
-    deleted = 0
+) -> AsyncIterator[Difference]:
+    """Yield the keys to write or delete, and count all others in `done`."""
     async for difference in found:
-        if difference.source is None:
+        key, source, target = difference.key, difference.source, difference.target
+        is_leased = target is not None and target.lease is not None
+        if source is None and is_skipped(selection.original(key)):
+            done.skipped.add(key)
+        elif source is None:
             done.surplus = (done.surplus or 0) + 1
-            if delete and difference.target and difference.target.lease is None:
-                deleted += 1
-                show(difference)
+            if delete and not (done.dry_run and is_leased):
+                yield difference
             else:
-                done.name_remaining([difference.key])
-        elif difference.source.has_lease and not leased:
+                done.name_remaining([key])
+        elif source.has_lease and not selection.leased:
             done.leased += 1
         elif difference.kind is Kind.SAME:
             done.unchanged += 1
+        elif is_leased:
+            # The writer would keep it too, but only after splitting its transaction.
+            done.live_leases.add(key)
+        else:
+            yield difference
+
+
+async def _preview(
+    show: Callable[[Difference], None],
+    changes: AsyncIterator[Difference],
+    done: Summary,
+) -> None:
+    """Show and count the changes that an import would make."""
+    async for change in changes:
+        show(change)
+        if change.source is None:
+            done.deleted = (done.deleted or 0) + 1
         else:
             done.written += 1
-            show(difference)
-    done.deleted = deleted if delete else None
 
 
 async def _write(
-    writer: Writer,
-    found: AsyncIterator[Difference],
-    leased: bool,
-    done: Summary,
-    to_delete: SortedKeys | None,
+    writer: Writer, changes: AsyncIterator[Difference], to_delete: SortedKeys
 ) -> None:
-    """
-    Write the keys that are missing or changed, and count every key in `done`.
-
-    @param to_delete: receives the surplus keys; None if they are to remain.
-    """
-    async for difference in found:
-        if difference.source is None:
-            done.surplus = (done.surplus or 0) + 1
-            if to_delete is None:
-                done.name_remaining([difference.key])
-            else:
-                to_delete.put(SourceKey(difference.key, b"", False))
-        elif difference.source.has_lease and not leased:
-            done.leased += 1
-        elif difference.kind is Kind.SAME:
-            done.unchanged += 1
+    """Write the missing and changed keys, and add the surplus ones to `to_delete`."""
+    async for change in changes:
+        if change.source is None:
+            to_delete.put(SourceKey(change.key, b"", False))
         else:
-            revision = 0 if difference.target is None else difference.target.revision
-            await writer.add(Step(difference.key, difference.source.value, revision))
+            revision = 0 if change.target is None else change.target.revision
+            await writer.add(Step(change.key, change.source.value, revision))
     await writer.flush()
 
 
@@ -287,4 +319,9 @@ async def _advance(caller: Caller, of_source: int) -> None:
         caller.note(
             f"the revision is not advanced ({error}): programs that resume a watch here"
             f" miss changes, until an admin runs kvdbctl compact --advance {revision}"
+        )
+    else:
+        caller.note(
+            f"the cluster's history before revision {revision} is discarded, so that"
+            " watches from etcd list their keys again; --keep-history prevents that"
         )

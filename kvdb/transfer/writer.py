@@ -8,7 +8,8 @@ Writes and deletes many keys, for `import` and `rollback`.
 Rules:
 
 * The conditions of `WriteRules` are part of the transaction, so nothing can come
-  between the check and the write.
+  between the check and the write.  Only for a value that is too long for a transaction
+  are the lease and `keep_changed_after` checked just before the write.
 * Steps share a transaction, so that they use few revisions of the history.  It is
   bounded in keys and bytes; a longer value is written alone.
 * A transaction that fails is split in halves, so one key never holds back the others.
@@ -19,6 +20,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, Generic, TypeVar
 
@@ -161,6 +163,9 @@ class WriteRules:
 OVERWRITE: Final = WriteRules()
 """The rules under which every key is written, whatever has happened to it."""
 
+UNLESS_LEASED: Final = WriteRules(keep_leased=True)
+"""The rules under which a key is written unless that would take its lease away."""
+
 IF_UNCHANGED: Final = WriteRules(keep_changed=True)
 """The rules under which a key is written only if it is still as it was compared."""
 
@@ -283,25 +288,32 @@ class Writer:
             hint = "Choose a --dest-prefix that is not empty."
             why = "the key is empty without its prefix"
             return Fate.REFUSED, BadRequest(why, hint=hint)
-        first, rules = steps[0], self._rules
         try:
-            if (
-                len(steps) == 1
-                and first.value is not None
-                and not rules.need_transaction
-            ):
-                # Escapes in a transaction's JSON could make a long value too long.
-                await self._put(first, first.value)
-                return None, None
-            conditions = [one for step in steps for one in rules.conditions(step)]
-            result = await self._client.txn(conditions, map(_operation, steps))
+            is_applied = await self._apply(steps)
         except Conflict as error:
             return Fate.CONFLICT, error
         except NotFound as error:
             return Fate.LEASE_ENDED, error
         except (BadRequest, Refused) as error:
             return Fate.REFUSED, error
-        return None if result.succeeded else Fate.CONFLICT, None
+        return None if is_applied else Fate.CONFLICT, None
+
+    async def _apply(self, steps: Sequence[Step]) -> bool:
+        """Apply `steps` if their conditions hold, and return whether they did."""
+        client, rules, first = self._client, self._rules, steps[0]
+        conditions = [one for step in steps for one in rules.conditions(step)]
+        if len(steps) > 1 or first.value is None:
+            return (await client.txn(conditions, map(_operation, steps))).succeeded
+        if rules.need_transaction:
+            # Escapes in a transaction's JSON can make a long value too long.
+            with suppress(BadRequest):
+                return (await client.txn(conditions, [_operation(first)])).succeeded
+            # The put's own refusal says best what else is wrong with the key.
+            with suppress(BadRequest):
+                if not (await client.txn(conditions, [])).succeeded:
+                    return False
+        await self._put(first, first.value)
+        return True
 
     async def _put(self, step: Step, value: bytes) -> None:
         key, revision = step.key, step.if_revision if self._rules.keep_changed else None

@@ -8,6 +8,7 @@ and states its rules.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
@@ -97,11 +98,11 @@ def import_keys(
     """
     Copy the keys of a file, a directory, a backup or an etcd into this cluster.
 
-    SOURCE is a file of `kvdbctl export` or `consul kv export`, a JSON, TOML or .env
-    file, a directory, the file or URL of a backup, or - for standard input.  If any
-    part of it is invalid, nothing is written.  Keys that have the same value here are
-    not written, so this can be repeated.  Keys with the prefix that only this cluster
-    has are reported, and deleted with --delete.
+    SOURCE is a file of `kvdbctl export`, `consul kv export` or `etcdctl get -w json`, a
+    JSON, TOML, YAML or .env file, a directory, the file or URL of a backup, or - for
+    standard input.  If any part of it is invalid, nothing is written.  Keys that have
+    the same value or a lease here are not written, so this can be repeated.  Keys with
+    the prefix that only this cluster has are reported, and deleted with --delete.
 
     SOURCE can also be the client URL of a server of etcd's v3 API, for which the
     options that begin with --source are, a file of `etcdctl snapshot save`, or the data
@@ -117,7 +118,11 @@ def import_keys(
         return prefix is not None or dest_prefix is not None or kind is Format.ETCD
 
     async def copy(
-        session: Session, keys: KeySource, kind: Format, chosen: Selection
+        session: Session,
+        keys: KeySource,
+        kind: Format,
+        chosen: Selection,
+        is_skipped: Callable[[bytes], bool] = lambda key: False,
     ) -> int:
         keeps_names = chosen.prefix == chosen.dest_prefix
         advance = kind is Format.ETCD and keeps_names and not keep_history
@@ -131,6 +136,7 @@ def import_keys(
             delete,
             dry_run,
             find_surplus=has_scope(kind),
+            is_skipped=is_skipped,
         )
         return tell(session, done)
 
@@ -149,12 +155,15 @@ def import_keys(
                 is_explicit = prefix is not None or bool(dest_prefix)
                 if delete and not is_explicit and stored.kind is not Format.ETCD:
                     raise click.UsageError(_DELETE_NEEDS_PREFIX)
+                _tell_format(session, stored.name, stored.kind)
                 chosen = Selection.of(stored.kind, of_source, of_copy, leased)
                 progress = reading_progress(session, stored.name)
                 keys = await open_stored(
                     session, stored, chosen, delete, cleanup, skip_hash_check, progress
                 )
-                return await copy(session, keys, stored.kind, chosen)
+                return await copy(
+                    session, keys, stored.kind, chosen, stored.has_skipped
+                )
 
         return read_file
     if kind not in (None, Format.ETCD):
@@ -178,6 +187,7 @@ def import_keys(
         server = EtcdSource(
             session.reactor, url, transport, source_user, password, timeout
         )
+        _tell_format(session, url, Format.ETCD)
         chosen = Selection.of(Format.ETCD, of_source, of_copy, leased)
         try:
             return await copy(session, server, Format.ETCD, chosen)
@@ -197,6 +207,7 @@ async def copy_keys(
     delete: bool = False,
     dry_run: bool = False,
     find_surplus: bool = True,
+    is_skipped: Callable[[bytes], bool] = lambda key: False,
 ) -> Summary:
     """
     Call `run_import` with the `Selection` of `prefix`, `of_copy` and `leased`, and
@@ -224,7 +235,12 @@ async def copy_keys(
         find_surplus=find_surplus,
         preview=partial(show_change, session) if dry_run else None,
         progress=progress,
+        is_skipped=is_skipped,
     )
+
+
+def _tell_format(session: Session, name: str, kind: Format) -> None:
+    session.note(f"reading {name} with --format {kind.value}", format=kind.value)
 
 
 def tell(session: Session, done: Summary) -> int:
@@ -232,6 +248,13 @@ def tell(session: Session, done: Summary) -> int:
     Print the summary of an import and the refused keys, and return the exit status.
     """
     _tell_counts(session, done)
+    if done.live_leases.count:
+        session.note(
+            "not written, as they have a live lease in the cluster, perhaps of a lock:"
+            f" {done.live_leases}"
+        )
+    if done.skipped.count:
+        session.note(f"kept, as their files were skipped: {done.skipped}")
     _tell_surplus(session, done)
     if not done.left_out:
         return DONE
@@ -247,6 +270,8 @@ def _tell_counts(session: Session, done: Summary) -> None:
         del fields["reasons"], fields["hint"], fields["remaining"]
         if not done.dry_run:
             del fields["dry_run"]
+        fields["live_leases"] = done.live_leases.count
+        fields["skipped"] = done.skipped.count
         fields["deleted"] = done.deleted or 0
         session.json({"read": done.read, **fields})
         return

@@ -226,8 +226,9 @@ def _point_out_neighbours(session: Session, prefix: bytes, plan: Plan) -> None:
         if is_neighbour(prefix, step.key):
             directory = prefix + b"/"
             session.note(
-                f"{escaped(prefix)} also includes {escaped(step.key)}: for only the keys"
-                f" under {escaped(directory)}, give the prefix {shell_word(directory)}"
+                f"{escaped(prefix)} also includes {escaped(step.key)}: for only the"
+                f" keys under {escaped(directory)}, give the prefix"
+                f" {shell_word(directory)}"
             )
             return
 

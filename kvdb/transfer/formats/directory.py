@@ -9,7 +9,7 @@ repository of configuration could copy any file of the importing machine into a 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -20,10 +20,13 @@ MAX_VALUE_FILE_BYTES: Final = 15 << 20
 """The maximum size of a file in an imported tree.  No member accepts a longer value."""
 
 
-def read_directory(path: str) -> Iterator[Located]:
+def read_directory(
+    path: str, skipped: Callable[[str], None] = lambda place: None
+) -> Iterator[Located]:
     """
     Yield the key `/DIRECTORY/FILE` for each file below `path`.
 
+    @param skipped: called with the path of each hidden file or directory.
     @raise InvalidInput: a file cannot be a key.
     @raise OSError: a file or directory cannot be read.
     """
@@ -34,6 +37,7 @@ def read_directory(path: str) -> Iterator[Located]:
         parent, route = pending.pop()
         for name in sorted(os.listdir(route[-1])):
             if name.startswith("."):
+                skipped(parent + name)
                 continue
             place, target = parent + name, route[-1] / name
             if target.is_symlink():
@@ -45,6 +49,15 @@ def read_directory(path: str) -> Iterator[Located]:
             else:
                 key = os.fsencode(f"/{place}")
                 yield Located(place, SourceKey(key, _content(place, target), False))
+
+
+def is_skipped_file(path: str, key: bytes) -> bool:
+    """Whether `key` is that of a file below `path` which `read_directory` skips."""
+    names = os.fsdecode(key).split("/")[1:]
+    if {"", ".", ".."}.intersection(names):
+        return False
+    is_hidden = any(name.startswith(".") for name in names)
+    return is_hidden and os.path.lexists(os.path.join(path, *names))
 
 
 def _follow(place: str, link: Path, root: Path) -> Path:

@@ -11,10 +11,10 @@ from kvdb.common.saved_text import decode_text
 from kvdb.transfer.key_source import SourceKey
 
 MAX_DOCUMENT_BYTES: Final = 32 << 20
-"""The maximum size of a file that is parsed whole: JSON, Consul's, TOML or .env."""
+"""The maximum size of a text file that is parsed whole: any but JSON Lines."""
 
 MAX_NESTING: Final = 100
-"""How deeply the objects of a JSON or TOML document may be nested."""
+"""How deeply the objects of a JSON, TOML or YAML document may be nested."""
 
 
 class InvalidInput(ValueError):

@@ -1,5 +1,5 @@
 """
-Reads the keys in a JSON object, and in the array that `consul kv export` prints.
+Reads the keys in a JSON object, and in what `consul kv export` and `etcdctl get` print.
 
 `json` reports no positions for what it has parsed.  So this module steps through the
 outer objects and arrays itself, counting lines, and leaves all else to `json`.
@@ -147,3 +147,46 @@ def read_consul_export(text: str) -> Iterator[Located]:
             place, SourceKey(key, from_base64(place, "value", encoded), False)
         )
     cursor.expect("")
+
+
+def read_etcdctl_dump(text: str) -> Iterator[Located]:
+    """
+    Yield the keys in the output of `etcdctl get -w json`, which is also the response of
+    etcd's JSON gateway: an object whose `kvs` have a `key` and a `value` in Base64.
+    """
+    cursor = _Cursor(text)
+    fields: dict[str, Any] = {}
+    count, has_values = 0, False
+    for line in cursor.items("{", "}"):
+        name, _ = cursor.value()
+        if name not in ("header", "kvs", "more", "count"):
+            raise InvalidInput(
+                f"line {line}: is not the output of etcdctl get -w json; to read it as"
+                " settings, use --format json"
+            )
+        cursor.expect(":")
+        if name != "kvs":
+            fields[name], _ = cursor.value()
+            continue
+        for item_line in cursor.items("[", "]"):
+            count += 1
+            found = _etcd_key(f"line {item_line}, key {count}", cursor.value()[0])
+            has_values = has_values or bool(found.entry.value)
+            yield found
+    cursor.expect("")
+    if fields.get("more") or (not count and fields.get("count", 0) not in (0, "0")):
+        raise InvalidInput(
+            "has only a part of the keys: run etcdctl get without --limit or"
+            " --count-only"
+        )
+    if count and not has_values:
+        # etcd omits an empty value, so the two cases look the same.
+        raise InvalidInput("has no values: run etcdctl get without --keys-only")
+
+
+def _etcd_key(place: str, item: object) -> Located:
+    if not isinstance(item, dict) or not item.get("key"):
+        raise InvalidInput(f'{place}: "kvs" must have objects with a "key"')
+    key = from_base64(place, "key", item["key"])
+    value = from_base64(place, "value", item.get("value", ""))
+    return Located(place, SourceKey(key, value, item.get("lease", 0) not in (0, "0")))

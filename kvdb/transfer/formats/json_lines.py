@@ -21,7 +21,7 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
-from kvdb.common.escaping import escaped
+from kvdb.common.escaping import escaped, shell_word
 from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
 from kvdb.common.saved_text import marked_encoding, syntax_hint
 from kvdb.transfer.formats.entries import InvalidInput, Located, from_base64, utf8
@@ -146,7 +146,7 @@ def _check_header(place: str, fields: dict[str, Any], deleting: bytes | None) ->
     if deleting is not None and prefix != deleting and prefix.startswith(deleting):
         raise InvalidInput(
             f"{place}: only {escaped(prefix)} was exported, so --delete would delete"
-            f" all keys beside it: use --prefix {escaped(prefix)}"
+            f" all keys beside it: use --prefix {shell_word(prefix)}"
         )
 
 

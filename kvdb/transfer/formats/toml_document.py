@@ -7,18 +7,23 @@ import re
 import tomllib
 from collections.abc import Iterator
 from datetime import date, time
+from itertools import islice
 from typing import Any, Final
 
 from attrs import frozen
 
 from kvdb.common.saved_text import syntax_hint
 from kvdb.transfer.formats.entries import (
+    MAX_NESTING,
     InvalidInput,
     Located,
     check_nesting,
     child_key,
     text_entry,
 )
+
+MAX_TOML_TABLES: Final = 200_000
+"""The most tables that the names in a TOML file may create.  Each takes about 1 KiB."""
 
 _Names = tuple[str, ...]
 
@@ -28,6 +33,19 @@ _TOML_TOKEN: Final = re.compile(
     re.DOTALL,
 )
 """Matches a string, a comment, a bracket or a line end in valid TOML."""
+
+_PART: Final = r"""(?:[\w-]++|"(?:[^"\\\n]++|\\.)*+"?|'[^'\n]*+'?)"""
+_NAME_OR_TEXT: Final = re.compile(
+    r'"""(?:[^"\\]++|\\.|"(?!""))*+"{0,5}'
+    r"|'{3}.*?(?:'{3,5}|\Z)|#[^\n]*+"
+    rf"|(?P<header>^[ \t]*+\[\[?[ \t]*+(?!'{{3}}|\"{{3}}))?"
+    rf"(?P<name>{_PART}(?:[ \t]*+\.[ \t]*+{_PART})*+)(?P<equals>[ \t]*+=)?",
+    re.DOTALL | re.MULTILINE,
+)
+"""
+Matches a long string, a comment, or what may be a dotted name.  Closing quotes are
+optional, so that invalid TOML is also scanned only once.
+"""
 
 
 @frozen(slots=True)
@@ -39,6 +57,7 @@ class _Float:
 
 def read_toml(text: str) -> Iterator[Located]:
     """Yield a key for each value in a TOML document."""
+    _check_names(text)
     try:
         document = tomllib.loads(text, parse_float=_Float)
         yield from _keys_of_table(document, (), "", 1, _lines_of_names(text))
@@ -51,6 +70,36 @@ def read_toml(text: str) -> Iterator[Located]:
         last = text.rstrip().count("\n") + 1
         why = f"{found[2]}: {found[1]}" if found else f"line {last}: {error}"
         raise InvalidInput(why + syntax_hint(text, error)) from None
+
+
+def _check_names(text: str) -> None:
+    """
+    Refuse names that nest too deeply or create too many tables.  This precedes parsing,
+    because the memory of `tomllib` grows with the square of a name's parts.
+    """
+    tables: set[int] = set()  # the hashes of their paths
+    current, line, position = 0, 1, 0
+    for found in _NAME_OR_TEXT.finditer(text):
+        name, is_header = found["name"], found["header"] is not None
+        if name is None or not (is_header or "." in name):
+            continue
+        line += text.count("\n", position, found.start())
+        position = found.start()
+        parts = list(islice(re.finditer(_PART, name), MAX_NESTING + 1))
+        check_nesting(line, len(parts))
+        if not (is_header or found["equals"]):
+            continue
+        table = 0 if is_header else current
+        for part in parts if is_header else parts[:-1]:
+            table = hash((table, part[0]))
+            tables.add(table)
+        if is_header:
+            current = table
+        if len(tables) > MAX_TOML_TABLES:
+            raise InvalidInput(
+                f"line {line}: has more than {MAX_TOML_TABLES} tables, the limit for"
+                " TOML"
+            )
 
 
 def _keys_of_table(

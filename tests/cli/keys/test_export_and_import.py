@@ -198,6 +198,28 @@ DOCUMENTS = {
             "/db/pool": '[{"n":16}]',
         },
     ),
+    "a.yml": (
+        "# c\nbase: &b\n  on: no\n  at: 12:30\ndb:\n  at: 010\n  <<: *b\n  none: ~\n"
+        "text: |\n  é\nlist: [1.10, no, '1', null, {a: true}]\nword: 'null'\n",
+        {
+            "/base/on": "no",
+            "/base/at": "12:30",
+            "/db/on": "no",
+            "/db/at": "010",
+            "/text": "é\n",
+            "/list": '[1.10,"no","1",null,{"a":true}]',
+            "/word": "null",
+        },
+    ),
+    "dump.json": (
+        '{"header":{"cluster_id":1,"revision":3},"kvs":[{"key":"YQ==","value":"w6k="},'
+        '{"key":"L2I=","version":1}],"count":2}',
+        {"a": "é", "/b": ""},
+    ),
+    "quotes.env": (
+        'A=\'\\\\host\\dir\\\'\nB= # c\nC=#fff\nD="\\\\\\"\\n" # c\nE = a b \n',
+        {"/A": "\\\\host\\dir\\", "/B": "", "/C": "#fff", "/D": '\\"\n', "/E": "a b"},
+    ),
     ".env.local": (
         '# c\nexport A=${HOME} # c\n\nB="x\né"\nC=\n',
         {"/A": "${HOME}", "/B": "x\né", "/C": ""},
@@ -228,6 +250,13 @@ def test_each_format_by_name_and_by_content(shell, name, encoding):
     assert run_import(shell, "-", data) == (0, again)
 
 
+def aliases(levels, width):
+    """A YAML document in which each list repeats the one before it `width` times."""
+    lists = (f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * width}]\n" for n in range(levels))
+    return "a0: &a0 x\n" + "".join(lists)
+
+
+UNKNOWN = "its format is not recognized"
 GOOD = '{"key": "/a", "value": "1"}\n'
 TOO_LONG = "x" * (3 << 19)
 INVALID = [
@@ -252,7 +281,11 @@ INVALID = [
     ("a.json", '{"a": 1,\n}', "line 2, column 1: "),
     ("a.json", '{"a": 1}\nx', "line 2, column 1: "),
     ("a.json", '{"a":' * 200, "line 1: more than 100 objects"),
-    ("a.json", '[{"key": "a", "value": ""},\n3]', "line 2: an array must have"),
+    (
+        "a.json",
+        '[{"key": "a", "flags": 0, "value": ""},\n3]',
+        "line 2: an array must have",
+    ),
     ("a.json", '{"a": 1,\n"%s": 2}' % ("k" * 4096), "line 2: the key has 4097 bytes"),
     ("a.toml", "a = 1\na = 2\n", "line 2, column "),
     ("a.toml", 'x = [\n"]#", # [\n]\n"a/b" = 1\n[a]\nb = 2', "line 6: the key /a/b is"),
@@ -262,7 +295,26 @@ INVALID = [
     ("a.env", b"A=1\nB=\xe9", "line 2: is not UTF-8"),
     ("a.env", f"A=1\nB={TOO_LONG}", "line 2: the value has 1572864 bytes"),
     ("a.env", f"A=1\n{'k' * 70_000}=1", "line 2: the key has 70001 bytes"),
-    ("a.yaml", "a: 1\n", "its format is not recognized"),
+    ("a.env", "A='secret\\'s'", "line 1: write NAME=VALUE"),
+    ("a.toml", "x = 1\n" + "a." * 50_000 + "a = 1", "line 2: more than 100 objects"),
+    ("a.toml", "[" + '"a" . ' * 50_000 + "a]", "line 1: more than 100 objects"),
+    ("a.yaml", "a: 1\na: 2", 'line 2: the name "a" is also in line 1'),
+    ("a.yaml", "a: 1\n---\nb: 2", "line 3: begins a second document"),
+    ("a.yaml", "a: 1\nb: !secret x", "line 2: tags are not supported"),
+    ("a.yaml", "a: 1\nb: secret: x", "line 2, column "),
+    ("a.yaml", "a: 1\nbbbbbbbbbbbbbbbb: \x01", "line 2: has a control character"),
+    ("a.yaml", "a: &a [*a]", "line 1: the alias has no anchor"),
+    ("a.yaml", "- a", "line 1: write NAME: VALUE"),
+    ("a.yaml", "a: " + "[" * 500, "line 1: more than 100 objects"),
+    ("a.yaml", aliases(200, 1), "line 101: more than 100 objects"),
+    ("a.yaml", aliases(30, 10), "line 7: with its aliases expanded"),
+    ("a.json", '{"kvs": [{"key": "YQ==", "value": "YQ=="}], "more": true}', "has only"),
+    ("a.json", '{"header": {"raft_term": 2}, "count": 2}', "has only a part"),
+    ("a.json", '{"kvs": [{"key": "YQ=="}]}', "has no values"),
+    ("a.json", '[{"key": "a", "value": "test"}]', UNKNOWN),
+    ("a.json", '{"revision": 2, "keys": [{"key": "a", "mod_revision": 2}]}', UNKNOWN),
+    ("a.properties", "a=1", UNKNOWN),
+    ("settings", "a=1\ndb.url=jdbc\\:mysql", UNKNOWN),
 ]
 
 
@@ -287,7 +339,7 @@ def test_without_a_prefix_only_the_keys_of_the_file_are_compared(shell):
     text = json.dumps(dict.fromkeys("abcdef", ""))
     _, output = run_import(shell, "-", text, "--dry-run")
     assert [line[:1] for line in output.splitlines()[:-1]] == [b"~"] * 6
-    assert shell.error == ""
+    assert shell.error == "kvdbctl: reading standard input with --format json\n"
 
 
 def test_the_format_can_be_insisted_on(shell):
@@ -416,3 +468,41 @@ def test_links_that_are_refused(shell, tree, target, why):
     assert "tree: db/link: " in shell.error
     assert why in shell.error
     assert keys_of(shell) == {}
+
+
+def test_the_keys_of_skipped_files_are_kept_and_named(shell, tree):
+    put(shell, dict.fromkeys(["/app/db/.swap", "/app/.git/config", "/app/.gone"], "1"))
+    command = "import", "tree", "--dest-prefix=/app", "--delete"
+    for more in (["--dry-run"], []):
+        assert b"0 unchanged, 1 " in shell.run(*command, *more)[1]
+        assert "begin with a dot: ..data, .git, db/.swap" in shell.error
+        assert "were skipped: /app/.git/config, /app/db/.swap" in shell.error
+    assert list(keys_of(shell)) == [
+        b"/app/.git/config",
+        b"/app/db/.swap",
+        b"/app/db/host",
+    ]
+
+
+def test_a_tree_with_a_backup_needs_its_format_named(shell, tree):
+    shell.run("snapshot", "save", "tree/db/monday")
+    assert shell.run("import", "tree") == (4, b"")
+    assert "db/monday: is a backup" in shell.error
+    assert shell.run("import", "tree", "--format=directory")[0] == 0
+
+
+@pytest.mark.parametrize("options", [[], ["--prefix=/"], ["--dry-run"]])
+def test_a_key_with_a_live_lease_is_kept_and_named(shell, options):
+    put(shell, {"/leader": "web2"}, ttl=3600)
+    status, output = run_import(shell, "-", "leader=web1\na=1", *options)
+    assert (status, b"2 read, 1 " in output) == (0, True)
+    assert "perhaps of a lock: /leader" in shell.error
+    assert keys_of(shell)[b"/leader"] == b"web2"
+
+
+def test_the_tables_of_toml_are_counted_before_it_is_parsed(shell, monkeypatch):
+    monkeypatch.setattr("kvdb.transfer.formats.toml_document.MAX_TOML_TABLES", 2)
+    text = f"[a]\nb.c = 1.5\nb.d = '{'x.' * 200}' # {'x.' * 200}\n"
+    assert run_import(shell, "a.toml", text)[0] == 0
+    assert run_import(shell, "a.toml", text + "e.f = 1")[0] == 4
+    assert "line 4: has more than 2 tables" in shell.error

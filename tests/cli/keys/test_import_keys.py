@@ -90,6 +90,7 @@ def test_only_differences_are_written(pair: Pair) -> None:
 def test_watches_of_the_source_are_told_to_list_again(pair):
     pair.put(pair.source, a=b"1", b=b"2")
     done = pair.copy(advance=True)
+    assert "is discarded" in pair.session.errors.getvalue()
     store = pair.here.store
     assert store.get(b"a").create_revision > done.revision + 10**9
     watch = pair.session.client.watch(since=done.revision)
@@ -238,6 +239,16 @@ def test_delete_spares_keys_that_are_written_meanwhile(pair, monkeypatch):
     assert list(pair.there()) == [b"a", b"c", b"e", b"y"]
 
 
+@pytest.mark.parametrize("size", [1, (1 << 20) + 300])
+def test_a_key_that_gets_a_lease_meanwhile_is_kept(pair, size):
+    async def lock():
+        await pair.session.client.put("b", b"held", ttl=3600)
+
+    done = copy_pages(pair, {b"a": b""}, lock, {b"b": bytes(size)})
+    assert (done.written, done.live_leases.names) == (1, [b"b"])
+    assert pair.there() == {b"a": b"", b"b": b"held"}
+
+
 def test_an_empty_source_deletes_nothing(pair):
     assert pair.copy(delete=True).deleted == 0
     pair.put(pair.source, other=b"")
@@ -293,6 +304,8 @@ def test_the_summary_in_json(pair: Pair) -> None:
         "written": 2,
         "unchanged": 1,
         "leased": 0,
+        "live_leases": 0,
+        "skipped": 0,
         "left_out": 0,
         "surplus": 0,
         "deleted": 0,
