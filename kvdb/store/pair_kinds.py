@@ -8,7 +8,8 @@ Code that reads or copies a whole store uses this table, and has no list of its 
     dump             --> decode, show     --> lines
     open, install    --> check_kinds      --> "start a later release"
 
-A snapshot, a backup and the digest of a store include every kind.
+A snapshot and the digest of a store include every kind, and a backup all but the
+history (`kvdb.store.snapshots.backup_view`).
 
 Rules:
 
@@ -223,6 +224,15 @@ TOKENS: Final = PairKind(
     _copy_unchanged,
     checks.check_token,
 )
+ACCOUNTS: Final = PairKind(
+    b"ma",
+    "accounts",
+    "kvdb.store.access.accounts",
+    lambda _, value: decode_accounts(value),
+    _without_token_key,
+    checks.check_accounts,
+    lambda state, _: {"enabled": state.is_enabled, "revision": state.revision},
+)
 
 KINDS: Final[tuple[PairKind[Any], ...]] = (
     MEMBERS,
@@ -248,15 +258,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         lambda _, value: decode_state(value),
         _copy_unchanged,  # `Store.begin_anew` goes on from it
     ),
-    PairKind(
-        b"ma",
-        "accounts",
-        "kvdb.store.access.accounts",
-        lambda _, value: decode_accounts(value),
-        _without_token_key,
-        checks.check_accounts,
-        lambda state, _: {"enabled": state.is_enabled, "revision": state.revision},
-    ),
+    ACCOUNTS,
     PairKind(
         b"u",
         "user",
@@ -356,6 +358,14 @@ def kind_of(key: bytes) -> PairKind[Any]:
 def _prefix_end(prefix: bytes) -> bytes:
     """The first key after all that begin with `prefix`."""
     return prefix[:-1] + bytes([prefix[-1] + 1])
+
+
+HISTORY_RANGES: Final = sorted(
+    (one.prefix, _prefix_end(one.prefix))
+    for one in KINDS
+    if one.owner == "kvdb.store.history"
+)
+"""The ranges of engine keys that hold the history, in order."""
 
 
 def _gaps() -> Iterator[tuple[bytes, bytes]]:

@@ -101,6 +101,7 @@ from kvdb.store.releases import (
     since,
 )
 from kvdb.store.rolling_hash import RollingHash
+from kvdb.store.snapshots.backup_view import BackupView
 from kvdb.store.snapshots.etcd_snapshot import EtcdSnapshot
 from kvdb.store.snapshots.snapshot import SnapshotReceiver, StoreSnapshot
 from kvdb.store.store_reads import StoreReads
@@ -701,13 +702,16 @@ class Store(StoreReads):
             self.flushing = False
         return self._durable_index
 
-    def open_snapshot(self) -> StoreSnapshot:
+    def open_snapshot(self, *, for_backup: bool = False) -> StoreSnapshot:
         """
         Open a snapshot of the current state, which can be streamed while the store
         continues to change.
+
+        @param for_backup: leave out the history, and the key that signs tokens.
         """
+        view = self.engine.open_view()
         return StoreSnapshot(
-            self.engine.open_view(),
+            BackupView(view) if for_backup else view,
             self.applied_index,
             self.applied_term,
             self.conf_state,

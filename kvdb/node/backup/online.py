@@ -72,7 +72,7 @@ class Backups:
 
     def open_backup(self) -> OpenBackup:
         """
-        Open a backup of the store as it is now.
+        Open a backup of the store as it is now, without its history.
 
         @raise Unavailable: too many backups are open.
         """
@@ -86,7 +86,7 @@ class Backups:
             store.compacted_revision,
             time_ms_of(self.time_of_day()),
         )
-        snapshot = store.open_snapshot()
+        snapshot = store.open_snapshot(for_backup=True)
         pieces = backup_pieces(header, snapshot.chunks(BACKUP_PIECE_BYTES))
         return OpenBackup(
             store.revision, store.cluster_id, pieces, snapshot, self._closed
