@@ -12,11 +12,11 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from attrs import frozen
 
-from kvdb.backup.storage.interface import MissingObject, StorageError
+from kvdb.backup.storage.interface import MissingObject, StorageError, check_whole_size
 from kvdb.common.atomic_file import atomic_file, sync_directory, unique_part
 
 UPLOADS: Final = "uploads"
@@ -54,14 +54,22 @@ class DirectoryStorage:
                 writing.close()
 
     def get(self, name: str) -> bytes:
-        return b"".join(self.stream(name))
+        with self._open(name) as file:
+            size = os.fstat(file.fileno()).st_size
+            check_whole_size(f"{self.url}/{name}", size)
+            return file.read(size)
 
     def stream(self, name: str) -> Iterator[bytes]:
+        with self._open(name) as file:
+            while piece := file.read(_READ_BYTES):
+                yield piece
+
+    @contextmanager
+    def _open(self, name: str) -> Iterator[BinaryIO]:
         with self._errors("read"):
             try:
                 with Path(self.url, name).open("rb") as file:
-                    while piece := file.read(_READ_BYTES):
-                        yield piece
+                    yield file
             except FileNotFoundError:
                 raise MissingObject(f"{self.url}/{name} is missing") from None
 

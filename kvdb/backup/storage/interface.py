@@ -3,7 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from typing import Final, Protocol
+
+from kvdb.backup.file_format import BadBackup
+
+MAX_WHOLE_OBJECT_BYTES: Final = 32 << 20
+"""
+The largest object that `Storage.get` reads into memory.  A segment has at most 8 MiB of
+entries, followed by one entry of at most 16 MiB.
+"""
 
 
 class StorageError(Exception):
@@ -12,6 +20,23 @@ class StorageError(Exception):
 
 class MissingObject(StorageError):
     """The storage has no object with the requested name."""
+
+
+class DamagedObject(StorageError, BadBackup):
+    """An object was found, but cannot be what kvdb has written."""
+
+
+def check_whole_size(place: str, size: int) -> None:
+    """
+    Check that the object at `place`, of `size` bytes, may be read into memory.
+
+    @raise DamagedObject: it is too large.
+    """
+    if size > MAX_WHOLE_OBJECT_BYTES:
+        raise DamagedObject(
+            f"{place} has {size} bytes, but kvdb writes no such object of more than"
+            f" {MAX_WHOLE_OBJECT_BYTES >> 20} MiB"
+        )
 
 
 class Storage(Protocol):
@@ -34,7 +59,11 @@ class Storage(Protocol):
         """
 
     def get(self, name: str) -> bytes:
-        """Return the content of an object, or raise `MissingObject`."""
+        """
+        Return the content of an object, or raise `MissingObject`.
+
+        @raise DamagedObject: it exceeds `MAX_WHOLE_OBJECT_BYTES`, and was not read.
+        """
 
     def stream(self, name: str) -> Iterator[bytes]:
         """Yield the content of an object in pieces, or raise `MissingObject`."""

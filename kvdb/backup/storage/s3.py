@@ -2,21 +2,33 @@
 Keeps the objects of a continuous backup in an S3 bucket, through `obstore`.
 
 This is the only module that imports `obstore`, which is an optional dependency.
+
+Servers differ in what they demand and what they implement, and no one kind of request
+suits all.  So the storage begins with the most common requests, and adapts when a
+server refuses one:
+
+* uploads get a checksum header once the server asks for it, as S3 does for a bucket
+  with Object Lock.  Other servers refuse that header;
+* objects are deleted one by one once that has worked where a bulk deletion failed.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import ssl
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import cache
+from itertools import chain
 from typing import Any, Final
 
 import obstore
+from attrs import define
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from kvdb.backup.storage.interface import MissingObject, StorageError
+from kvdb.backup.storage.interface import MissingObject, StorageError, check_whole_size
 
 S3_PART_BYTES: Final = 16 << 20
 """The size of the parts in which a full backup is uploaded."""
@@ -24,9 +36,21 @@ S3_PART_BYTES: Final = 16 << 20
 MAX_S3_PARTS: Final = 10_000
 """The most parts that S3 accepts for one object.  obstore does not check this."""
 
+S3_STALL_SECONDS: Final = 60
+"""How long a server may send nothing, unless the request is a large upload."""
+
+S3_LARGE_UPLOAD_BYTES: Final = 256 << 10
+"""The size above which an upload may take `S3_LARGE_UPLOAD_SECONDS`."""
+
+S3_LARGE_UPLOAD_SECONDS: Final = 1200
+"""
+How long one large upload request may take.  obstore does not see the progress of a
+request's body, so this must suffice for a whole part on a slow uplink.
+"""
+
 _PARTS_IN_FLIGHT: Final = 2
+_REPEATABLE_BYTES: Final = (_PARTS_IN_FLIGHT + 2) * S3_PART_BYTES
 _READ_BYTES: Final = 256 << 10
-_STALL: Final = timedelta(seconds=60)
 _DELETES_AT_ONCE: Final = 1000
 
 _SECRETS: Final = {
@@ -41,13 +65,35 @@ _SETTINGS: Final = {
 }
 _ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 
+_ASKS_FOR_CHECKSUM: Final = re.compile(
+    r"(InvalidRequest|InvalidArgument|Missing\w+): .*(checksum|content-md5)", re.I
+)
+
+_CAUSES: Final = {
+    "UnknownIssuer|CaUsedAsEndEntity|BadSignature": (
+        "the server's certificate is not from a trusted CA: name the certificate of"
+        " its CA in AWS_CA_BUNDLE"
+    ),
+    "NotValidForName": "the server's certificate is for another host name",
+    "InvalidCertificate.*(Expired|NotValidYet)": (
+        "the server's certificate has expired, or is not valid yet by this clock"
+    ),
+    "InvalidCertificate": "the server's certificate is invalid",
+    "InvalidContentType": "the server does not speak TLS: check AWS_ENDPOINT_URL",
+    "dns error": "the server's host name cannot be resolved",
+    "TimedOut": "the request has timed out",
+    "IncompleteMessage": "the server closed the connection without a complete response",
+}
+"""Describes failures without a response, by patterns in obstore's details."""
+
 
 class S3Storage:
     """
     Implements `Storage` on the objects under `prefix` in `bucket`.
 
-    @param environ: the credentials, region and endpoint, as AWS_* variables.  obstore
-        reads any others, such as those for roles, from the process's environment.
+    @param environ: the credentials, region, endpoint and CA, as AWS_* variables.
+        obstore reads any others, such as those for roles, from the process's
+        environment.
     @raise StorageError: a variable is invalid.
     """
 
@@ -61,71 +107,86 @@ class S3Storage:
         if endpoint := _endpoint(environ):
             config["endpoint"] = config["aws_endpoint_url_s3"] = endpoint
 
-        def connect(timeout: timedelta) -> S3Store:
+        options: Any = {
+            "allow_http": endpoint.startswith("http://"),
+            # This timeout covers a whole response, and a full backup may take hours.
+            "timeout": timedelta(days=7),
+        }
+        if bundle := environ.get("AWS_CA_BUNDLE"):
+            options["root_certificate"] = _read_certificates(bundle)
+
+        @cache
+        def connect(*, is_large: bool = False, **settings: object) -> S3Store:
+            seconds = S3_LARGE_UPLOAD_SECONDS if is_large else S3_STALL_SECONDS
             return S3Store(
                 bucket,
                 prefix=prefix or None,
-                config=config,
-                client_options={
-                    "allow_http": endpoint.startswith("http://"),
-                    "timeout": timeout,
-                    "read_timeout": _STALL,
-                },
+                config=config | settings,
+                client_options=options | {"read_timeout": timedelta(seconds=seconds)},
                 # By default obstore retries for 3 minutes.  A member retries by itself,
-                # and should report the failure meanwhile.
-                retry_config={"max_retries": 4, "retry_timeout": timedelta(seconds=15)},
+                # and should report the failure meanwhile.  But the time includes the
+                # failed request, and one lost part would end a whole full backup.
+                retry_config={
+                    "max_retries": 4,
+                    "retry_timeout": timedelta(seconds=300 if is_large else 15),
+                },
             )
 
+        self._connect = connect
+        self._has_uploaded = self._sends_checksums = self._deletes_singly = False
         with self._errors("opened"):
-            self._store = connect(_STALL)
-            # The timeout covers a whole response, and a full backup may take hours.
-            self._downloads = connect(timedelta(days=7))
+            self._store = connect()
 
     def put(self, name: str, data: bytes) -> None:
-        with self._errors("written"):
-            obstore.put(self._store, name, data, use_multipart=False)
+        self._upload(
+            lambda store: obstore.put(store, name, data, use_multipart=False),
+            is_large=len(data) > S3_LARGE_UPLOAD_BYTES,
+        )
 
     def put_stream(self, name: str, pieces: Iterable[bytes]) -> None:
-        raised: list[BaseException] = []
-
-        def checked() -> Iterator[bytes]:
-            size = 0
-            try:
-                for piece in pieces:
-                    size += len(piece)
-                    if size > S3_PART_BYTES * MAX_S3_PARTS:
-                        raise StorageError(
-                            f"a full backup in S3 may have at most {MAX_S3_PARTS} parts"
-                            f" of {S3_PART_BYTES >> 20} MiB: back up to a directory"
-                        )
-                    yield piece
-            except GeneratorExit:
-                raise
-            except BaseException as error:
-                raised.append(error)
-                raise
-
+        source = _UploadSource(iter(pieces), kept=None if self._has_uploaded else [])
         try:
-            with self._errors("written"):
-                obstore.put(
-                    self._store,
+            self._upload(
+                lambda store: obstore.put(
+                    store,
                     name,
-                    checked(),
+                    source.from_start(),
                     chunk_size=S3_PART_BYTES,
                     max_concurrency=_PARTS_IN_FLIGHT,
-                )
+                ),
+                is_large=True,
+            )
         except StorageError:
-            if raised:  # the source of the pieces has failed, not the storage
-                raise raised[0] from None
+            if source.error is not None:  # it has failed, not the storage
+                raise source.error from None
             raise
+
+    def _upload(self, send: Callable[[S3Store], object], *, is_large: bool) -> None:
+        """Call `send`, and once more with checksums if the server asks for them."""
+        if not self._sends_checksums:
+            try:
+                with self._errors("written"):
+                    send(self._connect(is_large=True) if is_large else self._store)
+            except StorageError as error:
+                if not _ASKS_FOR_CHECKSUM.search(str(error)):
+                    raise
+            else:
+                self._has_uploaded = True
+                return
+        self._sends_checksums = True
+        with self._errors("written"):
+            send(self._connect(is_large=is_large, checksum_algorithm="SHA256"))
+        self._has_uploaded = True
 
     def get(self, name: str) -> bytes:
         with self._errors("read", name):
-            return bytes(obstore.get(self._store, name).bytes())
+            response = obstore.get(self._store, name)
+            check_whole_size(f"{self.url}/{name}", response.meta["size"])
+            return bytes(response.bytes())
 
     def stream(self, name: str) -> Iterator[bytes]:
         with self._errors("read", name):
-            yield from obstore.get(self._downloads, name).stream(_READ_BYTES)
+            yield from obstore.get(self._store, name).stream(_READ_BYTES)
 
     def list(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         with self._errors("read"):
@@ -138,9 +199,33 @@ class S3Storage:
                         yield one["path"], one["size"]
 
     def delete(self, names: Sequence[str]) -> None:
+        for start in range(0, len(names), _DELETES_AT_ONCE):
+            batch = names[start : start + _DELETES_AT_ONCE]
+            if self._deletes_singly or not self._delete_in_bulk(batch):
+                self._delete_singly(batch)
+
+    def _delete_in_bulk(self, names: Sequence[str]) -> bool:
+        """Delete objects with one request, and return whether that has worked."""
+        try:
+            with self._errors("written"):
+                obstore.delete(self._store, names)
+        except StorageError:
+            # Servers refuse this request with many different codes.  If the cause is
+            # another, the single deletions report it.
+            return False
+        return True
+
+    def _delete_singly(self, names: Sequence[str]) -> None:
         with self._errors("written"):
-            for start in range(0, len(names), _DELETES_AT_ONCE):
-                obstore.delete(self._store, names[start : start + _DELETES_AT_ONCE])
+            store = self._connect(disable_bulk_delete=True)
+            try:
+                obstore.delete(store, names)  # several requests at a time
+            except FileNotFoundError:
+                # Unlike S3, some servers report an object that does not exist.
+                for name in names:
+                    with suppress(FileNotFoundError):
+                        obstore.delete(store, name)
+        self._deletes_singly = True
 
     @contextmanager
     def _errors(self, action: str, name: str = "") -> Iterator[None]:
@@ -157,6 +242,60 @@ class S3Storage:
             raise StorageError(
                 f"{self.url} cannot be {action}: {_reason(text)}"
             ) from None
+
+
+@define(slots=True, eq=False)
+class _UploadSource:
+    """
+    The pieces of a multipart upload, which can begin again if it is refused at once.
+
+    @ivar kept: the pieces that were read so far; None if they are not kept.
+    @ivar error: the exception that reading the pieces has raised.
+    """
+
+    pieces: Iterator[bytes]
+    kept: list[bytes] | None
+    size: int = 0
+    error: BaseException | None = None
+
+    def from_start(self) -> Iterator[bytes]:
+        """Return all pieces, including those that an earlier attempt has read."""
+        if self.size and self.kept is None:
+            raise StorageError(
+                "the bucket has begun to require checksums: repeat the backup"
+            )
+        return chain(list(self.kept or ()), iter(self._read, None))
+
+    def _read(self) -> bytes | None:
+        try:
+            piece = next(self.pieces, None)
+            self.size += len(piece or b"")
+            if self.size > S3_PART_BYTES * MAX_S3_PARTS:
+                raise StorageError(
+                    f"a full backup in S3 may have at most {MAX_S3_PARTS} parts"
+                    f" of {S3_PART_BYTES >> 20} MiB: back up to a directory"
+                )
+        except BaseException as error:
+            self.error = error
+            raise
+        if self.kept is not None and piece is not None:
+            self.kept.append(piece)
+            if self.size > _REPEATABLE_BYTES:  # so a part has been accepted
+                self.kept = None
+        return piece
+
+
+def _read_certificates(path: str) -> bytes:
+    """Return the content of the file that `AWS_CA_BUNDLE` names."""
+    try:
+        # obstore would silently ignore a file without certificates.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
+        with open(path, "rb") as file:
+            return file.read()
+    except ssl.SSLError:
+        raise StorageError(f"AWS_CA_BUNDLE: {path} has no PEM certificates") from None
+    except OSError as error:
+        raise StorageError(f"AWS_CA_BUNDLE: {path}: {error.strerror}") from None
 
 
 def _check_variables(environ: Mapping[str, str]) -> None:
@@ -195,5 +334,8 @@ def _reason(text: str) -> str:
     summary = re.sub(r"\?\S*", "", " ".join(summary.split()))
     summary = re.sub(r" in [\d.]+.?s(, after .*?)? +- ", ": ", summary)
     summary = summary.removeprefix("Generic S3 error: ")[:300]
+    for pattern, cause in _CAUSES.items():
+        if re.search(pattern, details, re.DOTALL):
+            return f"{summary} ({cause})"
     causes = re.findall(r'(?:message|error): "([^"]{1,100})"', details)
     return f"{summary} ({causes[-1]})" if causes else summary

@@ -6,7 +6,7 @@ import pytest
 
 from kvdb.backup.storage import s3 as s3_module
 from kvdb.backup.storage.destination import check_url, is_continuous, open_storage
-from kvdb.backup.storage.interface import MissingObject, StorageError
+from kvdb.backup.storage.interface import DamagedObject, MissingObject, StorageError
 from tests.backup.shipped import Shipped, restored, state_of
 from tests.support.s3 import KEY_ID, SECRET, S3Server
 
@@ -49,6 +49,13 @@ def test_an_interrupted_upload_replaces_nothing(storage):
         storage.put_stream("full/a", interrupted())
     assert b"".join(storage.stream("full/a")) == b"".join(pieces)
     assert [*storage.list("uploads")] == []
+
+
+def test_an_oversized_file_is_not_read(tmp_path):
+    with (tmp_path / "huge").open("wb") as file:
+        file.truncate(1 << 36)
+    with pytest.raises(DamagedObject, match="more than 32 MiB"):
+        open_storage(str(tmp_path), {}).get("huge")
 
 
 def test_backup_prune_and_restore(storage):

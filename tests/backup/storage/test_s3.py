@@ -1,0 +1,135 @@
+"""The storage adapts to the rules of a server, and says why a request has failed."""
+
+import ssl
+import threading
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from kvdb.backup.storage import s3
+from kvdb.backup.storage.interface import DamagedObject, StorageError
+from tests.support.certificates import Authority
+from tests.support.s3 import KEY_ID, SECRET
+
+pytestmark = pytest.mark.slow
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Just enough of S3.  The server's `rule` may refuse a request with a code."""
+
+    protocol_version = "HTTP/1.1"
+
+    def serve(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        path, query = urlsplit(self.path)[2:4]
+        status, answer, objects = 200, "", self.server.objects
+        if refusal := self.server.rule(self):
+            status = refusal[0]
+            answer = "<Error><Code>{1}</Code><Message>{2}</Message></Error>"
+            answer = answer.format(*refusal)
+        elif self.command == "PUT":
+            objects[path, int(parse_qs(query).get("partNumber", [0])[0])] = body
+        elif self.command == "POST":
+            answer = "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"
+        elif self.command == "DELETE" and not query:
+            status = 404 if objects.pop((path, 0), None) is None else 204
+        self.send_response_only(status)
+        self.send_header("ETag", "1")
+        size = 1 << 40 if path.endswith("huge") else len(answer)
+        self.send_header("Content-Length", str(size))
+        self.end_headers()
+        self.wfile.write(answer.encode())
+
+    do_GET = do_PUT = do_POST = do_DELETE = serve
+
+
+@contextmanager
+def serving(rule=lambda request: None, certificate=None):
+    """Yield the server's objects, and a function that opens a storage on it."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.rule, server.objects = rule, {}
+        server.handle_error = lambda *_: None
+        if certificate:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(certificate.cert, certificate.key)
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+        scheme = "https" if certificate else "http"
+        environ = {
+            "AWS_ENDPOINT_URL": f"{scheme}://127.0.0.1:{server.server_port}",
+            "AWS_ACCESS_KEY_ID": KEY_ID,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+        }
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield server.objects, lambda **more: s3.S3Storage("b", "", environ | more)
+        finally:
+            server.shutdown()
+
+
+def object_lock(request):
+    if request.command == "PUT" and "x-amz-checksum-sha256" not in request.headers:
+        return 400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- is required"
+    return None
+
+
+def no_checksums(request):
+    if any(name.lower().startswith("x-amz-checksum") for name in request.headers):
+        return 501, "NotImplemented", "an unknown header"
+    return None
+
+
+@pytest.mark.parametrize("rule", [object_lock, no_checksums])
+def test_checksums_are_sent_where_they_are_required(rule, monkeypatch):
+    monkeypatch.setattr(s3, "S3_PART_BYTES", 1000)
+    monkeypatch.setattr(s3, "_REPEATABLE_BYTES", 4000)
+    pieces = [bytes([one]) * 300 for one in range(40)]
+    with serving(rule) as (objects, storage):
+        storage().put("small", b"1")
+        storage().put_stream("large", iter(pieces))
+    assert objects.pop(("/b/small", 0)) == b"1"
+    assert b"".join(objects[part] for part in sorted(objects)) == b"".join(pieces)
+
+
+def test_a_server_without_bulk_deletion():
+    def rule(request):
+        return (400, "InvalidArgument", "no") if request.command == "POST" else None
+
+    with serving(rule) as (objects, storage):
+        objects.update({(f"/b/{one}", 0): b"" for one in range(30)})
+        storage().delete(["absent", *map(str, range(29))])
+    assert [*objects] == [("/b/29", 0)]
+
+
+def test_only_a_large_upload_may_be_slow(monkeypatch):
+    monkeypatch.setattr(s3, "S3_STALL_SECONDS", 0.05)
+
+    def slowly(request):
+        threading.Event().wait(0.3)
+
+    with serving(slowly) as (objects, storage):
+        storage().put("segment", bytes(s3.S3_LARGE_UPLOAD_BYTES + 1))
+        storage().put_stream("full", [b"1"])
+        assert len(objects) == 2
+        with pytest.raises(StorageError, match="timed out"):
+            storage().get("small")
+
+
+def test_an_oversized_object_is_not_read():
+    with serving() as (_, storage), pytest.raises(DamagedObject, match="32 MiB"):
+        storage().get("huge")
+
+
+def test_a_private_ca(tmp_path):
+    ca, bundle = Authority(tmp_path / "ca"), tmp_path / "bundle"
+    with serving(certificate=ca.issue("127.0.0.1")) as (objects, storage):
+        with pytest.raises(StorageError, match=r"certificate .* AWS_CA_BUNDLE"):
+            storage().put("a", b"1")
+        with pytest.raises(StorageError, match=r"AWS_CA_BUNDLE: .* No such file"):
+            storage(AWS_CA_BUNDLE=str(bundle))
+        bundle.write_text("text")
+        with pytest.raises(StorageError, match="no PEM certificates"):
+            storage(AWS_CA_BUNDLE=str(bundle))
+        storage(AWS_CA_BUNDLE=ca.path).put("a", b"1")
+    assert objects == {("/b/a", 0): b"1"}
