@@ -133,3 +133,16 @@ def test_the_server_does_not_load_the_description():
     program = "import sys, kvdb.rest.server; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert [name for name in loaded if "openapi" in name] == []
+
+
+def test_a_step_of_a_transaction_is_one_object_with_all_fields():
+    step = SCHEMAS["Operation"]
+    assert "oneOf" not in step
+    assert {"put", "value", "delete", "delete_prefix", "get"} <= step[
+        "properties"
+    ].keys()
+
+
+def test_a_backup_has_a_media_type_that_generators_know():
+    success = DESCRIPTIONS["GET", "/_/snapshot"].responses[200]
+    assert "application/octet-stream" in success["content"]

@@ -427,8 +427,10 @@ _CLUSTER: Final[dict[Row, Operation]] = {
         "Download a backup of the whole store",
         {
             200: response(
-                "The backup, as a stream.",
-                {BACKUP_TYPE.decode(): _BYTES},
+                f"The backup, as a stream of the type `{BACKUP_TYPE.decode()}`.",
+                # Generators drop a response that has no media type that they know, and
+                # their clients then take it for an error.
+                {BACKUP_TYPE.decode(): _BYTES, "application/octet-stream": _BYTES},
                 {
                     "X-Kvdb-Revision": integer("The revision of the backup."),
                     "X-Kvdb-Cluster-Id": string("The cluster's id, in hexadecimal."),

@@ -170,6 +170,17 @@ _LEASE_OR_NONE: Final = string(
 )
 _BRANCH: Final = array(ref("Operation"), maxItems=MAX_OPERATIONS)
 
+_STEPS: Final = {
+    "PutOperation": _request_item(
+        "Writes a key.", _key_field("put"), _VALUE, lease=_LEASE_OR_NONE
+    ),
+    "DeleteOperation": _request_item(
+        "Deletes a key, or all keys with a prefix.",
+        _key_field("delete") | _key_field("delete_prefix", "The prefix."),
+    ),
+    "GetOperation": _request_item("Reads a key.", _key_field("get")),
+}
+
 _TRANSACTIONS: Final[dict[str, Json]] = {
     "Transaction": record(
         "Applies `then` if all conditions in `if` hold, and `else` otherwise.",
@@ -198,18 +209,20 @@ _TRANSACTIONS: Final[dict[str, Json]] = {
         ),
     )
     | {"not": {"required": ["exists", "relation"]}},
-    "Operation": {
-        "description": "One step of a transaction.",
-        "oneOf": [ref("PutOperation"), ref("DeleteOperation"), ref("GetOperation")],
-    },
-    "PutOperation": _request_item(
-        "Writes a key.", _key_field("put"), _VALUE, lease=_LEASE_OR_NONE
+    # One object with all fields.  Of a union whose types require no field, a generated
+    # client picks the first type, and so would turn a get into an empty put.
+    "Operation": record(
+        "One step of a transaction: a put, a deletion or a get.",
+        {},
+        {
+            name: schema
+            for step in _STEPS.values()
+            for name, schema in step["properties"].items()
+        },
+        additionalProperties=False,
+        allOf=[{"oneOf": [*map(ref, _STEPS)]}],
     ),
-    "DeleteOperation": _request_item(
-        "Deletes a key, or all keys with a prefix.",
-        _key_field("delete") | _key_field("delete_prefix", "The prefix."),
-    ),
-    "GetOperation": _request_item("Reads a key.", _key_field("get")),
+    **_STEPS,
     "TransactionResult": record(
         "The outcome of a transaction.",
         {
