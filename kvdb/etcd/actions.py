@@ -103,6 +103,12 @@ _NAME_FIELDS: Final = {
 }
 """By operation, the audit log's fields for names, and the request's field for each."""
 
+_QUEUE_OPERATIONS: Final = ("lock", "unlock", "election.campaign", "election.resign")
+"""
+The operations whose handlers note the revision of their write themselves.  The header
+of their response can have a later one, which is that of another client's write.
+"""
+
 _PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 _ALARM_ACTIONS: Final = {1: "activate", 2: "deactivate"}
 _LIST_ALARMS: Final = Operation("alarms", _READ)
@@ -153,6 +159,8 @@ class CallActions:
                 action.keys = (request.key,)
             case "lock" | "election.campaign" | "election.leader":
                 action.keys = (with_prefix(request.name + b"/"),)
+                if name != "election.leader" and request.lease:
+                    details["lease"] = _lease(request.lease)
             case "election.proclaim" | "election.resign":
                 action.keys = (request.leader.key,)
             case "lease.revoke" | "lease.renew":
@@ -218,6 +226,8 @@ class CallActions:
                 details["url"] = ",".join(request.peerURLs)
             case "member.update":
                 details["url"] = ",".join(request.peerURLs)
+        if action.operation.name in _QUEUE_OPERATIONS:
+            return Result.OK if action.revision else Result.UNCHANGED
         action.revision = response.header.revision or None
         return Result.OK
 

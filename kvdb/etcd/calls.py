@@ -57,6 +57,11 @@ class Caller:
     deadline: float | None = None
     action: Action | None = None
 
+    def note_write(self, revision: int) -> None:
+        """Tell the audit log the revision of a write, if the response lacks it."""
+        if self.action is not None:
+            self.action.revision = revision
+
     @property
     def requires_leader(self) -> bool:
         """

@@ -116,6 +116,9 @@ def describe(action: Action, endpoint: Endpoint, request: ApiRequest) -> None:
             action.details["member"] = member_id_of(last_part)
         elif (keys := endpoint.scope(request)) is not ALL_KEYS:
             action.keys = (keys,)
+        if action.operation is PUT and b"lease" in request.args:
+            lease = lease_id_of(request.args[b"lease"][0])
+            action.details["lease"] = format_lease_id(lease)
 
 
 def finish(action: Action, response: Response | StreamingResponse) -> None:

@@ -232,6 +232,36 @@ def test_the_changes_of_etcds_api(secured, api):
 
 
 @pytest.mark.parametrize("api", ETCD_APIS)
+def test_a_lock_has_the_revision_of_its_own_write(api):
+    server = Observed()
+    for lease in (10, 11):
+        server.etcd(api, "LeaseGrant", ID=lease, TTL=60)
+        server.etcd(api, "Lock", name=b"l", lease=lease)
+    server.put(api, "/other")
+    for _ in range(2):
+        server.etcd(api, "Unlock", key=b"l/a")
+    found = [
+        (one["operation"], one["keys"][0]["key"], one["revision"], one["outcome"])
+        for one in server.records()
+        if one["operation"] in ("lock", "unlock")
+    ]
+    assert set(found) == {
+        ("lock", "l/a", 2, "ok"),
+        ("lock", "l/b", 3, "ok"),
+        ("unlock", "l/a", 5, "ok"),
+        ("unlock", "l/a", None, "unchanged"),
+    }
+
+
+def test_a_put_names_its_lease():
+    server = Observed()
+    server.etcd("grpc", "LeaseGrant", ID=10, TTL=60)
+    server.records()
+    server.send("PUT /a?lease=A", b"v")
+    assert only(server, "outcome", "lease") == ("ok", "000000000000000a")
+
+
+@pytest.mark.parametrize("api", ETCD_APIS)
 def test_renewals_logins_and_watches_are_recorded_only_if_refused(secured, api):
     secured.etcd(api, "LeaseGrant", ROOT, ID=10, TTL=60)
     secured.records()

@@ -76,11 +76,16 @@ class Elections:
         queue = Queue(self.backend, request.name)
         yield self.backend.linearize(caller, _needs(queue), request.lease)
         place = yield queue.join(request.lease, request.value)
+        written = place.created
         # If an earlier call with this lease has created the key, the client keeps its
         # place in the queue, and only the value is replaced.
         if place.value != request.value:
-            yield self._set_value(place.key, place.created, place.lease, request.value)
+            outcome = yield self._set_value(
+                place.key, place.created, place.lease, request.value
+            )
+            written = outcome.revision
         yield queue.wait(place, caller)
+        caller.note_write(written)
         leader = LeaderKey(
             name=request.name, key=place.key, rev=place.created, lease=place.lease
         )
@@ -134,6 +139,8 @@ class Elections:
         yield self.backend.linearize(caller, [writes(one_key(leader.key))])
         queue = Queue(self.backend, leader.name)
         outcome = yield queue.leave(leader.key, leader.rev)
+        if any(outcome.results[1:]):  # the number of deleted keys
+            caller.note_write(outcome.revision)
         return ResignResponse(header=self.backend.header(outcome.revision))
 
     def observe(self, responses: Responses, caller: Caller) -> Observer:

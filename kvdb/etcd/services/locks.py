@@ -41,6 +41,7 @@ class Locks:
         yield self.backend.linearize(caller, needs, request.lease)
         place = yield queue.join(request.lease)
         yield queue.wait(place, caller)
+        caller.note_write(place.created)
         return LockResponse(header=self.backend.header(), key=place.key)
 
     @inlineCallbacks
@@ -50,5 +51,8 @@ class Locks:
             raise EtcdError(Code.UNKNOWN, "etcdserver: key is not provided")
         keys = one_key(request.key)
         yield self.backend.linearize(caller, [writes(keys)])
-        yield self.backend.database.write(Transaction(success=(DeleteKeys(keys),)))
-        return UnlockResponse(header=self.backend.header())
+        command = Transaction(success=(DeleteKeys(keys),))
+        outcome = yield self.backend.database.write(command)
+        if any(outcome.results[1:]):  # the number of deleted keys
+            caller.note_write(outcome.revision)
+        return UnlockResponse(header=self.backend.header(outcome.revision))
