@@ -39,6 +39,7 @@ from kvdb.cli.runtime.options import Invocation, is_json, make_client
 from kvdb.cli.runtime.session import Job, NotWritten, Session, ShortJob
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
+from kvdb.common.escaping import shell_word
 from kvdb.common.saved_text import lookalike_hint
 from kvdb.former_names import keep_former_names
 from kvdb.transfer.caller import Readable
@@ -231,7 +232,7 @@ def line_of(error: errors.ClientError, hint: str | None = None) -> str:
     if error.endpoint and not any(url in text for url in error.endpoint.split(",")):
         text += f" ({error.endpoint})"
     if isinstance(error, errors.OutcomeUnknown) and error.idempotency_key:
-        text += f" [--idempotency-key {error.idempotency_key}]"
+        text += f" [--idempotency-key {shell_word(error.idempotency_key)}]"
     hint = hint or hint_of(error)
     return f"{text.rstrip('.')}. {hint}" if hint else text
 

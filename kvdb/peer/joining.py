@@ -30,6 +30,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.escaping import shell_word
 from kvdb.peer.addresses import Dial
 from kvdb.peer.certificates import Authenticator, accept_any
 from kvdb.peer.connection import PeerSettings, QuietFactory
@@ -179,7 +180,8 @@ class IdFinder(Service):
         self.result: Deferred[MemberIdentity] = Deferred()
         self.waiting_for = (
             f"waiting for the cluster to connect to {url} and tell this member its id."
-            f"  If it is not added yet, run: kvdbctl member add {url}.  Otherwise check"
+            f"  If it is not added yet, run: kvdbctl member add {shell_word(url)}."
+            "  Otherwise check"
             " that the members run and can reach that URL"
         )
         self._clock = clock

@@ -38,6 +38,7 @@ from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.escaping import shell_word
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Origins
@@ -132,7 +133,7 @@ def _new_directory_advice(settings: Settings) -> str:
     return (
         f"{settings.data_dir} holds its data, which a new member cannot use: to join"
         " again, use an empty --data-dir, and unless that is done already, run: kvdbctl"
-        f" member add {settings.peer_url}"
+        f" member add {shell_word(settings.peer_url)}"
     )
 
 

@@ -17,6 +17,7 @@ from kvdb.cli.runtime.session import Job, Session, ShortJob, reactor_job, short_
 from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.common.escaping import shell_word
 from kvdb.store.membership.peer_urls import url_problem
 
 if TYPE_CHECKING:
@@ -263,7 +264,7 @@ def _awaited(learner: Member) -> str:
     if learner.connected is False:
         return (
             f"waiting for member {learner.id} to answer at {learner.url}: start it with"
-            f" --join --peer-url {learner.url}"
+            f" --join --peer-url {shell_word(learner.url)}"
         )
     return f"waiting for member {learner.id} to catch up with the leader"
 

@@ -211,7 +211,7 @@ def warn_owner(directory: str, owner: tuple[int, int] | None) -> None:
     note(
         f"WARNING: {directory} belongs to {_user(os.geteuid())}, not to {user}: a node"
         f" that runs as {user} cannot open it.  Before its start, run: chown -R"
-        f" {user}:{group} {shlex.quote(directory)}"
+        f" {shlex.quote(f'{user}:{group}')} {shlex.quote(directory)}"
     )
 
 

@@ -17,6 +17,7 @@ from typing import Final
 from attrs import define
 from twisted.logger import Logger
 
+from kvdb.common.escaping import shell_word
 from kvdb.node.explanations import NOT_ADDED
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.messages import NO_NODE
@@ -81,10 +82,11 @@ class NoLeaderLog(PumpObserver):
     def _warn_not_added(self) -> None:
         log.warn(
             "{why}.  Add it by POST /{node} with the body {url} to any member, or"
-            " kvdbctl member add {node} {url}",
+            " kvdbctl member add {node} {quoted_url}",
             why=NOT_ADDED,
             node=self.pump.node_id,
             url=self.url,
+            quoted_url=shell_word(self.url),
         )
 
     def leader_changed(self) -> None:
