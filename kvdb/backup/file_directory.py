@@ -2,7 +2,8 @@
 Recognizes and orders the backups in a directory that `kvdbctl snapshot save` fills.
 
 Rule: backups are ordered by their contents, not their names, because clocks can be
-wrong or set back.  Backups of different clusters have no order.
+wrong or set back.  Backups of different clusters have no order.  The name of an
+encrypted backup repeats its cluster and index, so that it is ordered without the key.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from typing import Final
 
 from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
 
-BACKUP_NAME: Final = re.compile(r"kvdb-\d{8}T\d{6}Z\.backup")
+BACKUP_NAME: Final = re.compile(
+    r"kvdb-\d{8}T\d{6}Z(?:\.backup|-([0-9a-f]{16})-(\d{1,20})\.backup\.age)"
+)
 """Matches the name of a backup in such a directory, unless it may be stale."""
 
 
@@ -30,6 +33,8 @@ def place_of(path: Path) -> tuple[int, int]:
     Return a backup's cluster id and the index of its last log entry, which orders the
     backups of one cluster.  Both are zero if the file is not a backup.
     """
+    if (found := BACKUP_NAME.fullmatch(path.name)) and found[1]:
+        return int(found[1], 16), int(found[2])
     with open(path, "rb", opener=_without_waiting) as file:
         try:
             header = decode_header(file.read(HEADER_BYTES), or_later=True)

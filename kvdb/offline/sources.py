@@ -16,6 +16,8 @@ accept what another refuses.
 Rules:
 
 * nothing in a source is changed;
+* an encrypted source is decrypted while it is read, with the keys that the environment
+  names (`kvdb.backup.encryption`);
 * a database that a running etcd has locked is refused, and no etcd can start on a
   database while it is read.
 """
@@ -23,16 +25,21 @@ Rules:
 from __future__ import annotations
 
 import fcntl
+import io
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from attrs import frozen
 
+from kvdb.backup.encryption import AGE_MAGIC, Identities
 from kvdb.backup.file_directory import newest_backup
 from kvdb.backup.file_format import HEADER_BYTES, BadBackup
+from kvdb.backup.pieces import PieceFile, pieces_of, written_by
 from kvdb.backup.storage.destination import is_continuous, open_storage
 from kvdb.backup.storage.interface import Storage
 from kvdb.bolt.pages import begins_bolt_file
@@ -46,6 +53,7 @@ _OTHER_FILES: Final = {
     b"\xfd7zXZ": "compressed: unpack it with unxz",
     b"\x28\xb5\x2f\xfd": "compressed: unpack it with unzstd",
     b"\xff\xfe": "text in UTF-16, as > of PowerShell writes it",
+    b"-----BEGIN AGE": "in the text form of age: decrypt it with age --decrypt",
     b'{"': "JSON, not a snapshot",
 }
 """Describes, by their first bytes, files that may be mistaken for a backup."""
@@ -60,6 +68,7 @@ class Source:
     @ivar start: the first bytes of the file, which have already been read from it.
     @ivar member: etcd's directory `member` if the file is the database in it.
     @ivar notes: what the user must be told about the choice of the file.
+    @ivar is_encrypted: whether `file` yields the decrypted content of the stored file.
     """
 
     name: str
@@ -67,6 +76,7 @@ class Source:
     start: bytes
     member: str | None
     notes: Sequence[str] = ()
+    is_encrypted: bool = False
 
     @property
     def is_of_etcd(self) -> bool:
@@ -115,8 +125,8 @@ def open_source(
             )
         path = name = str(newest)
         notes.append(f"using {name}, the newest backup in its directory")
-    with open(path, "rb") as file:
-        source = Source(name, file, file.read(HEADER_BYTES), member, notes)
+    with open(path, "rb") as stored, _decrypted(name, stored) as (file, start):
+        source = Source(name, file, start, member, notes, file is not stored)
         for magic, what in _OTHER_FILES.items():
             if source.start.startswith(magic):
                 raise BadBackup(f"{name} is {what}")
@@ -129,6 +139,35 @@ def open_source(
                     " from `etcdctl snapshot save`"
                 ) from None
         yield source
+
+
+@contextmanager
+def _decrypted(name: str, stored: BinaryIO) -> Iterator[tuple[BinaryIO, bytes]]:
+    """Yield a file with the plain content of `stored`, and its first bytes."""
+    start = stored.read(HEADER_BYTES)
+    if not start.startswith(AGE_MAGIC):
+        yield stored, start
+        return
+    decrypt = Identities.of(os.environ).decrypt
+    pieces = written_by(partial(decrypt, name, chain([start], pieces_of(stored))))
+    with closing(pieces):
+        file = io.BufferedReader(_DecryptedFile(pieces, stored.fileno()))
+        try:
+            start = file.read(HEADER_BYTES)
+        except BadBackup as error:
+            raise BadBackup(f"{name}: {error}") from error
+        yield file, start
+
+
+class _DecryptedFile(PieceFile):
+    """Decrypted pieces, with the stored file's descriptor for its size and identity."""
+
+    def __init__(self, pieces: Iterator[bytes], descriptor: int) -> None:
+        super().__init__(pieces)
+        self._descriptor = descriptor
+
+    def fileno(self) -> int:
+        return self._descriptor
 
 
 def etcd_member_directory(path: str) -> str | None:

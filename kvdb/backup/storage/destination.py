@@ -5,12 +5,14 @@ from __future__ import annotations
 import importlib.util
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import unquote
 
+from kvdb.backup.encryption import Identities
 from kvdb.backup.names import FULLS, OWNER, parse_name
 from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.backup.storage.interface import Storage, StorageError
 
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
@@ -58,20 +60,27 @@ def check_url(url: str) -> None:
         )
 
 
-def open_storage(url: str, environ: Mapping[str, str]) -> Storage:
+def open_storage(
+    url: str, environ: Mapping[str, str], recipients: Sequence[str] = ()
+) -> Storage:
     """
     Return the storage at `url`, without contacting it.
 
-    @param environ: the environment, for the AWS_* variables.
+    @param environ: the environment, for the AWS_* variables and the private keys.
+    @param recipients: the public keys to which new backups are encrypted, if any.
     @raise StorageError: the URL or a variable is invalid.
     """
     check_url(url)
+    inner: Storage
     if found := _S3.fullmatch(url):
         from kvdb.backup.storage.s3 import S3Storage
 
-        return S3Storage(found[1], found[2].lstrip("/"), environ)
-    found = _FILE.fullmatch(url)
-    return DirectoryStorage(os.path.abspath(unquote(found[1]) if found else url))
+        inner = S3Storage(found[1], found[2].lstrip("/"), environ)
+    else:
+        found = _FILE.fullmatch(url)
+        inner = DirectoryStorage(os.path.abspath(unquote(found[1]) if found else url))
+    # Also without keys, so that an encrypted object is never taken for a damaged one.
+    return EncryptedStorage(inner, Identities.of(environ), recipients)
 
 
 def _names_in(directory: str) -> list[str]:

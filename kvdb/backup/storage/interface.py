@@ -22,6 +22,10 @@ class MissingObject(StorageError):
     """The storage has no object with the requested name."""
 
 
+class MissingKey(StorageError):
+    """The data is encrypted, and no key at hand opens it.  It may well be intact."""
+
+
 class DamagedObject(StorageError, BadBackup):
     """An object was found, but cannot be what kvdb has written."""
 

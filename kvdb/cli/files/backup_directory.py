@@ -17,13 +17,18 @@ Rules:
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from io import BufferedReader
+from itertools import chain
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 import click
 
 from kvdb.backup.file_directory import BACKUP_NAME, place_of
+from kvdb.backup.file_format import HEADER_BYTES, BadBackup, LaterBackup, decode_header
+from kvdb.backup.pieces import PieceFile, pieces_of
 from kvdb.client.backups import EndCheck
 
 PART: Final = "kvdb.backup.part"
@@ -46,61 +51,61 @@ class Verified(NamedTuple):
 
 def verify(part: Path, stale: bool = False) -> Verified:
     """
-    Verify the backup file `part`, and choose its final name.  If the backup has the
-    format of a later release, only its checksums can be verified.
+    Verify the backup file `part`, and choose its final name.
 
     @param stale: whether the backup was taken without asking a majority.
     @raise click.ClickException: the backup cannot be restored.
     """
+    with part.open("rb") as file:
+        return verify_stream(file, part, stale)
+
+
+def verify_stream(
+    file: BinaryIO, part: Path, stale: bool, *, is_encrypted: bool = False
+) -> Verified:
+    """
+    Like `verify`, but read the plain content of `part` from `file`.  If the backup has
+    the format of a later release, only its checksums can be verified.
+    """
     # Imported on demand, like the offline commands.
-    from kvdb.backup.file_format import BadBackup, LaterBackup
     from kvdb.offline.backups import archive
+    from kvdb.offline.sources import Source
     from kvdb.store.store import StoreFormatError
 
+    end, start, is_later = EndCheck(), file.read(HEADER_BYTES), False
+
+    def checked() -> Iterator[bytes]:
+        for piece in chain([start], pieces_of(file)):
+            end.feed(piece)
+            yield piece
+
+    pieces = checked()
     try:
         try:
-            contents = archive.verify(str(part), lambda size: None)
-            time_ms, is_later = contents.header.time_ms, False
+            source = Source(str(part), BufferedReader(PieceFile(pieces)), b"", None)
+            archive.verify(source, lambda size: None)
         except (LaterBackup, StoreFormatError):
-            time_ms, is_later = _time_if_whole(part), True
-        taken = datetime.fromtimestamp(time_ms / 1000, UTC)
-        while os.path.lexists(path := part.with_name(_name_of(taken, stale))):
+            is_later = True
+        header = decode_header(start, or_later=True)
+        for _ in pieces:
+            pass
+        if not end.is_whole():
+            raise BadBackup(
+                f"{part} is damaged or truncated: its checksum does not match"
+            )
+        ending = ".stale.backup" if stale else ".backup"
+        if is_encrypted:
+            ending = f"-{header.cluster_id:016x}-{header.applied_index}{ending}.age"
+        taken = datetime.fromtimestamp(header.time_ms / 1000, UTC)
+        while os.path.lexists(path := part.with_name(_name_of(taken, ending))):
             taken += timedelta(seconds=1)
         return Verified(path, is_later)
     except (BadBackup, OverflowError, ValueError) as error:
         raise click.ClickException(f"the backup is invalid: {error}") from None
 
 
-def _time_if_whole(path: Path) -> int:
-    """
-    Check the checksums of a backup of any format, and return its time in milliseconds.
-
-    @raise BadBackup: it is damaged or truncated.
-    """
-    from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
-    from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES
-
-    end = EndCheck()
-    with path.open("rb") as file:
-        data = file.read(HEADER_BYTES)
-        header = decode_header(data, or_later=True)
-        while data:
-            end.feed(data)
-            data = file.read(ARCHIVE_READ_BYTES)
-    if not end.is_whole():
-        raise BadBackup(f"{path} is damaged or truncated: its checksum does not match")
-    return header.time_ms
-
-
 def has_later_header(path: Path) -> bool:
     """Whether the header of a backup announces the format of a later release."""
-    from kvdb.backup.file_format import (
-        HEADER_BYTES,
-        BadBackup,
-        LaterBackup,
-        decode_header,
-    )
-
     with path.open("rb") as file:
         try:
             decode_header(file.read(HEADER_BYTES))
@@ -109,8 +114,7 @@ def has_later_header(path: Path) -> bool:
     return False
 
 
-def _name_of(taken: datetime, stale: bool) -> str:
-    ending = ".stale.backup" if stale else ".backup"
+def _name_of(taken: datetime, ending: str) -> str:
     return f"kvdb-{taken:%Y%m%dT%H%M%SZ}{ending}"
 
 

@@ -12,12 +12,13 @@ import os
 import stat
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import click
+from attrs import frozen
 from rich.progress import (
     DownloadColumn,
     Progress,
@@ -25,7 +26,9 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
+from kvdb.backup.encryption import encrypt, parse_recipients
 from kvdb.backup.file_format import BadBackup
+from kvdb.backup.pieces import pieces_of, read_by
 from kvdb.backup.storage.destination import is_continuous, is_url, open_storage
 from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.files.backup_directory import (
@@ -34,6 +37,7 @@ from kvdb.cli.files.backup_directory import (
     delete_oldest,
     has_later_header,
     verify,
+    verify_stream,
 )
 from kvdb.cli.runtime.console import size_text
 from kvdb.cli.runtime.options import FILE_NAME, Command
@@ -46,6 +50,15 @@ from kvdb.store.store_state import StoreFormatError
 STANDARD_OUTPUT: Final = "-"
 
 
+def _recipients(
+    context: click.Context, parameter: click.Parameter, texts: Sequence[str]
+) -> Sequence[str]:
+    try:
+        return parse_recipients(",".join(texts)) if texts else ()
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
 @click.command("save", cls=Command)
 @click.argument("file", type=FILE_NAME)
 @click.option(
@@ -54,8 +67,20 @@ STANDARD_OUTPUT: Final = "-"
     type=click.IntRange(min=1),
     help="If FILE is a directory: delete all backups in it but the newest N.",
 )
+@click.option(
+    "--recipient",
+    "recipients",
+    metavar="KEY",
+    multiple=True,
+    envvar="KVDB_BACKUP_RECIPIENT",
+    show_envvar=True,
+    callback=_recipients,
+    help="Encrypt the backup to this public key of age (age1...).  Repeatable.",
+)
 @stale_option
-def save(file: str, keep: int | None, stale: bool) -> Job:
+def save(
+    file: str, keep: int | None, stale: bool, recipients: Sequence[str] = ()
+) -> Job:
     """
     Write a backup of the whole store to FILE, or to standard output if FILE is -.
 
@@ -70,7 +95,7 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
                 "--keep and --stale are not for a continuous backup: name a plain"
                 " directory"
             )
-        return _save_to_url(file)
+        return _save_to_url(file, recipients)
     if stale and keep is not None:
         raise click.UsageError(
             "--stale and --keep exclude each other, so that a possibly stale backup"
@@ -79,7 +104,7 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
     if file != STANDARD_OUTPUT:
         _check_place(file)
         if os.path.isdir(file):
-            return _save_in(file, keep, stale)
+            return _save_in(file, keep, stale, recipients)
     if keep is not None:
         raise click.UsageError(f"--keep requires a directory that exists: {file}")
 
@@ -89,13 +114,15 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
                 raise click.UsageError(
                     "standard output is a terminal: redirect it, or name a file"
                 )
-            size = await _load(session, session, "standard output", stale)
+            with _encrypting(session, recipients) as plain:
+                size = await _load(session, plain, "standard output", stale)
             session.note(f"standard output: {size_text(size)}", bytes=size)
             return
         path = Path(os.path.realpath(file))
         part = path.with_name(path.name + ".part")
         with whole_or_not_at_all(part, lambda: path) as out:
-            size = await _load(session, out, path.name, stale)
+            with _encrypting(out, recipients) as plain:
+                size = await _load(session, plain, path.name, stale)
             out.flush()
             is_later = has_later_header(part)
         if is_later:
@@ -106,18 +133,29 @@ def save(file: str, keep: int | None, stale: bool) -> Job:
     return job
 
 
-def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
+def _save_in(
+    directory: str, keep: int | None, stale: bool, recipients: Sequence[str]
+) -> Job:
     part = Path(directory) / PART
 
     async def job(session: Session) -> None:
         made: list[Verified] = []
 
         def name() -> Path:
-            made.append(verify(part, stale))
+            if not recipients:
+                made.append(verify(part, stale))
             return made[0].path
 
+        def verify_plain(plain: BinaryIO) -> None:
+            made.append(verify_stream(plain, part, stale, is_encrypted=True))
+
         with whole_or_not_at_all(part, name) as out:
-            size = await _load(session, out, "a backup", stale)
+            if recipients:
+                # Without the private key, it can be verified only on its way.
+                with _encrypting(out, recipients) as one, read_by(verify_plain) as two:
+                    size = await _load(session, _Both(one, two), "a backup", stale)
+            else:
+                size = await _load(session, out, "a backup", stale)
         [(path, is_later)] = made
         if is_later:
             _warn_later(session, path)
@@ -132,14 +170,33 @@ def _save_in(directory: str, keep: int | None, stale: bool) -> Job:
     return job
 
 
-def _save_to_url(url: str) -> Job:
+def _encrypting(out: Any, recipients: Sequence[str]) -> AbstractContextManager[Any]:
+    """Return a file whose content goes to `out`, encrypted if there are recipients."""
+    if not recipients:
+        return nullcontext(out)
+    return read_by(lambda plain: encrypt(pieces_of(plain), recipients, out))
+
+
+@frozen(slots=True)
+class _Both:
+    """Writes the same data to two files."""
+
+    _first: BinaryIO
+    _second: BinaryIO
+
+    def write(self, data: bytes) -> None:
+        self._first.write(data)
+        self._second.write(data)
+
+
+def _save_to_url(url: str, recipients: Sequence[str]) -> Job:
     # Imported late, because the other destinations need no storage engine.
     from twisted.internet.threads import deferToThread
 
     from kvdb.cli.files.snapshot_upload import upload
 
     try:
-        storage = open_storage(url, os.environ)
+        storage = open_storage(url, os.environ, recipients)
     except StorageError as error:
         raise click.UsageError(str(error)) from None
 
