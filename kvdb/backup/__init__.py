@@ -12,6 +12,8 @@ with `file_format`, and then read `writer`.
     owner           which cluster may write to a place
     catalog         lists the objects, and finds what can be restored from them
     writer          adds objects, and removes old ones
+    encryption      encrypts backups with age, and decrypts them
+    pieces          connects files with iterators of bytes
     storage/        the kinds of places that hold objects: directories and S3
 
 Calls to a storage block, so a member makes them from a thread.  `kvdb.node.backup`

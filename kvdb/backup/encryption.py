@@ -2,8 +2,8 @@
 Encrypts and decrypts backups in the format of age (https://age-encryption.org/v1).
 
 Data is encrypted to *recipients*, which are public keys, and is decrypted with an
-*identity*, which is a private key.  This is the only module that imports `pyrage`, which
-is an optional dependency.
+*identity*, which is a private key.  This is the only module that imports `pyrage`,
+which is an optional dependency.
 
 Rules:
 

@@ -4,7 +4,8 @@ Encrypts the full backups and segments in another storage, and decrypts them.
 Rules:
 
 * names, sizes, and the small records that describe the backup stay readable.  They hold
-  no data of the store, and let a member continue and prune a backup that it cannot read;
+  no data of the store, and let a member continue and prune a backup that it cannot
+  read;
 * each object shows by its first bytes whether it is encrypted, so encryption can be
   turned on, and its keys changed, in an existing backup.
 """

@@ -7,8 +7,10 @@ from typing import Any
 
 import click
 
+from kvdb.backup.encryption import Identities
 from kvdb.backup.file_format import BackupHeader
 from kvdb.backup.storage.destination import is_continuous
+from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.cli.files.etcd_notes import needed_options, restore_notes, source_notes
 from kvdb.cli.files.snapshot_continuous import restore_continuous, verify_continuous
 from kvdb.cli.runtime.console import DONE, utc
@@ -58,16 +60,23 @@ def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
 
     FILE may also be the URL of a continuous backup, which is then replayed in a
     temporary directory.
+
+    For an encrypted backup, set KVDB_BACKUP_IDENTITY_FILE to the file with its key.
     """
     with open_source(file) as source:
         if isinstance(source, ContinuousSource):
-            return verify_continuous(source.storage, is_json(as_json))
+            storage = source.storage
+            status = verify_continuous(storage, is_json(as_json))
+            if status == DONE and isinstance(storage, EncryptedStorage):
+                _note_encryption(storage.has_decrypted, storage.has_read_plain)
+            return status
         for text in source.notes:
             note(text)
         if source.is_of_etcd:
             return _verify_etcd(source, skip_hash_check, is_json(as_json))
         with progress_bar(_label("reading", source), source.size) as progress:
             contents = archive.verify(source, progress)
+    _note_encryption(source.is_encrypted, not source.is_encrypted)
     print_result(
         {
             **_header_fields(contents.header),
@@ -81,6 +90,16 @@ def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
         is_json(as_json),
     )
     return DONE
+
+
+def _note_encryption(has_decrypted: bool, has_read_plain: bool) -> None:
+    """Say what a verification has shown about the private key, if one was given."""
+    path = Identities.of(os.environ).path
+    if has_decrypted:
+        note(f"the backup is encrypted, and {path} opens it")
+    if has_read_plain and path:
+        what = "a part of the backup" if has_decrypted else "the backup"
+        note(f"WARNING: {what} is not encrypted")
 
 
 def _verify_etcd(source: Source, skip_hash_check: bool, as_json: bool) -> int:

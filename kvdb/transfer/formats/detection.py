@@ -12,6 +12,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
+from kvdb.backup.encryption import AGE_MAGIC
 from kvdb.backup.file_format import BACKUP_MAGIC
 from kvdb.common.json_fields import parse_json
 from kvdb.common.saved_text import marked_encoding
@@ -79,7 +80,7 @@ def detect_format(path: str, start: bytes) -> Format | None:
     Return the format of the file `path`, which begins with `start`; None if neither its
     name nor its content shows it.
     """
-    if start.startswith(BACKUP_MAGIC):
+    if start.startswith((BACKUP_MAGIC, AGE_MAGIC)):
         return Format.BACKUP
     text = start.decode(marked_encoding(start) or "UTF-8", "replace")
     if re.search("[\0-\x08]", text[:16]) and not _is_unmarked_utf16(start):
@@ -109,7 +110,7 @@ def detect_format(path: str, start: bytes) -> Format | None:
 
 def is_backup(start: bytes) -> bool:
     """Whether a file that begins with `start` is a backup of kvdb or of etcd."""
-    return start.startswith(BACKUP_MAGIC) or start[16:20] == _BOLT_MAGIC
+    return start.startswith((BACKUP_MAGIC, AGE_MAGIC)) or start[16:20] == _BOLT_MAGIC
 
 
 def unknown_format_hint(start: bytes) -> str:
