@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
 TOLERANCE_MS: Final = 1000
@@ -26,6 +27,11 @@ Clocks always differ a little, and a write takes a moment to reach the log."""
 
 SAMPLE_DENSITY: Final = 256
 """How many consecutive revisions `sample` reads on each side of the wanted time."""
+
+CLOCK_WARNING: Final = "the clock of member"
+"""How a warning in a member's status begins if it is about clocks that differ."""
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Choice(NamedTuple):
@@ -134,3 +140,18 @@ def _distances(count: int, density: int) -> Iterator[int]:
         distance += 1 + distance // density
     if count:
         yield count - 1
+
+
+def describe_choice(time_ms: int, revision: int, written_ms: int | None = None) -> str:
+    """Tell the user which revision `time_ms` means, and its own time if known."""
+    text = f"at {exact_utc(time_ms)}, the cluster was at revision {revision}"
+    return f"{text}, written at {exact_utc(written_ms)}" if written_ms else text
+
+
+def exact_utc(time_ms: int) -> str:
+    """Format milliseconds since 1970 so that `--time` reads the same time back."""
+    try:
+        time = _EPOCH + timedelta(milliseconds=time_ms)
+    except OverflowError:
+        return f"{time_ms} ms"
+    return time.isoformat("T", "milliseconds").replace("+00:00", "Z")

@@ -42,6 +42,7 @@ from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.backup.shipper import BackupShipper
 from kvdb.node.elections.failover import Failover
 from kvdb.node.elections.leadership import Leadership
+from kvdb.node.health.clocks import Clocks
 from kvdb.node.health.health_monitor import HealthMonitor
 from kvdb.node.health.no_leader_log import NoLeaderLog
 from kvdb.node.health.reports import Reports
@@ -61,6 +62,7 @@ from kvdb.node.status import node_status
 from kvdb.node.storage.compaction import Compaction
 from kvdb.node.storage.replica import Replica
 from kvdb.node.storage.snapshots import Incoming, Snapshots
+from kvdb.node.timestamps import time_ms_of
 from kvdb.node.watches import Watches
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode
 from kvdb.peer.report import MemberReport
@@ -148,6 +150,7 @@ class Node(PumpObserver):
     failover: Failover = field(init=False)
     watches: Watches = field(init=False)
     reports: Reports = field(init=False)
+    clocks: Clocks = field(init=False)
     leadership: Leadership = field(init=False)
     leader_calls: LeaderCalls = field(init=False)
     upkeep: MemberUpkeep = field(init=False)
@@ -181,6 +184,7 @@ class Node(PumpObserver):
         self.admission = Admission(
             self.identity, store, PeerStarts(self.replica.log, self.fail)
         )
+        self.clocks = Clocks(self.clock, self.time_of_day, lambda: store.members)
         # The pump calls the snapshots and the reports, which are constructed with the
         # pump.  The lambdas look those two up when they are called.
         self.pump = Pump(
@@ -192,7 +196,7 @@ class Node(PumpObserver):
             settings=self.settings,
             outbox=Outbox(self.clock, network),
             stop=self.stop,
-            time_of_day=self.time_of_day,
+            time_of_day=self.clocks.now,
             apply_change=self._apply_change,
             install=lambda snapshot: self.snapshots.install(snapshot),
             send_snapshot=lambda message: self.snapshots.send(message),
@@ -202,7 +206,7 @@ class Node(PumpObserver):
         )
         self.failover = Failover(self.pump, self.clock, self.random)
         self.watches = Watches(store, self.clock, self.settings.progress_seconds)
-        self.backups = Backups(store, self.time_of_day, self.pump.disk.room)
+        self.backups = Backups(store, self.clocks.now, self.pump.disk.room)
         self.reports = Reports(
             self.pump,
             lambda: list(network.connected()),
@@ -215,7 +219,7 @@ class Node(PumpObserver):
             # It has its own `Backups`, so that it and clients never refuse each other.
             self._shipper = BackupShipper(
                 self.pump,
-                Backups(store, self.time_of_day),
+                Backups(store, self.clocks.now),
                 self.backup_destination,
                 self.backup_progress,
             )
@@ -506,6 +510,7 @@ class Node(PumpObserver):
             self.capabilities.warnings(),
             self.membership.warnings(),
             self.backup_progress.warnings(),
+            self.clocks.warnings(),
             self.more_warnings(),
         )
         status = node_status(self.pump, self.reports, warnings)
@@ -546,12 +551,13 @@ class Node(PumpObserver):
         """
         Create the report of this member's state that it sends to the other members.
         """
-        return self.reports.own()
+        return evolve(self.reports.own(), time_ms=time_ms_of(self.time_of_day()))
 
     def report_received(self, sender: int, report: MemberReport) -> None:
         """Record the report in which the member `sender` describes its state."""
         if self.pump.running:
             self.reports.received(sender, report)
+            self.clocks.received(sender, report.time_ms)
 
     def connected(self, node_id: int) -> None:
         """Note that a new connection to the member `node_id` is open."""
@@ -628,6 +634,7 @@ class Node(PumpObserver):
         self.watches.ticked(Condition.NO_LEADER not in self.health.conditions, patience)
         self._tick_leases()
         self.reports.ticked()
+        self.clocks.ticked()
         self._raise_log_format()
         self._flush_accounts()
 

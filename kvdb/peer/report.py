@@ -4,8 +4,8 @@ version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
 guide leadership transfers, and the refusal of writes for lack of space.  The backup's
-index decides which entries stay in the log.  Everything else is only displayed.  A
-report may be a second old.
+index decides which entries stay in the log.  The times expose a wrong clock.
+Everything else is only displayed.  A report may be a second old.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ _IS_FULL: Final = 4
 _HAS_CONDITIONS: Final = 8
 _HAS_ACCESS_DIGEST: Final = 16
 _HAS_BACKUP: Final = 32
+_HAS_TIME: Final = 64
 
 _NUMBERS: Final = (
     "term",
@@ -64,6 +65,7 @@ _FIXED: Final = struct.Struct(f">B{len(_NUMBERS)}Q")
 _ID: Final = struct.Struct(">Q")
 _CONDITIONS: Final = struct.Struct(">I")
 _DIGEST: Final = struct.Struct(">Q")
+_TIME: Final = struct.Struct(">Q")
 _WINDOW: Final = struct.Struct(">QQ")
 _BACKUP: Final = struct.Struct(">QQQqqIH")
 _UNKNOWN_AGE: Final = -1
@@ -110,6 +112,8 @@ class MemberReport:
     @ivar access_digest: the digest of the member's access file (`kvdb.access.digest`);
         0 if it has no such file, and None if its release does not report that.
     @ivar backup: the state of continuous backup; None if that is off on the member.
+    @ivar time_ms: the member's own clock, in milliseconds since 1970; None if its
+        release does not report that.
     """
 
     role: str
@@ -131,6 +135,7 @@ class MemberReport:
     conditions: int = 0
     access_digest: int | None = None
     backup: BackupReport | None = None
+    time_ms: int | None = None
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -151,6 +156,7 @@ def encode_report(report: MemberReport) -> bytes:
         _HAS_CONDITIONS: bool(report.conditions),
         _HAS_ACCESS_DIGEST: report.access_digest is not None,
         _HAS_BACKUP: report.backup is not None,
+        _HAS_TIME: report.time_ms is not None,
     }
     parts += [bytes([sum(flag for flag, is_set in flags.items() if is_set)])]
     if report.conditions:
@@ -159,6 +165,8 @@ def encode_report(report: MemberReport) -> bytes:
         parts += [_DIGEST.pack(report.access_digest)]
     if report.backup is not None:
         parts += [_encode_backup(report.backup)]
+    if report.time_ms is not None:
+        parts += [_TIME.pack(report.time_ms)]
     return b"".join(parts)
 
 
@@ -216,6 +224,7 @@ def decode_report(body: bytes) -> MemberReport:
     if flags & _HAS_ACCESS_DIGEST:
         (access_digest,) = _DIGEST.unpack(read(_DIGEST.size))
     backup = _decode_backup(read) if flags & _HAS_BACKUP else None
+    time_ms = _TIME.unpack(read(_TIME.size))[0] if flags & _HAS_TIME else None
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -231,4 +240,5 @@ def decode_report(body: bytes) -> MemberReport:
         conditions=conditions,
         access_digest=access_digest,
         backup=backup,
+        time_ms=time_ms,
     )

@@ -35,8 +35,7 @@ from kvdb.node.health.disk_health import TREND_TICKS
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
 from kvdb.node.storage.garbage import GARBAGE, Garbage
-from kvdb.node.storage.history_age import revision_at
-from kvdb.node.timestamps import time_ms_of
+from kvdb.node.storage.history_age import HistoryAge
 from kvdb.store.commands import Compact, Outcome
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.history import MARK_BYTES
@@ -100,6 +99,7 @@ class Compaction(PumpObserver):
     _reclaim_in: int | None = None  # ticks
     _had_space_at: float = field(init=False)
     _garbage: Garbage = field(init=False)
+    _age: HistoryAge = field(init=False)
     _deleted_bytes: int = 0  # before the disk was full
     _reclaimed_bytes: int = 0
     _last_reclaim_state: tuple[bool, int] = (False, 0)
@@ -107,6 +107,7 @@ class Compaction(PumpObserver):
     def __attrs_post_init__(self) -> None:
         self._had_space_at = self.pump.clock.seconds()
         self._garbage = Garbage(self.pump.store)
+        self._age = HistoryAge(self.pump.settings.history_seconds)
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries_since_flush += entries
@@ -289,6 +290,9 @@ class Compaction(PumpObserver):
     def _limit_history(self) -> None:
         """On the leader, propose a compaction if the history exceeds its limits."""
         store = self.pump.store
+        if self.pump.settings.history_seconds:  # on followers too, which may lead later
+            now = self.pump.clock.seconds()
+            self._age.note(now, self.pump.time_of_day(), store.revision)
         if self.pump.leading and not self._compacting and self.pump.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:
@@ -326,9 +330,7 @@ class Compaction(PumpObserver):
             return 0
         self._next_age_check = now + min(kept / HISTORY_SLACK, AGE_CHECK_SECONDS)
         try:
-            return revision_at(
-                self.pump.store, time_ms_of(self.pump.time_of_day() - kept)
-            )
+            return self._age.expired(self.pump.store, now)
         except EngineDamaged:
             return 0  # this member is about to hand over to one that can read it
 

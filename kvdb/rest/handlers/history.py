@@ -85,12 +85,7 @@ def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
     # Revision 1 is the empty store, which precedes every time.
     store = database.store
     start, records = max(store.history_start, 1), []
-    for record in sample(
-        lambda revision: database.store.time_of(revision),
-        start,
-        store.revision,
-        wanted_ms,
-    ):
+    for record in sample(store.time_of, start, store.revision, wanted_ms):
         records.append(record)
         yield context.turns.turn()
     choice = choose(start, records, wanted_ms, int(database.agreed_time() * 1000))

@@ -200,6 +200,13 @@ METRICS: Final = (
         ["peer"],
     ),
     Row(
+        "kvdb_peer_clock_offset_seconds",
+        GAUGE,
+        lambda s: s.node.clocks.offsets(),
+        "Seconds by which a member's clock is ahead of this member's.",
+        ["peer"],
+    ),
+    Row(
         "kvdb_disk_wal_fsync_duration_seconds",
         HISTOGRAM,
         lambda s: s.pump.writer.durations,

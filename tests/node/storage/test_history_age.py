@@ -1,5 +1,7 @@
 """History that is kept by time."""
 
+import pytest
+
 from tests.node.cluster import Cluster
 
 
@@ -44,3 +46,22 @@ def test_a_new_cluster_runs_before_its_first_write():
     assert not cluster.machines[1].stopped
     assert cluster.leader().store.compacted_revision == 0
     assert cluster.put(cluster.leader(), b"k", b"v").revision == 2
+
+
+@pytest.mark.parametrize("running_seconds", [10, 100])
+@pytest.mark.parametrize("error", [86_400, -500])
+def test_a_clock_that_jumps_and_returns_discards_nothing_early(running_seconds, error):
+    cluster = Cluster(1, history_seconds=60)
+    cluster.clock.advance(1000)
+    cluster.machines[1].crash()
+    cluster.machines[1].start()
+    pump = cluster.leader().pump
+    cluster.run(running_seconds)
+    write_each_second(cluster, 3)
+    pump.time_of_day = lambda: cluster.clock.seconds() + error
+    revisions = write_each_second(cluster, 8)
+    pump.time_of_day = cluster.clock.seconds
+    cluster.run(30)
+    assert pump.store.compacted_revision == 0
+    cluster.run(40)
+    assert pump.store.compacted_revision == revisions[-1]
