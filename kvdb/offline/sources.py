@@ -1,6 +1,6 @@
 """
-Opens a stored source of data, for `snapshot restore`, `snapshot verify`, `import` and
-`export --from`.
+Opens a stored source of data, for `snapshot restore`, `snapshot verify`, `import`,
+`export --from` and `rollback --from`.
 
 ::
 

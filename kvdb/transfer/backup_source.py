@@ -1,4 +1,4 @@
-"""Reads the keys in a backup or in etcd's files, for `export --from` and `import`."""
+"""Reads the keys in a backup or in etcd's files, for `import` and for `--from`."""
 
 from __future__ import annotations
 
@@ -49,10 +49,14 @@ class BackupSource:
 
     def keys(self, prefix: bytes) -> Iterator[SourceKey]:
         """Yield the keys that begin with `prefix`, in byte order."""
+        return (entry for entry, _ in self.keys_with_leases(prefix))
+
+    def keys_with_leases(self, prefix: bytes) -> Iterator[tuple[SourceKey, int]]:
+        """Like `keys`, but with the id of each key's lease; 0 for none."""
         for part in parts_of(self._store.read, with_prefix(prefix), 0, 1 << 20):
             for key, raw in part.found():
                 record = decode_record(raw)
-                yield SourceKey(key, record.value, record.lease != 0)
+                yield SourceKey(key, record.value, record.lease != 0), record.lease
 
     async def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
         """Yield the keys that begin with `prefix` in pages, without their number."""
@@ -69,16 +73,18 @@ def backup_source(
     skip_hash_check: bool = False,
     of_etcd: bool | None = None,
     progress: Progress = lambda done: None,
+    time_ms: int | None = None,
 ) -> Iterator[BackupSource]:
     """
-    Open any source of `kvdb.offline.sources`, at `revision` or at its newest state.
+    Open any source of `kvdb.offline.sources`, at `revision`, at `time_ms`, or else at
+    its newest state.
 
     @param name: what messages call the source, if not by its `location`.
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
     @param of_etcd: whether the source must come from etcd or from kvdb; None for any.
     @param progress: called with the number of bytes that have been read.
     @raise Refused: the source cannot be read, is damaged or incomplete, or lacks that
-        revision.
+        state.
     """
     with ExitStack() as cleanup:
         try:
@@ -88,7 +94,7 @@ def backup_source(
                 raise Refused(f"{name or location}: it is not {wanted}")
             store, notes = cleanup.enter_context(
                 temporary_store(
-                    source, revision, progress=progress, skip_hash_check=skip_hash_check
+                    source, revision, time_ms, progress, skip_hash_check=skip_hash_check
                 )
             )
         except (

@@ -145,12 +145,15 @@ async def open_stored(
     cleanup: ExitStack,
     skip_hash_check: bool = False,
     progress: Callable[[int], None] = lambda done: None,
+    at_revision: int | None = None,
+    time_ms: int | None = None,
 ) -> KeySource:
     """
     Return the keys of `stored`, which can be read until `cleanup` ends.
 
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
     @param progress: called with the bytes of a backup or of etcd's file read so far.
+    @param at_revision, time_ms: the state of a backup to read, if not its newest.
     @raise Refused: the source is invalid; the message says where.
     """
     keys = cleanup.enter_context(sorted_keys())
@@ -164,7 +167,9 @@ async def open_stored(
 
                 opening = backup_source(
                     stored.location,
+                    at_revision,
                     name=stored.name,
+                    time_ms=time_ms,
                     skip_hash_check=skip_hash_check,
                     of_etcd=stored.kind is Format.ETCD,
                     progress=progress,

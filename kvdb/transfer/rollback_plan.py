@@ -1,5 +1,5 @@
 """
-Works out the writes that return a prefix to an earlier revision.
+Works out the writes that return a prefix to an earlier revision, or to a backup.
 
 Rules:
 
@@ -113,7 +113,7 @@ class _Listing:
 
 @define(slots=True)
 class Planner:
-    """Compares a prefix at two revisions, and adds the differences to a `Plan`."""
+    """Compares a prefix with an earlier state, and adds the differences to a `Plan`."""
 
     _client: Client
     _policy: LeasePolicy
@@ -130,16 +130,41 @@ class Planner:
         @raise Compacted: `earlier` was compacted before all of its keys were read.
         """
         then = _Listing(self._client, prefix, earlier)
+
+        async def keys() -> AsyncIterator[tuple[SourceKey, int]]:
+            async for one in then.records():
+                lease = then.leases.get(one.key, 0)
+                yield SourceKey(one.key, one.value, lease != 0), lease
+
+        await self.compare_with(keys(), prefix, current, progress)
+
+    async def compare_with(
+        self,
+        earlier: AsyncIterator[tuple[SourceKey, int]],
+        prefix: bytes,
+        current: int,
+        progress: Callable[[], None],
+    ) -> None:
+        """
+        Plan the writes that turn the keys at the revision `current` into `earlier`.
+
+        @param earlier: the keys with `prefix` in their order, each with its lease or 0.
+        @param progress: called for each key.
+        """
         now = _Listing(self._client, prefix, current)
-        source = (
-            SourceKey(one.key, one.value, one.key in then.leases)
-            async for one in then.records()
-        )
-        async for difference in differences(source, now.records()):
+        lease = 0
+
+        async def source() -> AsyncIterator[SourceKey]:
+            nonlocal lease
+            async for entry, its_lease in earlier:
+                lease = its_lease
+                yield entry
+
+        async for difference in differences(source(), now.records()):
             # `differences` reads a stream no further than the record that it yields,
-            # so that record's page is still the current one.
-            key = difference.key
-            await self._add(difference, then.leases.get(key, 0), key in now.leases)
+            # so `lease` and the current page of `now` still belong to that record.
+            had_lease = 0 if difference.source is None else lease
+            await self._add(difference, had_lease, difference.key in now.leases)
             progress()
 
     async def _add(self, difference: Difference, lease: int, is_leased: bool) -> None:

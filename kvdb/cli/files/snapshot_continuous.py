@@ -15,7 +15,7 @@ from kvdb.backup.catalog import Period
 from kvdb.backup.storage.destination import open_storage
 from kvdb.backup.storage.interface import Storage
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
-from kvdb.cli.runtime.moments import Moment, exact_utc
+from kvdb.cli.runtime.moments import Moment
 from kvdb.cli.runtime.offline_command import (
     is_json,
     json_line,
@@ -28,6 +28,7 @@ from kvdb.cli.runtime.offline_command import (
     warn_unlocked,
 )
 from kvdb.cli.runtime.options import FILE_NAME
+from kvdb.common.recorded_times import describe_choice, exact_utc
 from kvdb.offline.backups.continuous_restore import restore_point
 from kvdb.offline.backups.continuous_verify import verify_periods
 from kvdb.offline.backups.point_in_time import open_catalog
@@ -168,6 +169,8 @@ def restore_continuous(
         },
         as_json,
     )
+    if time_ms is not None:
+        note(describe_choice(time_ms, made.restored_revision))
     for text in made.warnings:
         note(f"WARNING: {text}")
     if made.backup_end_ms is not None:

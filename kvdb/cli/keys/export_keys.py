@@ -16,6 +16,8 @@ from typing import BinaryIO
 import click
 
 from kvdb.cli.keys.reading_progress import reading_progress
+from kvdb.cli.keys.revision_by_time import revision_by_time
+from kvdb.cli.runtime.moments import Moment, time_option
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.source_options import hash_option
@@ -43,6 +45,7 @@ from kvdb.transfer.key_source import KeySource
     metavar="N",
     help="Export the keys as they were at this revision.",
 )
+@time_option
 @click.option(
     "--from",
     "backup",
@@ -59,6 +62,7 @@ def export_keys(
     backup: str | None,
     stale: bool,
     skip_hash_check: bool = False,
+    time: Moment | None = None,
 ) -> Job:
     """
     Write all keys, or those that begin with PREFIX, as JSON Lines.
@@ -67,6 +71,8 @@ def export_keys(
     and Base64 otherwise.  `kvdbctl import` reads the result.
     """
     wanted = key_argument(prefix, or_all=True)
+    if revision is not None and time is not None:
+        raise click.UsageError("--revision and --time exclude each other")
     if stale and backup is not None:
         raise click.UsageError("--stale and --from exclude each other")
     if output != "-" and os.path.exists(output):
@@ -76,11 +82,15 @@ def export_keys(
             raise click.UsageError(f"--output would overwrite the backup {backup}")
 
     async def job(session: Session) -> None:
+        time_ms = None if time is None else time.past_ms(session.reactor.seconds())
         with stale_reads(session, stale), ExitStack() as cleanup:
             write: Callable[[bytes], object] = session.write
             if output != "-":
                 write = _replacing(output, cleanup).write
-            source: KeySource = ClusterSource(session.client, revision, stale)
+            at = revision
+            if time_ms is not None and backup is None:
+                at = await revision_by_time(session, time_ms, stale)
+            source: KeySource = ClusterSource(session.client, at, stale)
             if backup is not None:
                 # Imported here, because it loads RocksDB.
                 from kvdb.transfer.backup_source import backup_source
@@ -91,6 +101,7 @@ def export_keys(
                         revision,
                         skip_hash_check=skip_hash_check,
                         progress=reading_progress(session, backup),
+                        time_ms=time_ms,
                     )
                 )
                 if output != "-" and stored.is_read_from(output):

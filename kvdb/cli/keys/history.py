@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import click
 
-from kvdb.cli.runtime.moments import exact_utc
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session, ShortJob
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
@@ -16,6 +15,7 @@ from kvdb.client.model import KeyChange
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
+from kvdb.common.recorded_times import exact_utc
 
 MAX_SHOWN_VALUE_BYTES: Final = 200
 """The bytes of each value that `history` shows on a terminal."""

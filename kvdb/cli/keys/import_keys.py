@@ -16,15 +16,24 @@ from typing import Any, Final
 import click
 from attrs import asdict
 
+from kvdb.backup.storage.destination import is_continuous
 from kvdb.cli.keys.import_preview import show_change
 from kvdb.cli.keys.reading_progress import reading_progress
 from kvdb.cli.runtime.console import DONE, REFUSED
-from kvdb.cli.runtime.options import FILE_NAME, Command, key_argument, read_secret
+from kvdb.cli.runtime.moments import Moment, time_option
+from kvdb.cli.runtime.options import (
+    FILE_NAME,
+    Command,
+    Count,
+    key_argument,
+    read_secret,
+)
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.source_options import hash_option
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.tls import TLS
+from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.former_names import keep_former_names
 from kvdb.transfer.etcd_source import EtcdSource
@@ -78,6 +87,13 @@ _DELETE_NEEDS_PREFIX: Final = (
 @click.option(
     "--source-password-file", type=FILE_NAME, help="A file with the password."
 )
+@click.option(
+    "--revision",
+    type=Count(1, MAX_REVISION),
+    metavar="N",
+    help="Of a continuous backup: use the state at this revision.",
+)
+@time_option
 @hash_option
 def import_keys(
     source: str,
@@ -94,6 +110,8 @@ def import_keys(
     source_user: str | None,
     source_password_file: str | None,
     skip_hash_check: bool = False,
+    revision: int | None = None,
+    time: Moment | None = None,
 ) -> Job:
     """
     Copy the keys of a file, a directory, a backup or an etcd into this cluster.
@@ -144,6 +162,14 @@ def import_keys(
         raise click.UsageError(
             "--source-user and --source-password-file require each other"
         )
+    if revision is not None and time is not None:
+        raise click.UsageError("--revision and --time exclude each other")
+    if (revision is not None or time is not None) and not (
+        kind in (None, Format.BACKUP) and is_continuous(source)
+    ):
+        raise click.UsageError(
+            f"--revision and --time need a continuous backup, and {source} is not one"
+        )
     if not is_server(source):
         if source_cacert or source_cert or source_key or source_user:
             raise click.UsageError("options that begin with --source require a URL")
@@ -159,7 +185,15 @@ def import_keys(
                 chosen = Selection.of(stored.kind, of_source, of_copy, leased)
                 progress = reading_progress(session, stored.name)
                 keys = await open_stored(
-                    session, stored, chosen, delete, cleanup, skip_hash_check, progress
+                    session,
+                    stored,
+                    chosen,
+                    delete,
+                    cleanup,
+                    skip_hash_check,
+                    progress,
+                    revision,
+                    None if time is None else time.past_ms(session.reactor.seconds()),
                 )
                 return await copy(
                     session, keys, stored.kind, chosen, stored.has_skipped

@@ -1,5 +1,6 @@
 """
-`rollback`: returns the keys with a prefix to their values at an earlier revision.
+`rollback`: returns the keys with a prefix to their values at an earlier revision, which
+it reads from the cluster's history or from a backup.
 
 The command plans (`kvdb.transfer.rollback_plan`), shows the plan, asks, and then writes
 (`kvdb.transfer.writer`).  It keeps no state between runs: a second run finds
@@ -9,24 +10,26 @@ only the keys that still differ, which is how an interrupted rollback continues.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
-from http import HTTPStatus
 from typing import Any, Final
 
 import click
 from attrs import frozen
 from rich.progress import BarColumn, MofNCompleteColumn, Progress
 
+from kvdb.cli.keys.reading_progress import reading_progress
+from kvdb.cli.keys.revision_by_time import revision_by_time
 from kvdb.cli.runtime.console import CONFLICT, DONE, FAILED, REFUSED
-from kvdb.cli.runtime.moments import Moment, MomentType, exact_utc
-from kvdb.cli.runtime.options import Command, Count, key_argument
+from kvdb.cli.runtime.moments import Moment, time_option
+from kvdb.cli.runtime.options import FILE_NAME, Command, Count, key_argument
 from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
-from kvdb.client.errors import Compacted, OutcomeUnknown, Refused
+from kvdb.client.errors import Compacted, OutcomeUnknown
 from kvdb.common.api_limits import MAX_REVISION
-from kvdb.common.escaping import escaped, shell_word
+from kvdb.common.escaping import escaped, printable, shell_word
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.key_source import SourceKey
 from kvdb.transfer.rollback_plan import LeasePolicy, Plan, Planner, current_revision
 from kvdb.transfer.sorted_keys import sorted_keys
 from kvdb.transfer.writer import IF_UNCHANGED, WRITES, Fate, Tally, Writer, is_neighbour
@@ -46,14 +49,13 @@ _HEADINGS: Final = {
     " includes them)",
 }
 
-_WITHOUT_TIMES: Final = (
-    'Upgrade it, or use --revision: "kvdbctl history KEY" shows times.'
+_FROM_A_BACKUP: Final = (
+    'Only a backup has that state: add --from with its file or URL.  "kvdbctl snapshot'
+    ' restore" creates a new cluster from it instead.'
 )
 
-_FROM_A_BACKUP: Final = (
-    'Only a backup has that state: "kvdbctl import" copies its keys into this cluster,'
-    ' and "kvdbctl snapshot restore" creates a new cluster from it.'
-)
+_KEYS_IN_A_TURN: Final = 1000
+"""The keys that are read from a backup before the reactor may handle a signal."""
 
 
 @frozen(slots=True)
@@ -61,16 +63,18 @@ class _Options:
     """
     The command line of a rollback.
 
-    @ivar target: the revision or time to return to.
+    @ivar target: the revision or time to return to; None for the backup's newest.
+    @ivar backup: the file or URL that has the earlier keys; None for the history.
     @ivar may_ask: whether there is a terminal on which to ask for confirmation.
     """
 
     prefix: bytes
-    target: int | Moment
+    target: int | Moment | None
     policy: LeasePolicy
     dry_run: bool
     yes: bool
     may_ask: bool
+    backup: str | None = None
 
 
 @click.command("rollback", cls=Command)
@@ -79,10 +83,13 @@ class _Options:
 @click.option(
     "--revision", type=Count(1, MAX_REVISION), help="Return to this revision."
 )
+@time_option
 @click.option(
-    "--time",
-    type=MomentType(),
-    help="Return to this time: 2026-12-17T09:30:00Z, or 10m for ten minutes ago.",
+    "--from",
+    "backup",
+    type=FILE_NAME,
+    metavar="FILE_OR_URL",
+    help="Take the earlier keys from this backup, instead of the cluster's history.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -105,19 +112,23 @@ def rollback(
     yes: bool,
     ended_leases: bool,
     live_leases: bool,
+    backup: str | None = None,
 ) -> Job:
     """
     Return the keys that begin with PREFIX to an earlier revision or time.
 
     Shows what would change, and asks.  Earlier values are written as new revisions, and
     keys created since are deleted.  A key that changes after the preview is left alone.
+
+    With --from, the earlier keys come from a backup: from its newest state, or from
+    that of a continuous backup at --revision or --time.
     """
     if (prefix is None) != all_keys:
         raise click.UsageError("requires either PREFIX or --all")
     if prefix == "":  # too often a variable that was not set
         raise click.UsageError("the prefix is empty: use --all for all keys")
     target = revision or time
-    if target is None or (revision is not None and time is not None):
+    if (target is None and backup is None) or (revision and time is not None):
         raise click.UsageError("requires either --revision or --time")
     options = _Options(
         key_argument(prefix or "", or_all=True),
@@ -126,6 +137,7 @@ def rollback(
         dry_run,
         yes,
         _has_terminal(),
+        backup,
     )
     return lambda session: _roll_back(session, options)
 
@@ -146,8 +158,10 @@ async def _roll_back(session: Session, options: _Options) -> int:
             "unchanged": plan.unchanged,
             "without_lease": plan.without_lease,
         }
+        if options.backup is not None:
+            summary["from"] = options.backup
         if not session.as_json:
-            _preview(session, options.prefix, plan, revision, current)
+            _preview(session, options, plan, revision, current)
         _point_out_neighbours(session, options.prefix, plan)
         if options.dry_run or not plan.tally.writes:
             if session.as_json:
@@ -159,13 +173,14 @@ async def _roll_back(session: Session, options: _Options) -> int:
                     "nothing to do" if is_empty else "dry run: nothing changed"
                 )
             return DONE
-        await _warn_of_compaction(session, plan, revision)
+        if options.backup is None:
+            await _warn_of_compaction(session, plan, revision)
         if not options.yes and not _confirmed(session, options, plan):
             session.note("nothing changed")
             return FAILED
         # Read again, so that an undo keeps what others wrote while the user decided.
         undo = await current_revision(session.client, options.prefix)
-        writer = await _write(session, plan, revision, undo)
+        writer = await _write(session, plan, revision, undo, options.backup)
     return _report(session, summary, plan, writer, undo)
 
 
@@ -173,11 +188,22 @@ async def _make_plan(
     session: Session, options: _Options, plan: Plan
 ) -> tuple[int, int]:
     """Fill `plan`, and return the earlier and the current revision that it compares."""
+    target = options.target
+    revision = target if isinstance(target, int) else None
+    time_ms = None
+    if isinstance(target, Moment):
+        time_ms = target.past_ms(session.reactor.seconds())
+    planner = Planner(session.client, options.policy, plan)
+    if options.backup is not None:
+        return await _compare_with_backup(
+            session, planner, options.prefix, options.backup, revision, time_ms
+        )
     try:
-        revision = await _target_revision(session, options.target)
+        if time_ms is not None:
+            revision = await revision_by_time(session, time_ms)
+        assert revision is not None, "a rollback without a target"
         current = await current_revision(session.client, options.prefix)
         with _progress(session, "comparing", None) as advance:
-            planner = Planner(session.client, options.policy, plan)
             await planner.compare(options.prefix, revision, current, lambda: advance(1))
     except Compacted as error:
         error.hint = _FROM_A_BACKUP
@@ -185,31 +211,44 @@ async def _make_plan(
     return revision, current
 
 
-async def _target_revision(session: Session, target: int | Moment) -> int:
-    if isinstance(target, int):
-        return target
-    now = session.reactor.seconds()
-    time_ms = target.time_ms(now)
-    if time_ms > now * 1000:
-        raise click.UsageError(
-            f"--time: {exact_utc(time_ms)} is in the future: it is now"
-            f" {exact_utc(int(now * 1000))}"
-        )
-    try:
-        revision = await session.client.revision_at(time_ms / 1000)
-    except Refused as error:
-        if error.status == HTTPStatus.NOT_FOUND:
-            error.hint = _WITHOUT_TIMES
-        raise
-    session.note(f"at {exact_utc(time_ms)}, the cluster was at revision {revision}")
-    return revision
+async def _compare_with_backup(
+    session: Session,
+    planner: Planner,
+    prefix: bytes,
+    backup: str,
+    revision: int | None,
+    time_ms: int | None,
+) -> tuple[int, int]:
+    """Like `_make_plan`, for the state that `backup` has at a revision or a time."""
+    # Imported here, because it loads RocksDB.
+    from kvdb.transfer.backup_source import backup_source
+
+    # An unreachable cluster or a missing permission shows before the long download.
+    await current_revision(session.client, prefix)
+    progress = reading_progress(session, backup)
+    with backup_source(backup, revision, progress=progress, time_ms=time_ms) as source:
+        for note in source.notes:
+            session.note(note)
+
+        async def keys() -> AsyncIterator[tuple[SourceKey, int]]:
+            for count, one in enumerate(source.keys_with_leases(prefix), 1):
+                yield one
+                if count % _KEYS_IN_A_TURN == 0:
+                    await session.sleep(0)
+
+        current = await current_revision(session.client, prefix)
+        with _progress(session, "comparing", None) as advance:
+            await planner.compare_with(keys(), prefix, current, lambda: advance(1))
+        return source.revision, current
 
 
 def _preview(
-    session: Session, prefix: bytes, plan: Plan, revision: int, current: int
+    session: Session, options: _Options, plan: Plan, revision: int, current: int
 ) -> None:
+    prefix = options.prefix
     what = f"keys that begin with {escaped(prefix)}" if prefix else "all keys"
-    session.line(f"{what}, from revision {current} back to revision {revision}:")
+    where = "" if options.backup is None else f" of {printable(options.backup)}"
+    session.line(f"{what}, from revision {current} back to revision {revision}{where}:")
     for fate, heading in _HEADINGS.items():
         _list_keys(session, plan.tally, fate, heading, MAX_PREVIEW_KEYS)
     session.line(f"{plan.unchanged} unchanged")
@@ -274,7 +313,9 @@ def _confirmed(session: Session, options: _Options, plan: Plan) -> bool:
     return answer.strip().lower() in (b"y", b"yes")
 
 
-async def _write(session: Session, plan: Plan, revision: int, undo: int) -> Writer:
+async def _write(
+    session: Session, plan: Plan, revision: int, undo: int, backup: str | None
+) -> Writer:
     writer, total = Writer(session.client, IF_UNCHANGED), plan.tally.writes
     try:
         with _progress(session, "writing", total) as advance:
@@ -287,7 +328,7 @@ async def _write(session: Session, plan: Plan, revision: int, undo: int) -> Writ
         session.note(
             f"the rollback stopped after at least {writer.tally.writes} of {total}"
             f" keys: run it with --revision {revision} to finish it, or with --revision"
-            f" {undo} to undo it",
+            f" {undo}{'' if backup is None else ' and without --from'} to undo it",
             revision=revision,
             undo_revision=undo,
         )
@@ -318,7 +359,8 @@ def _report(
             f"{created} written back, {updated} overwritten, {deleted} deleted"
         )
         if done.writes:
-            session.line(f"to undo this, roll back to --revision {undo}")
+            how = ", without --from" if "from" in summary else ""
+            session.line(f"to undo this, roll back to --revision {undo}{how}")
     if done.counts[Fate.REFUSED]:
         return REFUSED
     return CONFLICT if is_partial else DONE

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from kvdb.backup.file_format import BadBackup
+from kvdb.common.recorded_times import describe_choice, exact_utc
 from kvdb.offline.backups.archive import read_through
-from kvdb.offline.backups.point_in_time import rebuilt
+from kvdb.offline.backups.point_in_time import Rebuilt, rebuilt
 from kvdb.offline.backups.replay import write_all
 from kvdb.offline.directory import OneEngine, Progress, real_disk
 from kvdb.offline.etcd.restore import data_warnings, etcd_store
@@ -51,7 +52,7 @@ def temporary_store(
         engines = disk.engines(f"{scratch}/store")
         if isinstance(source, ContinuousSource):
             with rebuilt(source.storage, engines, progress, revision, time_ms) as found:
-                yield found.store, [f"WARNING: {text}" for text in found.warnings]
+                yield found.store, list(_notes(found, time_ms))
             return
         with closing(engines.open()) as engine:
             header = read_through(
@@ -63,3 +64,17 @@ def temporary_store(
                 )
             engine.flush()
             yield Store.open(OneEngine(engine, engines.directory)), source.notes
+
+
+def _notes(found: Rebuilt, time_ms: int | None) -> Iterator[str]:
+    """Yield what the user must be told about a state from a continuous backup."""
+    yield from (f"WARNING: {text}" for text in found.warnings)
+    if time_ms is None:
+        return
+    revision = found.store.revision
+    yield describe_choice(time_ms, revision, found.store.time_of(revision))
+    if found.backup_end_ms is not None:
+        yield (
+            f"the backup ends at {exact_utc(found.backup_end_ms)}: if the cluster had"
+            " later writes, they are missing"
+        )

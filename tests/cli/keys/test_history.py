@@ -5,7 +5,8 @@ import json
 import click
 import pytest
 
-from kvdb.cli.runtime.moments import MomentType, exact_utc
+from kvdb.cli.runtime.moments import MomentType
+from kvdb.common.recorded_times import exact_utc
 from tests.support.shell import Shell
 
 
@@ -69,6 +70,17 @@ def test_without_a_majority(shell):
         ("90s", 9_910_000),
         ("1h30m", 4_600_000),
         ("10m ago", 9_400_000),
+        ("10min", 9_400_000),
+        ("1 hour 30 minutes ago", 4_600_000),
+        ("1w", 0),
+        ("02:30 UTC", 9_000_000),
+        ("2.30 am utc", 9_000_000),
+        ("03:30:01+01:00", 9_001_000),
+        ("23:30 UTC-3", 9_000_000),
+        ("yesterday 23:30 -02:00", 5_400_000),
+        ("1970-01-01 09.30+00:00", 34_200_000),
+        ("19700101T093000.5Z", 34_200_500),
+        ("1970-01-01T09Z", 32_400_000),
         ("999999999d", 0),
         ("1970-01-01T01:00:01+01:00", 1000),
         (exact_utc(1_790_000_000_123), 1_790_000_000_123),
@@ -79,8 +91,19 @@ def test_times(text, time_ms):
 
 
 @pytest.mark.parametrize(
-    "text", ["", "10", "-5m", "2026-12-17", "2026-12-17T09:30", "2026-13-01T00:00Z"]
+    "text",
+    [
+        *("", "10", "-5m", "2026-12-17", "2026-12-17T09:30", "2026-13-01T00:00Z"),
+        *("09:30", "10ms", "1M", "1 month", "25:00Z", "13:00 pm Z", "09:30 CET"),
+        *("2026-12-17T09.5Z", "2026-12-17T09:30.50Z", "2026-12-17Z", "2026-12"),
+    ],
 )
 def test_ambiguous_times_are_refused(text):
     with pytest.raises(click.BadParameter):
         MomentType()(text)
+
+
+def test_a_time_of_today_that_has_not_come_is_not_taken_for_yesterday():
+    with pytest.raises(click.UsageError, match="in the future"):
+        MomentType()("09:30 UTC").time_ms(now=86_400 + 3600)
+    assert MomentType()("yesterday 09:30 UTC").time_ms(now=86_400) == 34_200_000

@@ -1,0 +1,35 @@
+"""Turns `--time` into a revision of the cluster's history, and prints the choice."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+from kvdb.cli.runtime.session import Session
+from kvdb.client.errors import Refused
+from kvdb.common.recorded_times import CLOCK_WARNING, describe_choice
+
+_WITHOUT_TIMES: Final = (
+    'Upgrade it, or use --revision: "kvdbctl history KEY" shows times.'
+)
+
+
+async def revision_by_time(session: Session, time_ms: int, stale: bool = False) -> int:
+    """
+    Return the revision that the cluster had at `time_ms`, and tell the user.
+
+    @raise Compacted: the history does not reach back to that time.
+    @raise Refused: the time is ambiguous, or the member's release knows no times.
+    """
+    # A wrong clock need not show in the recorded times, if few writes came through it.
+    for warning in (await session.client.status()).warnings:
+        if warning.startswith(CLOCK_WARNING):
+            session.note(f"WARNING: {warning}")
+    try:
+        revision = await session.client.revision_at(time_ms / 1000, stale=stale)
+    except Refused as error:
+        if error.status == HTTPStatus.NOT_FOUND:
+            error.hint = _WITHOUT_TIMES
+        raise
+    session.note(describe_choice(time_ms, revision))
+    return revision
