@@ -208,7 +208,7 @@ def _read_tree(session: Caller, stored: Stored) -> Iterator[Located]:
     """Yield the keys of a directory, and then name the files that were skipped."""
     skipped = Named()
     for one in read_directory(stored.location, lambda at: skipped.add(os.fsencode(at))):
-        if stored.is_guessed and is_backup(one.entry.value):
+        if stored.is_guessed and is_backup(one.place, one.entry.value):
             raise InvalidInput(
                 f"{one.place}: is a backup: import that file to copy its keys, or use"
                 " --format directory to store each file as a value"

@@ -108,8 +108,10 @@ def detect_format(path: str, start: bytes) -> Format | None:
     return None if extension in ("properties", "ini") else _by_statements(text)
 
 
-def is_backup(start: bytes) -> bool:
-    """Whether a file that begins with `start` is a backup of kvdb or of etcd."""
+def is_backup(path: str, start: bytes) -> bool:
+    """Whether `path`, which begins with `start`, is kvdb's or etcd's backup."""
+    if start.startswith(b"age-encryption.org/"):
+        return path.endswith(".backup")  # any other may be a secret to store
     return start.startswith((BACKUP_MAGIC, AGE_MAGIC)) or start[16:20] == _BOLT_MAGIC
 
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 from attrs import define, field, frozen
 
 from kvdb.common.json_fields import MAX_SHOWN_NAME
+from kvdb.common.saved_text import lookalike_hint
 from kvdb.transfer.formats.entries import (
     MAX_DOCUMENT_BYTES,
     InvalidInput,
@@ -189,7 +190,9 @@ def read_yaml_document(text: str) -> Iterator[Located]:
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         place = f"line {mark.line + 1}, column {mark.column + 1}"
-        raise InvalidInput(f"{place}: {error.problem}") from None
+        raise InvalidInput(
+            f"{place}: {error.problem}{_hint(text, mark.line)}"
+        ) from None
     except yaml.reader.ReaderError as error:
         line = text.partition(chr(error.character))[0].count("\n") + 1
         raise InvalidInput(f"line {line}: has a control character") from None
@@ -201,6 +204,16 @@ def read_yaml_document(text: str) -> Iterator[Located]:
         if not isinstance(root.content, dict):
             raise InvalidInput(f"line {root.line}: write NAME: VALUE")
         yield from _keys_of(root, "")
+
+
+def _hint(text: str, index: int) -> str:
+    """The likely cause of a syntax error in the line that has `index`, from 0."""
+    line = "".join(text.split("\n", index + 1)[index : index + 1])
+    if re.match(r" *\t", line):
+        return "; indent with spaces, not tabs"
+    if line.startswith("```"):
+        return "; delete the lines with ```"
+    return lookalike_hint(line)
 
 
 def _keys_of(node: _Node, key: str) -> Iterator[Located]:

@@ -304,6 +304,7 @@ INVALID = [
     ("a.yaml", "a: 1\nb: secret: x", "line 2, column "),
     ("a.yaml", "a: 1\nbbbbbbbbbbbbbbbb: \x01", "line 2: has a control character"),
     ("a.yaml", "a: &a [*a]", "line 1: the alias has no anchor"),
+    ("a.yaml", "a:\n\tb: 1", "line 2, column 1: "),
     ("a.yaml", "- a", "line 1: write NAME: VALUE"),
     ("a.yaml", "a: " + "[" * 500, "line 1: more than 100 objects"),
     ("a.yaml", aliases(200, 1), "line 101: more than 100 objects"),
@@ -489,6 +490,15 @@ def test_a_tree_with_a_backup_needs_its_format_named(shell, tree):
     assert shell.run("import", "tree") == (4, b"")
     assert "db/monday: is a backup" in shell.error
     assert shell.run("import", "tree", "--format=directory")[0] == 0
+    (tree / "db/monday").write_text("age-encryption.org/v1\n")
+    assert shell.run("import", "tree")[0] == 0
+    (tree / "db/monday").rename(tree / "db/monday.backup")
+    assert shell.run("import", "tree") == (4, b"")
+
+
+def test_a_syntax_error_in_yaml_names_its_likely_cause(shell):
+    run_import(shell, "a.yaml", "a:\n\tb: 1")
+    assert "indent with spaces" in shell.error
 
 
 @pytest.mark.parametrize("options", [[], ["--prefix=/"], ["--dry-run"]])
