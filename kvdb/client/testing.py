@@ -205,7 +205,7 @@ class _Database(Unreplicated):
         return self.read_barrier().addCallback(lambda _: self._cluster.hand_over(to))
 
     def agreed_time(self) -> float:
-        return self._cluster.reactor.seconds()
+        return float(self._cluster.reactor.seconds())
 
     def status(self) -> NodeStatus:
         cluster, own = self._cluster, self._member
