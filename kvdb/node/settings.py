@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import frozen
+from attrs import field, frozen
 
 from kvdb.node.watches import PROGRESS_SECONDS
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
@@ -55,6 +55,7 @@ class NodeSettings:
     @ivar backup_interval: the seconds between two uploads of new log entries.
     @ivar backup_full_interval: the seconds between two full backups.
     @ivar backup_retention: for how many seconds past states stay restorable.
+    @ivar backup_recipients: the public keys to which continuous backup is encrypted.
     @ivar max_unshipped_bytes: the most bytes of flushed entries that stay in the log
         because continuous backup has not stored them yet.
     """
@@ -82,6 +83,7 @@ class NodeSettings:
     backup_full_interval: float = 6 * 3600.0
     backup_retention: float = 7 * 86_400.0
     max_unshipped_bytes: int = 128 << 20
+    backup_recipients: tuple[str, ...] = field(default=(), kw_only=True)
 
     @property
     def election_timeout(self) -> float:

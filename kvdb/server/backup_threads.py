@@ -98,15 +98,20 @@ class ThreadedDestination:
         return done
 
 
-def open_destination(reactor: Any, url: str) -> ThreadedDestination | None:
+def open_destination(
+    reactor: Any, url: str, recipients: Sequence[str] = ()
+) -> ThreadedDestination | None:
     """
     Return the destination at `url` without contacting it; None if `url` is empty.
 
+    @param recipients: the public keys to which the backup is encrypted, if any.
     @raise StartupError: an AWS variable in the process's environment is invalid.
     """
     if not url:
         return None
     try:
-        return ThreadedDestination(reactor, Writer(open_storage(url, os.environ)))
+        return ThreadedDestination(
+            reactor, Writer(open_storage(url, os.environ, recipients))
+        )
     except StorageError as error:
         raise StartupError(f"--backup-url: {error}") from None

@@ -230,7 +230,9 @@ class NodeService(Service):
             access_digest=security.access_digest,
             initial_users=security.initial_users,
             backup_destination=open_destination(
-                reactor, self._settings.node.backup_url
+                reactor,
+                self._settings.node.backup_url,
+                self._settings.node.backup_recipients,
             ),
         )
         self.peers = Peers(

@@ -20,6 +20,7 @@ from typing import Any, Final, NoReturn
 
 from twisted.python import usage
 
+from kvdb.backup.encryption import parse_recipients
 from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
 from kvdb.common.saved_text import lookalike_hint, meant_path, unquoted
 from kvdb.common.version import __version__
@@ -302,6 +303,12 @@ class Options(usage.Options):
             "7d",
             "Time for which past states can be restored from --backup-url.",
             parse_long_time,
+        ),
+        _option(
+            "backup-recipient",
+            None,
+            "Encrypt what goes to --backup-url to these public keys of age (age1...).",
+            parse_recipients,
         ),
         _option("cert-file", None, "Certificate for the client port (PEM)."),
         _option("key-file", None, "Private key for the client port (PEM)."),
@@ -594,5 +601,6 @@ class Options(usage.Options):
                 backup_interval=self["backup-interval"],
                 backup_full_interval=self["backup-full-interval"],
                 backup_retention=self["backup-retention"],
+                backup_recipients=self["backup-recipient"] or (),
             ),
         )
