@@ -24,7 +24,12 @@ from kvdb.backup.file_format import BackupHeader, BackupReader, BadBackup, Later
 from kvdb.backup.names import NEWEST_MARKER, OLDEST_MARKER, Full, Segment
 from kvdb.backup.owner import ForeignBackup, Owner, claim, read_owner
 from kvdb.backup.segment import decode_segment, encode_segment, entry_time_ms
-from kvdb.backup.storage.interface import MissingObject, Storage, StorageError
+from kvdb.backup.storage.interface import (
+    MissingKey,
+    MissingObject,
+    Storage,
+    StorageError,
+)
 from kvdb.raft.messages import Entry
 
 BACKUP_SEGMENT_BYTES: Final = 8 << 20
@@ -102,7 +107,7 @@ class Writer:
         cluster_id = self._check_owner().cluster_id
         for segment in list_segments(self.storage, index - 1):
             if segment.first <= index:
-                with suppress(BadBackup, MissingObject):
+                with suppress(BadBackup, MissingKey, MissingObject):
                     data = self.storage.get(segment.name)
                     entries = decode_segment(cluster_id, segment, data)
                     return entries[index - segment.first]
@@ -164,7 +169,13 @@ class Writer:
         if not old:
             return 0
         if kept == fulls[-1]:
-            self._check_last_full(kept)
+            try:
+                self._check_last_full(kept)
+            except MissingKey:
+                # It is encrypted and cannot be checked, so the one before it stays.
+                kept = fulls[-2:][0]
+                if not (old := [name for name in old if name < kept.name]):
+                    return 0
         segments = list_segments(self.storage, 0)
         unused = [one.name for one in segments if one.last <= kept.last]
         # Readers ignore what lies before the marker, so a crash leaves no broken chain.
@@ -188,6 +199,8 @@ class Writer:
             decode_segment(cluster_id, segment, self.storage.get(segment.name))
         except BadBackup as error:
             return not isinstance(error, LaterBackup)
+        except MissingKey:
+            pass  # members have no private key; `snapshot verify` checks such objects
         return False
 
     def _check_owner(self) -> Owner:

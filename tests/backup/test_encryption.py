@@ -52,6 +52,15 @@ def test_a_continuous_backup_needs_its_key(tmp_path, key, monkeypatch):
             assert (status(result), text in result.stderr) == (expected, True)
 
 
+def test_pruning_keeps_a_spare_for_a_backup_that_it_cannot_check(tmp_path, key):
+    cluster = Shipped(open_storage(str(tmp_path / "backup"), {}, [key.public]))
+    for _ in range(3):
+        cluster.full()
+        cluster.puts(1)
+    assert [cluster.writer.prune(cluster.now_ms) for _ in range(2)] == [2, 0]
+    assert len([*cluster.storage.list("full")]) == 2
+
+
 def test_objects_are_ordinary_age_files(tmp_path, storage, key):
     data = os.urandom(700_000)
     storage.put_stream("a", [data[:5], b"", data[5:]])

@@ -11,7 +11,7 @@ Rule: ages cross the network, not times, so that the members' clocks need not ag
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from attrs import define, field
@@ -25,9 +25,10 @@ OLD_SECONDS: Final = 60.0
 warns of it."""
 
 
-def url_digest(url: str) -> int:
-    """The number by which members compare their `--backup-url`."""
-    text = url.removeprefix("file://").rstrip("/").encode(errors="replace")
+def url_digest(url: str, recipients: Iterable[str] = ()) -> int:
+    """The number by which members compare `--backup-url` and `--backup-recipient`."""
+    parts = url.removeprefix("file://").rstrip("/"), *sorted(recipients)
+    text = "\n".join(parts).encode(errors="replace")
     return int.from_bytes(hashlib.sha256(text).digest()[:8], "big")
 
 
@@ -63,7 +64,8 @@ class BackupProgress(PumpObserver):
 
     def __attrs_post_init__(self) -> None:
         url = self.pump.settings.backup_url
-        self._digest = url_digest(url) if url else None
+        recipients = self.pump.settings.backup_recipients
+        self._digest = url_digest(url, recipients) if url else None
         self._started_at = self.pump.clock.seconds()
 
     @property
@@ -188,5 +190,6 @@ class BackupProgress(PumpObserver):
         if len(set(digests.values()) - {None}) > 1:
             yield (
                 "the members have different backup URLs, so each place holds only the"
-                f" periods in which its member was the leader: {advice}"
+                f" periods in which its member was the leader: {advice}.  Or they"
+                " differ in --backup-recipient, which must be the same too"
             )

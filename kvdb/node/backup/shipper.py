@@ -43,6 +43,7 @@ from kvdb.node.timestamps import time_ms_of
 from kvdb.raft.messages import Entry
 from kvdb.raft.storage import LogCompacted
 from kvdb.store.engine.base import EngineError
+from kvdb.store.snapshots.backup_view import without_token_key
 from kvdb.wal.segment import CorruptLog
 
 log = Logger(namespace="kvdb.node")
@@ -298,7 +299,8 @@ class BackupShipper(PumpObserver):
         if stored.index > self.pump.store.applied_index:
             return False
         try:
-            return self.pump.log.entries(stored.index, stored.index + 1, 0)[0] != stored
+            own = self.pump.log.entries(stored.index, stored.index + 1, 0)[0]
+            return without_token_key(own) != without_token_key(stored)
         except (LogCompacted, CorruptLog):
             return False  # then a gap follows, and a new chain begins
 
@@ -376,7 +378,7 @@ class BackupShipper(PumpObserver):
         size = 0
         while True:
             more = self.pump.log.entries(first, last + 1, SHIP_SLICE_BYTES)
-            entries += more
+            entries += map(without_token_key, more)
             first += len(more)
             size += sum([entry.size for entry in more])
             if first > last or size + SHIP_SLICE_BYTES > MAX_SHIPPED_BYTES:

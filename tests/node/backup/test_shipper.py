@@ -10,6 +10,7 @@ from kvdb.node.backup.destination import BackupFailed, ChainEnd
 from kvdb.node.backup.progress import OLD_SECONDS
 from kvdb.node.storage import compaction
 from kvdb.peer.report import decode_report, encode_report
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import Compact, Put
 from tests.node.cluster import Cluster
 
@@ -479,6 +480,26 @@ def test_a_directory_of_each_machine_gets_its_own_chain_and_a_warning():
     cluster.wait(2)
     assert own_directory.reach(own_directory.fulls[0]) == leader.store.applied_index
     assert warns(leader, "use storage that all members share")
+
+
+def test_the_signing_key_is_not_shipped_and_its_absence_is_no_fork():
+    cluster = started()
+    command = ChangeAccounts(AccountChange.SET_TOKEN_KEY, secret=b"signing key")
+    cluster.result(cluster.leader().write(command))
+    index = cluster.leader().store.applied_index
+    cluster.wait(2)
+    assert b"signing key" not in cluster.storage.entries[index].data
+    leader = cluster.lead(cluster.leader().pump.node_id % 3 + 1)
+    cluster.write(1)
+    cluster.catch_up()
+    assert not warns(leader, "backup")
+
+
+def test_members_with_other_recipients_are_warned_of():
+    cluster = started()
+    cluster.restart(3, cluster.storage, backup_recipients=("age1",))
+    cluster.wait(1)
+    assert all(warns(node, "--backup-recipient") for node in cluster.nodes())
 
 
 def test_members_with_another_url_or_none_are_warned_of():
