@@ -181,6 +181,7 @@ class BackupStatus:
     @ivar gaps: the number of periods between the retained backups that cannot be
         restored.
     @ivar error: why the last attempt to back up failed; None if it succeeded.
+    @ivar warning: another problem of the backup, such as a loss; None if there is none.
     """
 
     url: str
@@ -189,6 +190,7 @@ class BackupStatus:
     full_age_seconds: float | None = None
     gaps: int = 0
     error: str | None = None
+    warning: str | None = None
 
 
 @frozen(slots=True)

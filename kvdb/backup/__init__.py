@@ -1,7 +1,7 @@
 """
 The stored forms of backups (docs/internals/backup-format.md): the backup file, and the
 continuous backup, which consists of such files and of segments of the Raft log.  Begin
-with `file_format`, and then read `writer`.
+with `file_format`, and then read `place` and `writer`.
 
 ::
 
@@ -10,8 +10,14 @@ with `file_format`, and then read `writer`.
     segment         the format of a segment
     names           the names of the objects of a continuous backup
     owner           which cluster may write to a place
-    catalog         lists the objects, and finds what can be restored from them
-    writer          adds objects, and removes old ones
+    link            ties each object to the entries before it
+    branches        finds where copies of a cluster have written different entries
+    catalog         lists a history's objects, and finds what can be restored
+    histories       the histories of a place, and the choice between them
+    place           finds or begins the history of a cluster that backs up
+    member_notes    what a member remembers about backups across restarts
+    retention       which full backups are old, even if a clock is wrong
+    writer          adds objects to a history, and removes old ones
     encryption      encrypts backups with age, and decrypts them
     pieces          connects files with iterators of bytes
     storage/        the kinds of places that hold objects: directories and S3

@@ -18,11 +18,12 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.backup.names import CLAIMS, FULLS, OWNER
+from kvdb.backup.names import CLAIMS, FULLS, HISTORIES, OWNER
 from kvdb.backup.storage.interface import MissingObject, Storage, StorageError
 from kvdb.store.commands import Member
 
-LAYOUT_FORMAT: Final = 1
+LAYOUT_FORMAT: Final = 2
+"""The newest layout of a place.  Layout 2 added histories and links."""
 
 
 class ForeignBackup(StorageError):
@@ -49,46 +50,63 @@ class Owner:
 
 def read_owner(storage: Storage) -> Owner | None:
     """Return the cluster that owns `storage`; None if none has claimed it."""
-    return _read(storage, OWNER)
+    found = _read(storage, OWNER)
+    return None if found is None else found[0]
 
 
-def claim(storage: Storage, owner: Owner) -> None:
+def read_layout(storage: Storage) -> int | None:
+    """Return the version of the layout of `storage`; None if none has claimed it."""
+    found = _read(storage, OWNER)
+    return None if found is None else found[1]
+
+
+def write_owner(storage: Storage, owner: Owner, layout: int) -> None:
+    """Record the owner and the layout of `storage`, without any check."""
+    storage.put(OWNER, _encode(owner, layout))
+
+
+def claim(storage: Storage, owner: Owner, layout: int = 1) -> None:
     """
     Make `owner` the owner of an empty `storage`, or check that it already is, and
     record its new members.
 
+    @param layout: the layout that the place gets if it is empty.
     @raise ForeignBackup: another cluster owns the place, or is claiming it.
     """
     if not owner.instances:
         raise StorageError("the cluster is still starting: try again in a moment")
-    known = read_owner(storage) or _claim_empty(storage, owner)
+    known, layout = _read(storage, OWNER) or _claim_empty(storage, owner, layout)
     if not known.is_same_cluster(owner):
         same = " with the same id" if known.cluster_id == owner.cluster_id else ""
         raise ForeignBackup(
             f"{storage.url} holds the backups of another cluster{same}"
-            f" ({known.cluster_id:016x}): name an empty place.  A restored cluster is a"
-            " new cluster, and needs its own"
+            f" ({known.cluster_id:016x}): name an empty place.  Only a cluster that"
+            " was restored or recovered from that one may share it, once all its"
+            " members run a release after 0.3.0"
         )
     if not owner.instances <= known.instances:
         merged = Owner(owner.cluster_id, known.instances | owner.instances)
-        storage.put(OWNER, _encode(merged))
+        write_owner(storage, merged, layout)
 
 
-def _claim_empty(storage: Storage, owner: Owner) -> Owner:
-    """Claim a place that had no owner, and return who owns it afterwards."""
+def _claim_empty(storage: Storage, owner: Owner, layout: int) -> tuple[Owner, int]:
+    """Claim a place that had no owner, and return its owner and layout afterwards."""
     own = f"{CLAIMS}/{owner.cluster_id:016x}-{min(owner.instances):016x}"
-    storage.put(own, _encode(owner))
+    storage.put(own, _encode(owner, layout))
     rivals = [
         name
         for name, _ in storage.list(CLAIMS)
-        if (other := _read(storage, name)) and not other.is_same_cluster(owner)
+        if (other := _read(storage, name)) and not other[0].is_same_cluster(owner)
     ]
-    has_backups = any(storage.list(FULLS))
-    known = read_owner(storage)
+    has_backups = any(storage.list(FULLS)) or any(
+        not name.startswith(f"{HISTORIES}/{owner.cluster_id:016x}")
+        for name, _ in storage.list(HISTORIES)
+    )
+    known = _read(storage, OWNER)
     if known is None and not rivals and not has_backups:
-        storage.put(OWNER, _encode(owner))
-        return owner
-    if known is not None and known.is_same_cluster(owner):
+        write_owner(storage, owner, layout)
+        return owner, layout
+    if known is not None and known[0].is_same_cluster(owner):
         return known
     storage.delete([own])
     if known is not None:
@@ -104,16 +122,16 @@ def _claim_empty(storage: Storage, owner: Owner) -> Owner:
     )
 
 
-def _encode(owner: Owner) -> bytes:
+def _encode(owner: Owner, layout: int) -> bytes:
     fields = {
-        "format": LAYOUT_FORMAT,
+        "format": layout,
         "cluster_id": f"{owner.cluster_id:016x}",
         "instances": [f"{one:016x}" for one in sorted(owner.instances)],
     }
     return json.dumps(fields).encode() + b"\n"
 
 
-def _read(storage: Storage, name: str) -> Owner | None:
+def _read(storage: Storage, name: str) -> tuple[Owner, int] | None:
     try:
         fields = json.loads(storage.get(name))
         if fields["format"] > LAYOUT_FORMAT:
@@ -122,7 +140,7 @@ def _read(storage: Storage, name: str) -> Owner | None:
                 f" release of kvdb reads {LAYOUT_FORMAT}: use a later release"
             )
         instances = frozenset(int(one, 16) for one in fields["instances"])
-        return Owner(int(fields["cluster_id"], 16), instances)
+        return Owner(int(fields["cluster_id"], 16), instances), fields["format"]
     except MissingObject:
         return None
     except (ValueError, TypeError, KeyError):

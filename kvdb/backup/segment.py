@@ -10,7 +10,8 @@ The format of a segment: consecutive committed entries of the Raft log.
     26  8  last index
     34  8  revision after the last entry; 0 if unknown
     42  8  time, milliseconds since 1970
-    50     entries, each:  term (8), type (1), length of the data (4), data
+    50 32  only in format 2: the links before and after the entries
+           entries, each:  term (8), type (1), length of the data (4), data
            SHA-256 of everything before (32)
 """
 
@@ -26,7 +27,7 @@ from kvdb.backup.names import Segment
 from kvdb.raft.messages import Entry, EntryType
 
 BACKUP_SEGMENT_MAGIC: Final = b"kvdbsegm"
-BACKUP_SEGMENT_FORMAT: Final = 1
+BACKUP_SEGMENT_FORMAT: Final = 2
 
 _HEADER: Final = struct.Struct(">8sHQQQQQ")
 _ENTRY: Final = struct.Struct(">QBI")
@@ -56,10 +57,13 @@ def encode_segment(
     return body + hashlib.sha256(body).digest()
 
 
-def decode_segment(cluster_id: int, segment: Segment, data: bytes) -> list[Entry]:
+def decode_segment(
+    cluster_id: int | None, segment: Segment, data: bytes
+) -> list[Entry]:
     """
     Return the entries in `data`, which is the content of the object `segment`.
 
+    @param cluster_id: the cluster that it must belong to; None for any.
     @raise BadBackup: the data is damaged, or belongs to another name or cluster.
     """
     body = memoryview(data)[:-_DIGEST_BYTES]
@@ -70,9 +74,12 @@ def decode_segment(cluster_id: int, segment: Segment, data: bytes) -> list[Entry
             f"{segment.name} has format {version}, this release of kvdb reads"
             f" {BACKUP_SEGMENT_FORMAT}: use a later release"
         )
-    if body[: _HEADER.size] != _header(cluster_id, segment):
+    if cluster_id is None:
+        cluster_id = _HEADER.unpack_from(body)[2]
+    header = _header(cluster_id, segment)
+    if body[: len(header)] != header:
         raise BadBackup("its header belongs to another name, or to another cluster")
-    entries, offset = [], _HEADER.size
+    entries, offset = [], len(header)
     try:
         for index in range(segment.first, segment.last + 1):
             term, kind, length = _ENTRY.unpack_from(body, offset)
@@ -89,10 +96,10 @@ def decode_segment(cluster_id: int, segment: Segment, data: bytes) -> list[Entry
 def _header(cluster_id: int, segment: Segment) -> bytes:
     return _HEADER.pack(
         BACKUP_SEGMENT_MAGIC,
-        BACKUP_SEGMENT_FORMAT,
+        BACKUP_SEGMENT_FORMAT if segment.link else 1,
         cluster_id,
         segment.first,
         segment.last,
         segment.revision,
         segment.time_ms,
-    )
+    ) + bytes.fromhex(segment.parent + segment.link)

@@ -1,9 +1,9 @@
 """
-Adds full backups and segments to a continuous backup, and removes old ones.
+Adds full backups and segments to one history, and removes old ones.
 
 Rules:
 
-* only the cluster that has claimed a place writes to it;
+* only the cluster that has claimed a history writes to it;
 * a full backup appears only if all its checksums were valid;
 * several members may write at once, because committed entries are the same on all of
   them, and readers accept segments that overlap.
@@ -17,12 +17,14 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
-from kvdb.backup.catalog import Catalog, list_fulls, list_segments
+from kvdb.backup.catalog import Catalog, list_fulls, list_segments, read_marker
 from kvdb.backup.file_format import BackupHeader, BackupReader, BadBackup, LaterBackup
+from kvdb.backup.link import UPGRADED_CHAIN, chain_of, next_link
 from kvdb.backup.names import NEWEST_MARKER, OLDEST_MARKER, Full, Segment
 from kvdb.backup.owner import ForeignBackup, Owner, claim, read_owner
+from kvdb.backup.retention import Retention, oldest_needed
 from kvdb.backup.segment import decode_segment, encode_segment, entry_time_ms
 from kvdb.backup.storage.interface import (
     MissingKey,
@@ -43,6 +45,8 @@ class Position:
 
     @ivar needs_full: whether a later object is missing, so that only a new full backup
         makes the newest state restorable again.
+    @ivar link: the link at `index`; empty if the last object has layout 1.
+    @ivar is_forked: whether two copies of the cluster have continued that full backup.
     """
 
     index: int
@@ -52,6 +56,8 @@ class Position:
     full_time_ms: int
     full_bytes: int
     needs_full: bool
+    link: str = ""
+    is_forked: bool = False
 
 
 @define(slots=True, eq=False)
@@ -59,11 +65,19 @@ class Writer:
     """
     Writes one cluster's backups to `storage`.  Call `claim` first.  All methods block,
     may be called from several threads, and raise `StorageError` if they fail.
+
+    @ivar marks_segments: whether each segment is preceded by a check of the owner, and
+        followed by `record_end`.  Otherwise it costs one request, and the caller calls
+        `is_alone` and `record_end` from time to time.
     """
 
     storage: Storage
+    marks_segments: bool = True
     _owner: Owner | None = field(default=None, init=False)
-    _newest: int = field(default=0, init=False)
+    # The newest object that can be restored, and what the marker is known to name.
+    _end: Full | Segment | None = field(default=None, init=False)
+    _marked: Full | Segment | None = field(default=None, init=False)
+    _chain: str | None = field(default=None, init=False)  # of the newest full backup
     _marking: threading.Lock = field(factory=threading.Lock, init=False)
 
     def claim(self, owner: Owner) -> None:
@@ -82,9 +96,13 @@ class Writer:
         except StorageError:
             # An unreadable marker must not prevent the next upload, which replaces it.
             catalog = Catalog.read(self.storage, with_newest=False)
-        if not catalog.fulls:
+        full = catalog.newest_base()
+        with self._marking:
+            self._end, self._marked = None, catalog.newest
+            self._chain = None if full is None else chain_of(full.link)
+        if full is None:
             return None
-        full = catalog.fulls[-1]
+        catalog = evolve(catalog, fulls=[f for f in catalog.fulls if f <= full])
         end = catalog.periods(full)[-1]
         confirmed = 0 if catalog.newest is None else catalog.newest.last
         last = max(end.segments, default=None)
@@ -92,6 +110,10 @@ class Writer:
             # Some S3 servers keep the beginning of an upload during which they crashed.
             self.storage.delete([last.name])
             end = catalog.periods(full)[-1]
+        objects: list[Full | Segment] = [*end.segments, *end.fulls]
+        tip = max(objects, key=lambda one: (one.last, one.link))
+        if not end.missing:
+            self._note_written(tip)
         return Position(
             end.last,
             end.revision,
@@ -100,12 +122,27 @@ class Writer:
             full.time_ms,
             full.size,
             needs_full=bool(end.missing),
+            link=tip.link,
+            is_forked=bool(end.forks),
         )
+
+    def is_alone(self) -> bool:
+        """Whether nobody else has replaced or removed the marker of the end."""
+        with self._marking:
+            return read_marker(self.storage, NEWEST_MARKER) == self._marked
+
+    def record_end(self) -> None:
+        """Name the newest object in the marker, so that readers notice its loss."""
+        with self._marking:
+            end, marked = self._end, self._marked
+            if end is not None and (marked is None or end.last > marked.last):
+                self.storage.put(NEWEST_MARKER, f"{end.name}\n".encode())
+                self._marked = end
 
     def entry_at(self, index: int) -> Entry | None:
         """Return the stored entry with `index`; None if no intact segment has it."""
         cluster_id = self._check_owner().cluster_id
-        for segment in list_segments(self.storage, index - 1):
+        for segment in list_segments(self.storage, index - 1, index):
             if segment.first <= index:
                 with suppress(BadBackup, MissingKey, MissingObject):
                     data = self.storage.get(segment.name)
@@ -114,29 +151,54 @@ class Writer:
         return None
 
     def gaps(self) -> int:
-        """Count the gaps between restorable periods.  This lists all objects."""
+        """Count the gaps between restorable periods, from the full backups' names."""
         catalog = Catalog.read(self.storage, with_newest=False)
-        return max(len(catalog.periods()) - 1, 0)
+        chains = {chain_of(f.link) for f in catalog.fulls if not f.is_saved_by_hand}
+        count = len(chains) - 1
+        # The gaps of layout 1 show only in the names of its segments.
+        unlinked = [one for one in catalog.fulls if not one.link]
+        if len(unlinked) > 1:
+            periods = catalog.periods(unlinked[0], unlinked[-1])
+            count += (
+                sum(chain_of(p.fulls[0].link) == UPGRADED_CHAIN for p in periods) - 1
+            )
+        return max(count, 0)
 
     def put_segment(
-        self, entries: Sequence[Entry], revision: int | None, now_ms: int
-    ) -> None:
+        self,
+        entries: Sequence[Entry],
+        revision: int | None,
+        now_ms: int,
+        parent: str = "",
+    ) -> str:
         """
-        Store consecutive committed entries, which continue or overlap the backup.
+        Store consecutive committed entries, which continue or overlap the backup, and
+        return the link after them.
 
         @param revision: the store's revision after the last entry; None if unknown.
+        @param parent: the link before the first entry; empty for layout 1.
         """
         # A proposer's clock may be ahead, but no entry is newer than its upload.
         time_ms = min(max(map(entry_time_ms, entries)) or now_ms, now_ms)
-        segment = Segment(entries[-1].index, entries[0].index, revision or 0, time_ms)
-        data = encode_segment(self._check_owner().cluster_id, segment, entries)
+        last, first = entries[-1].index, entries[0].index
+        link = parent and next_link(parent, entries)
+        segment = Segment(last, first, revision or 0, time_ms, 0, parent, link)
+        owner = self._check_owner() if self.marks_segments else self._owner
+        assert owner is not None, "the storage was not claimed"
+        data = encode_segment(owner.cluster_id, segment, entries)
         self.storage.put(segment.name, data)
-        self._mark_newest(segment)
+        if chain_of(link) == self._chain:
+            self._note_written(segment)
+        if self.marks_segments:
+            self.record_end()
+        return link
 
-    def put_full(self, pieces: Iterable[bytes]) -> BackupHeader:
+    def put_full(self, pieces: Iterable[bytes], link: str = "") -> BackupHeader:
         """
         Store a full backup, given as the pieces of a backup file, and return its
         header.  If `pieces` raises an exception, nothing is stored.
+
+        @param link: the link at its applied index; empty for layout 1.
         """
         reader = BackupReader()
         checked = _checked(reader, pieces, "the full backup was not stored")
@@ -146,25 +208,27 @@ class Writer:
         header = reader.header
         if header.cluster_id != self._check_owner().cluster_id:
             raise ForeignBackup(f"{self.storage.url} belongs to another cluster")
-        full = Full(header.applied_index, header.revision, header.time_ms)
+        full = Full(header.applied_index, header.revision, header.time_ms, link=link)
         self.storage.put_stream(full.name, chain(start, checked))
-        self._mark_newest(full)
+        if not full.is_saved_by_hand:
+            self._chain = chain_of(link)
+            self._note_written(full)
+            self.record_end()
         return header
 
-    def prune(self, before_ms: int) -> int:
+    def prune(self, before_ms: int, retention: Retention | None = None) -> int:
         """
         Remove the objects that are not needed to restore any time from `before_ms` on,
         and return their number.  The newest full backup and its segments always stay.
+
+        @param retention: keeps more if the time of day is in doubt.
         """
         self._check_owner()
-        fulls = Catalog.read(self.storage, with_newest=False).fulls
+        catalog = Catalog.read(self.storage, with_newest=False)
+        fulls = [one for one in catalog.fulls if not one.is_saved_by_hand]
         if not fulls:
             return 0
-        kept = fulls[0]
-        for full in fulls:
-            if full.time_ms > before_ms:
-                break
-            kept = full
+        kept = oldest_needed(fulls, before_ms, retention)
         old = [one.name for one in list_fulls(self.storage) if one < kept]
         if not old:
             return 0
@@ -176,7 +240,7 @@ class Writer:
                 kept = fulls[-2:][0]
                 if not (old := [name for name in old if name < kept.name]):
                     return 0
-        segments = list_segments(self.storage, 0)
+        segments = list_segments(self.storage, 0, kept.last)
         unused = [one.name for one in segments if one.last <= kept.last]
         # Readers ignore what lies before the marker, so a crash leaves no broken chain.
         # The full backups go last, because they make the next call finish the work.
@@ -214,11 +278,10 @@ class Writer:
             raise ForeignBackup(f"{self.storage.url} now belongs to another cluster")
         return owner
 
-    def _mark_newest(self, written: Full | Segment) -> None:
+    def _note_written(self, written: Full | Segment) -> None:
         with self._marking:
-            if written.last >= self._newest:
-                self.storage.put(NEWEST_MARKER, f"{written.name}\n".encode())
-                self._newest = written.last
+            if self._end is None or written.last > self._end.last:
+                self._end = written
 
 
 def _checked(

@@ -324,6 +324,7 @@ class BackupStatus:
     @ivar gaps: the number of periods between the retained backups that cannot be
         restored.
     @ivar error: why the last attempt to back up failed; None if it succeeded.
+    @ivar warning: another problem of the backup, such as a loss; None if there is none.
     """
 
     url: str
@@ -332,6 +333,7 @@ class BackupStatus:
     full_age_seconds: float | None
     gaps: int
     error: str | None
+    warning: str | None = None
 
 
 @frozen(slots=True)
@@ -728,6 +730,7 @@ def _backup_status_of(value: Any, endpoint: str) -> BackupStatus | None:
         full_age_seconds=fields.maybe_seconds("full_age_seconds"),
         gaps=fields.number("gaps"),
         error=fields.maybe_text("error"),
+        warning=fields.maybe_text("warning") if "warning" in value else None,
     )
 
 

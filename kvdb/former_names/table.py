@@ -255,6 +255,9 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.server.backup_threads": {
+        "ThreadedDestination": "kvdb.former_names.backup_threads:ThreadedDestination"
+    },
     "kvdb.cli.import_target": {
         "ImportTarget": "kvdb.former_names.transfer:ImportTarget",
         "MAX_WRITE_KEYS": "kvdb.transfer.writer:MAX_WRITE_KEYS",

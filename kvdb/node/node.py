@@ -69,7 +69,7 @@ from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import NO_NODE, Entry, Message
 from kvdb.store.commands import Command, Member, Outcome
-from kvdb.store.releases import LOG_FORMATS
+from kvdb.store.releases import HISTORIES_VERSION, LOG_FORMATS
 from kvdb.store.store import Settled, Store
 from kvdb.wal.moves import Move
 
@@ -222,6 +222,7 @@ class Node(PumpObserver):
                 Backups(store, self.clocks.now),
                 self.backup_destination,
                 self.backup_progress,
+                lambda: self.capabilities.has(HISTORIES_VERSION),
             )
         self.leadership = Leadership(self.pump, self.reports, network.connected)
         self.leader_calls = LeaderCalls(self.pump, network)

@@ -29,6 +29,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.backup.member_notes import NoteFiles
 from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import Overlay
 from kvdb.offline.files import (
@@ -406,14 +407,26 @@ def _sync_tree(filesystem: FileSystem, directory: str) -> None:
         filesystem.sync_directory(path)
 
 
-def write_log(disk: OfflineDisk, directory: str, node_id: int, store: Store) -> None:
-    """Create the log of a new member that starts with the contents of `store`."""
+def write_log(
+    disk: OfflineDisk,
+    directory: str,
+    node_id: int,
+    store: Store,
+    origin: int | None = None,
+) -> None:
+    """
+    Create the log of a new member that starts with the contents of `store`.
+
+    @param origin: the id of the cluster that those contents come from, if any.
+    """
     instance_id = int.from_bytes(disk.entropy(8), "big") >> 1 | 1
     log = WriteAheadLog.open(disk.filesystem, f"{directory}/log", Clock())
     try:
         log.set_identity(WalIdentity(store.cluster_id, node_id, instance_id))
         open_replica(log, store)
         InstanceFile(disk.filesystem, f"{directory}/store").write(instance_id)
+        if origin is not None:
+            NoteFiles(disk.filesystem, log.directory).note_origin(origin)
         result_of(log.sync())
     finally:
         log.close()

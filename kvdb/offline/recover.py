@@ -313,7 +313,7 @@ def recover(
             cluster_id = int.from_bytes(disk.entropy(8), "big") | 1
             founder = Member(node_id, url)
             was_locked = store.begin_anew(cluster_id, [founder], revision)
-            write_log(disk, made, node_id, store)
+            write_log(disk, made, node_id, store, source.cluster_id)
             digest = ContentDigest()
             for pairs in in_batches(RECORDS.scan(store.engine)):
                 digest.add(pairs)

@@ -140,7 +140,7 @@ def restore(
             cluster_id = cluster.cluster_id(contents.sha256)
             revision = moved_on(store.revision, cluster.revision_step)
             was_locked = store.begin_anew(cluster_id, cluster.founders(), revision)
-            write_log(disk, made, node_id, store)
+            write_log(disk, made, node_id, store, contents.header.cluster_id)
         finally:
             store.close()
     return Restored(cluster_id, revision, contents, was_locked)

@@ -39,6 +39,8 @@ from attrs import frozen
 from kvdb.backup.encryption import AGE_MAGIC, Identities
 from kvdb.backup.file_directory import newest_backup
 from kvdb.backup.file_format import HEADER_BYTES, BadBackup
+from kvdb.backup.histories import Selection
+from kvdb.backup.names import split_selector
 from kvdb.backup.pieces import PieceFile, pieces_of, written_by
 from kvdb.backup.storage.destination import is_continuous, open_storage
 from kvdb.backup.storage.interface import Storage
@@ -96,6 +98,17 @@ class ContinuousSource:
     storage: Storage
 
 
+def open_continuous(url: str) -> ContinuousSource:
+    """
+    Open the continuous backup at `url`, or one of its histories for `URL#HISTORY`.
+
+    @raise StorageError: the URL is invalid.
+    """
+    place, wanted = split_selector(url)
+    storage = open_storage(place, os.environ)
+    return ContinuousSource(Selection(storage, "", wanted) if wanted else storage)
+
+
 @contextmanager
 def open_source(
     path: str, name: str | None = None
@@ -110,7 +123,7 @@ def open_source(
     @raise UnusableDirectory: the path is a directory without a source.
     """
     if is_continuous(path):
-        yield ContinuousSource(open_storage(path, os.environ))
+        yield open_continuous(path)
         return
     name, member = name or path, etcd_member_directory(path)
     notes = []

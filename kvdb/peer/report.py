@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kvdb.peer.framing import ProtocolError
 
@@ -37,7 +37,7 @@ connected to, and the hashes of its applied entries.
 """
 
 MAX_BACKUP_ERROR_BYTES: Final = 1000
-"""The maximum size of the backup's error in a report; longer text is cut off."""
+"""The maximum size of the backup's error or notice in a report; more is cut off."""
 
 _TAKES_NO_WRITES: Final = 1
 _SYNCS_LATER: Final = 2
@@ -46,6 +46,7 @@ _HAS_CONDITIONS: Final = 8
 _HAS_ACCESS_DIGEST: Final = 16
 _HAS_BACKUP: Final = 32
 _HAS_TIME: Final = 64
+_HAS_BACKUP_NOTICE: Final = 128
 
 _NUMBERS: Final = (
     "term",
@@ -82,6 +83,7 @@ class BackupReport:
     @ivar full_age_ms: the age of the newest full backup; None if unknown.
     @ivar gaps: the number of gaps between the retained backups.
     @ivar error: why the last attempt failed; empty if it succeeded.
+    @ivar notice: a lasting warning, such as that of a second writer; empty if none.
     """
 
     url_digest: int
@@ -91,6 +93,7 @@ class BackupReport:
     full_age_ms: int | None
     gaps: int
     error: str
+    notice: str = ""
 
 
 @frozen(slots=True, kw_only=True)
@@ -156,6 +159,7 @@ def encode_report(report: MemberReport) -> bytes:
         _HAS_CONDITIONS: bool(report.conditions),
         _HAS_ACCESS_DIGEST: report.access_digest is not None,
         _HAS_BACKUP: report.backup is not None,
+        _HAS_BACKUP_NOTICE: bool(report.backup and report.backup.notice),
         _HAS_TIME: report.time_ms is not None,
     }
     parts += [bytes([sum(flag for flag, is_set in flags.items() if is_set)])]
@@ -167,6 +171,9 @@ def encode_report(report: MemberReport) -> bytes:
         parts += [_encode_backup(report.backup)]
     if report.time_ms is not None:
         parts += [_TIME.pack(report.time_ms)]
+    if report.backup is not None and report.backup.notice:
+        notice = report.backup.notice.encode(errors="replace")[:MAX_BACKUP_ERROR_BYTES]
+        parts += [len(notice).to_bytes(2, "big"), notice]
     return b"".join(parts)
 
 
@@ -225,6 +232,9 @@ def decode_report(body: bytes) -> MemberReport:
         (access_digest,) = _DIGEST.unpack(read(_DIGEST.size))
     backup = _decode_backup(read) if flags & _HAS_BACKUP else None
     time_ms = _TIME.unpack(read(_TIME.size))[0] if flags & _HAS_TIME else None
+    if backup is not None and flags & _HAS_BACKUP_NOTICE:
+        notice = read(int.from_bytes(read(2), "big")).decode(errors="replace")
+        backup = evolve(backup, notice=notice)
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(

@@ -38,6 +38,7 @@ from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.backup.member_notes import NoteFiles
 from kvdb.common.escaping import shell_word
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
@@ -233,6 +234,7 @@ class NodeService(Service):
                 reactor,
                 self._settings.node.backup_url,
                 self._settings.node.backup_recipients,
+                NoteFiles(self._host.filesystem, replica.log.directory),
             ),
         )
         self.peers = Peers(

@@ -10,7 +10,8 @@ The numbers below are those versions::
     4      transactions, leases, users, alarms, names of members
     5      release 0.2.0: revisions that are advanced
     6      many leases renewed together, longer compares
-    7      renewals through the leader, long frames in parts; no new command or format
+    7      renewals through the leader, long frames in parts, layout 2 of continuous
+           backups; no new command or store format
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -178,6 +179,12 @@ LEADER_CALLS_VERSION: Final = 7
 """
 The first protocol version with the messages CALL and CALL_RESP, by which a follower has
 its leader check and commit renewals of leases (`kvdb.node.leases.leader_calls`).
+"""
+
+HISTORIES_VERSION: Final = 7
+"""
+The first protocol version whose members can continue a continuous backup of layout 2
+(`kvdb.backup.histories`).
 """
 
 REPORT_VERSION: Final = 2

@@ -135,6 +135,7 @@ def test_report():
         is_full=True,
         conditions=15,
         access_digest=16,
+        time_ms=22,
         backup=BackupReport(
             url_digest=17,
             index=18,
@@ -143,6 +144,7 @@ def test_report():
             full_age_ms=None,
             gaps=21,
             error="why",
+            notice="lost",
         ),
     )
     values = {
@@ -159,7 +161,7 @@ def test_report():
         "length of its clients": b"url",
         "number of links": [11, 12],
         "number of windows": [13 << 64 | 14],
-        "flags: .*4 its disk is full, 8 conditions.*16 an access digest.*32 the": 60,
+        "flags: .*4 its disk is full, 8 conditions.*16 an access digest.*32 the": 252,
         "conditions": 15,
         "access digest": 16,
         "hash of its": 17,
@@ -168,7 +170,9 @@ def test_report():
         "age of the backup": 20,
         "full backup's age": 2**64 - 1,
         "gaps": 21,
+        "its own clock": 22,
         "length of the backup's last error": b"why",
+        "length of a lasting warning": b"lost",
     }
     assert laid_out("Reports", values) == encode_report(report)
 

@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from kvdb.backup.encryption import Identities
-from kvdb.backup.names import FULLS, OWNER, parse_name
+from kvdb.backup.names import FULLS, OWNER, parse_name, split_selector
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.backup.storage.interface import Storage, StorageError
@@ -27,6 +27,7 @@ def is_url(text: str) -> bool:
 
 def is_continuous(text: str) -> bool:
     """Whether `text` is a URL, or the path of a directory with a continuous backup."""
+    text, _ = split_selector(text)
     if is_url(text) or os.path.isfile(os.path.join(text, OWNER)):
         return True
     # A backup that has lost the file with its owner can still be restored.

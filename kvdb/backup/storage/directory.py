@@ -79,10 +79,12 @@ class DirectoryStorage:
             suppress(FileNotFoundError),
             os.scandir(Path(self.url, folder)) as files,
         ):
-            for file in files:
-                if (name := f"{folder}/{file.name}") > after:
-                    with suppress(FileNotFoundError):  # it was pruned meanwhile
-                        yield name, file.stat().st_size
+            start = after.removeprefix(f"{folder}/")
+            # Sorted, so that a caller who wants only the first ones can stop early.
+            for name in sorted(file.name for file in files if file.name > start):
+                with suppress(FileNotFoundError):  # it was pruned meanwhile
+                    size = os.stat(f"{self.url}/{folder}/{name}").st_size
+                    yield f"{folder}/{name}", size
 
     def delete(self, names: Sequence[str]) -> None:
         with self._errors("written"):

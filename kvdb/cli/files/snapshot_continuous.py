@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 import time
 from collections.abc import Sequence
@@ -10,9 +9,10 @@ from itertools import pairwise
 from typing import Any
 
 import click
+from attrs import frozen
 
-from kvdb.backup.catalog import Period
-from kvdb.backup.storage.destination import open_storage
+from kvdb.backup.catalog import Catalog, Period
+from kvdb.backup.histories import named_histories
 from kvdb.backup.storage.interface import Storage
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.moments import Moment
@@ -31,10 +31,15 @@ from kvdb.cli.runtime.options import FILE_NAME
 from kvdb.common.recorded_times import describe_choice, exact_utc
 from kvdb.offline.backups.continuous_restore import restore_point
 from kvdb.offline.backups.continuous_verify import verify_periods
-from kvdb.offline.backups.point_in_time import open_catalog
+from kvdb.offline.backups.point_in_time import (
+    describe_fork,
+    describe_history,
+    open_catalog,
+)
 from kvdb.offline.backups.replay import ObjectReader
 from kvdb.offline.directory import real_disk
 from kvdb.offline.restore import NewCluster
+from kvdb.offline.sources import open_continuous
 
 
 @click.command("list")
@@ -43,31 +48,73 @@ from kvdb.offline.restore import NewCluster
 @offline_command
 def list_periods(url: str, as_json: bool) -> int:
     """
-    Show the periods that a continuous backup can restore, and its gaps.
+    Show the histories of a continuous backup, with their periods and gaps.
 
     URL is a directory, file:///PATH or s3://BUCKET/PREFIX.  Only the names of the
-    objects are read.  The exit status is 1 if an object is missing.
+    objects are read.  The exit status is 1 if an object is missing, or if two copies of
+    a cluster have written to one history.
     """
     with progress_bar("listing", None, of_bytes=False):
-        catalog, cluster_id = open_catalog(open_storage(url, os.environ))
-        periods = catalog.periods()
-    missing = [one.missing for one in periods if one.missing]
-    if lost := catalog.lost_oldest():
-        missing.insert(0, lost)
+        listings = _list_histories(open_continuous(url).storage)
     if is_json(as_json):
-        json_line(
-            {
-                "cluster_id": f"{cluster_id:016x}",
-                "periods": [_period_fields(one) for one in periods],
-                "gaps": [_gap_fields(*pair) for pair in pairwise(periods)],
-                "missing": missing,
-            }
+        _print_json(
+            [
+                {
+                    "history": one.history,
+                    "cluster_id": f"{one.cluster_id:016x}",
+                    "periods": [_period_fields(period) for period in one.periods],
+                    "gaps": [_gap_fields(*pair) for pair in pairwise(one.periods)],
+                    "missing": one.missing,
+                    "forks": one.forks,
+                }
+                for one in listings
+            ],
+            "missing",
         )
     else:
-        _print_periods(periods)
-        for name in missing:
-            note(f"{name} is missing")
-    return FAILED if missing else DONE
+        for one in listings:
+            if len(listings) > 1:
+                line(f"history {one.history}")
+            _print_periods(one.periods)
+            for text in *(f"{name} is missing" for name in one.missing), *one.forks:
+                note(text)
+    return FAILED if any(one.missing or one.forks for one in listings) else DONE
+
+
+@frozen(slots=True)
+class _Listing:
+    """The objects of one history, and a sentence for each of its forks."""
+
+    history: str
+    cluster_id: int
+    catalog: Catalog
+    periods: list[Period]
+    forks: list[str]
+
+    @property
+    def missing(self) -> list[str]:
+        names = [self.catalog.lost_oldest(), *(one.missing for one in self.periods)]
+        return [name for name in names if name]
+
+
+def _list_histories(place: Storage) -> list[_Listing]:
+    histories, branch = named_histories(place)
+    listings = []
+    for history in histories:
+        catalog, cluster_id = open_catalog(history.storage, branch)
+        periods = catalog.periods()
+        forks = [describe_fork(place, history, f) for p in periods for f in p.forks]
+        listings.append(_Listing(history.name, cluster_id, catalog, periods, forks))
+    return listings
+
+
+def _print_json(histories: Sequence[dict[str, Any]], problems: str) -> None:
+    """
+    Print the results for `histories`.  For scripts that know only one history, the top
+    level has the fields of the last, and the list `problems` of all.
+    """
+    every = [text for one in histories for text in one[problems]]
+    json_line(histories[-1] | {problems: every, "histories": histories})
 
 
 def _period_fields(period: Period) -> dict[str, Any]:
@@ -107,33 +154,41 @@ def _print_periods(periods: Sequence[Period]) -> None:
 
 def verify_continuous(storage: Storage, as_json: bool) -> int:
     """Replay a whole continuous backup, and print what can be restored."""
-    catalog, cluster_id = open_catalog(storage)
-    periods = catalog.periods()
+    listings = _list_histories(storage)
+    results = [_verify_history(one, len(listings) > 1, as_json) for one in listings]
+    if as_json:
+        _print_json(results, "problems")
+    return FAILED if any(one["problems"] for one in results) else DONE
+
+
+def _verify_history(listing: _Listing, is_named: bool, as_json: bool) -> dict[str, Any]:
+    """Replay one history, and return the result.  Print it too, unless `as_json`."""
+    catalog, periods = listing.catalog, listing.periods
     with (
         progress_bar("verifying", sum(one.size for one in periods)) as progress,
         tempfile.TemporaryDirectory(prefix="kvdb-") as scratch,
     ):
-        reader = ObjectReader(storage, cluster_id, progress)
+        reader = ObjectReader(catalog.storage, listing.cluster_id, progress)
         engines = real_disk().engines(f"{scratch}/store")
         verdict = verify_periods(catalog, periods, reader, engines)
+    problems = verdict.problems + listing.forks
     fields = {
-        "cluster_id": f"{cluster_id:016x}",
+        **({"history": listing.history} if is_named or as_json else {}),
+        "cluster_id": f"{listing.cluster_id:016x}",
         "full_backups": sum(len(one.fulls) for one in periods),
         "segments": sum(len(one.segments) for one in periods),
         "bytes": sum(one.size for one in periods),
     }
-    if as_json:
-        ranges = [
-            {"first_revision": first, "last_revision": last}
-            for first, last in verdict.restorable
-        ]
-        json_line(fields | {"restorable": ranges, "problems": verdict.problems})
-    else:
+    if not as_json:
         texts = [f"revisions {first} to {last}" for first, last in verdict.restorable]
         print_result(fields | {"restorable": texts or "nothing"}, as_json=False)
-        for problem in verdict.problems:
+        for problem in problems:
             note(problem)
-    return FAILED if verdict.problems else DONE
+    ranges = [
+        {"first_revision": first, "last_revision": last}
+        for first, last in verdict.restorable
+    ]
+    return fields | {"restorable": ranges, "problems": problems}
 
 
 def restore_continuous(
@@ -162,6 +217,7 @@ def restore_continuous(
         {
             "data_dir": data_dir,
             "cluster_id": f"{made.cluster_id:016x}",
+            **({"history": made.history} if made.history else {}),
             "restored_revision": made.restored_revision,
             "revision": made.revision,
             "keys": made.keys,
@@ -171,6 +227,8 @@ def restore_continuous(
     )
     if time_ms is not None:
         note(describe_choice(time_ms, made.restored_revision))
+    if made.other_histories:
+        note(describe_history(made.history, made.other_histories))
     for text in made.warnings:
         note(f"WARNING: {text}")
     if made.backup_end_ms is not None:

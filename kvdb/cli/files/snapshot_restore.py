@@ -9,6 +9,7 @@ import click
 
 from kvdb.backup.encryption import Identities
 from kvdb.backup.file_format import BackupHeader
+from kvdb.backup.histories import Selection
 from kvdb.backup.storage.destination import is_continuous
 from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.cli.files.etcd_notes import needed_options, restore_notes, source_notes
@@ -67,6 +68,8 @@ def verify(file: str, skip_hash_check: bool, as_json: bool) -> int:
         if isinstance(source, ContinuousSource):
             storage = source.storage
             status = verify_continuous(storage, is_json(as_json))
+            if isinstance(storage, Selection):
+                storage = storage.place
             if status == DONE and isinstance(storage, EncryptedStorage):
                 _note_encryption(storage.has_decrypted, storage.has_read_plain)
             return status

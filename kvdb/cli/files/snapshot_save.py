@@ -203,11 +203,14 @@ def _save_to_url(url: str, recipients: Sequence[str]) -> Job:
     async def job(session: Session) -> None:
         # The backup names the members, which must be known before it is stored.
         stop = threading.Event()
+        folders: list[str] = []
         try:
             with tempfile.TemporaryFile(prefix="kvdb-") as file:
                 size = await _load(session, file, "a backup", stale=False)
                 with _transfer_bar(session, "uploading") as progress:
-                    full = await deferToThread(upload, file, storage, progress, stop)
+                    full = await deferToThread(
+                        upload, file, storage, progress, stop, folders.append
+                    )
         except (BadBackup, StorageError, StoreFormatError) as error:
             raise click.ClickException(str(error)) from None
         except OSError as error:
@@ -217,7 +220,7 @@ def _save_to_url(url: str, recipients: Sequence[str]) -> Job:
             ) from None
         finally:
             stop.set()
-        name = f"{storage.url}/{full.name}"
+        name = f"{folders[0]}/{full.name}"
         fields = {"file": name, "bytes": size, "revision": full.revision}
         session.result(fields, f"{name}: {size_text(size)}")
 

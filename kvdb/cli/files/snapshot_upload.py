@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
+from kvdb.backup.link import SAVED_CHAIN, first_link
 from kvdb.backup.names import Full
 from kvdb.backup.owner import Owner
+from kvdb.backup.place import Claimant, Place
 from kvdb.backup.storage.interface import Storage, StorageError
-from kvdb.backup.writer import Writer
 from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
 from kvdb.offline.directory import Progress
 from kvdb.offline.sources import Source
 
 
 def upload(
-    file: BinaryIO, storage: Storage, progress: Progress, stop: threading.Event
+    file: BinaryIO,
+    storage: Storage,
+    progress: Progress,
+    stop: threading.Event,
+    stored_in: Callable[[str], None] | None = None,
 ) -> Full:
     """
     Verify the backup in `file`, and store it if the place is empty or belongs to the
     backup's cluster.
 
     @param stop: aborts the upload when it is set.
+    @param stored_in: receives the URL of the history that has got the backup.
     @raise BadBackup: the backup is damaged.
     @raise StorageError: it was not stored.
     """
@@ -40,7 +46,17 @@ def upload(
 
     file.seek(0)
     contents = verify(Source("the backup", file, b"", None), check_stop)
-    writer = Writer(storage)
-    writer.claim(Owner.of(contents.header.cluster_id, contents.members))
-    header = writer.put_full(pieces())
-    return Full(header.applied_index, header.revision, header.time_ms, contents.size)
+    owner = Owner.of(contents.header.cluster_id, contents.members)
+    # Only the leader knows whether all members can continue a place of layout 2.
+    place = Place(storage)
+    claim = place.claim(owner, Claimant(random_bits=int(contents.sha256[:4], 16)))
+    if not claim.is_certain:
+        raise StorageError(
+            f"{storage.url} has several histories of this cluster: save to a file"
+        )
+    link = first_link(SAVED_CHAIN, None) if claim.history else ""
+    header = place.writer.put_full(pieces(), link)
+    index, revision = header.applied_index, header.revision
+    if stored_in is not None:
+        stored_in(place.writer.storage.url)
+    return Full(index, revision, header.time_ms, contents.size, link)

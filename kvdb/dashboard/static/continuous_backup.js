@@ -14,7 +14,7 @@ export function showContinuousBackup(backup) {
   if (!backup) return;
   const error = backup.error ?? null;
   const exists = typeof backup.age_seconds === "number";
-  mark(byId("continuous"), "data-state", error !== null ? "bad" : exists && !backup.gaps ? "good" : "warn");
+  mark(byId("continuous"), "data-state", error !== null ? "bad" : exists && !backup.gaps && !backup.warning ? "good" : "warn");
   say(byId("continuous-url"), String(backup.url ?? ""));
   say(byId("continuous-age"), ago(backup.age_seconds));
   say(byId("continuous-revision"), exists ? count(backup.revision) : "–");

@@ -16,6 +16,8 @@ from typing import Protocol
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
+from kvdb.backup.place import Claimant
+from kvdb.backup.retention import Retention
 from kvdb.raft.messages import Entry
 
 
@@ -34,7 +36,9 @@ class ChainEnd:
     @ivar full_index: the applied index of the chain's full backup.
     @ivar full_time_ms: when that full backup was started, in milliseconds since 1970.
     @ivar needs_full: whether an object is missing, so that the chain cannot continue.
-    @ivar last_entry: the entry at `index`; None if no segment has it.
+    @ivar last_entry: the entry at `index`; only in layout 1, and if a segment has it.
+    @ivar link: the link at `index` (`kvdb.backup.link`); empty in layout 1.
+    @ivar is_forked: whether two copies of the cluster have continued the full backup.
     """
 
     index: int
@@ -44,33 +48,61 @@ class ChainEnd:
     full_time_ms: int
     needs_full: bool = False
     last_entry: Entry | None = None
+    link: str = ""
+    is_forked: bool = False
+
+
+@frozen(slots=True, kw_only=True)
+class Claimed:
+    """
+    The history in which a cluster may write; see `kvdb.backup.place.Claim`.
+
+    @ivar end: the end of its newest chain; None if it has no chain.
+    """
+
+    end: ChainEnd | None
+    history: str = ""
+    is_certain: bool = True
+    notice: str = ""
 
 
 class BackupDestination(Protocol):
     """The storage of a continuous backup.  Each result may fail with `BackupFailed`."""
 
+    @property
+    def check_seconds(self) -> float:
+        """The least time between two regular calls of `is_unchanged`."""
+
     def claim(
-        self, cluster_id: int, instances: frozenset[int]
-    ) -> Deferred[ChainEnd | None]:
+        self, cluster_id: int, instances: frozenset[int], claimant: Claimant
+    ) -> Deferred[Claimed]:
         """
-        Reserve the storage for this cluster, and find the end of its newest chain.  The
-        result is None if there is no chain, and fails if another cluster uses the
-        storage.
+        Find or begin this cluster's history, which the other methods then use.  The
+        result fails if an unrelated cluster uses the storage.
 
         @param instances: the ids of the members' data directories, which distinguish
             clusters that have the same `cluster_id`.
         """
 
+    def is_unchanged(self) -> Deferred[bool]:
+        """Check cheaply that the history is still there, and has no other writer."""
+
+    def record_end(self) -> Deferred[None]:
+        """Record how far the history reaches, so that a lost end is noticed."""
+
     def put_segment(
-        self, entries: Sequence[Entry], revision: int | None, now_ms: int
-    ) -> Deferred[None]:
+        self, entries: Sequence[Entry], revision: int | None, now_ms: int, parent: str
+    ) -> Deferred[str]:
         """
-        Store consecutive committed entries.
+        Store consecutive committed entries.  The result is the link after them.
 
         @param revision: the store's revision after the last entry; None if unknown.
+        @param parent: the link before them; empty in layout 1.
         """
 
-    def put_full(self, read_piece: Callable[[], bytes | None]) -> Deferred[None]:
+    def put_full(
+        self, read_piece: Callable[[], bytes | None], link: str
+    ) -> Deferred[None]:
         """
         Store a full backup.
 
@@ -78,7 +110,7 @@ class BackupDestination(Protocol):
             data.  It returns None at the end, and raises an error to abort the upload.
         """
 
-    def prune(self, before_ms: int) -> Deferred[int]:
+    def prune(self, before_ms: int, retention: Retention) -> Deferred[int]:
         """
         Remove what is only needed to restore times before `before_ms`, but never the
         newest chain.  The result is the number of gaps between the remaining chains.

@@ -24,6 +24,10 @@ OLD_SECONDS: Final = 60.0
 """By how many seconds the backup's age may exceed `--backup-interval` before a member
 warns of it."""
 
+WITNESS_ENTRIES: Final = 64
+"""How many shipped entries stay in the log, and are searched for one with data.  By
+that entry a new leader recognizes its cluster's backup (`kvdb.backup.link`)."""
+
 
 def url_digest(url: str, recipients: Iterable[str] = ()) -> int:
     """The number by which members compare `--backup-url` and `--backup-recipient`."""
@@ -46,6 +50,7 @@ class BackupProgress(PumpObserver):
     @ivar full_at: when the newest full backup was started; None if unknown.
     @ivar gaps: the number of gaps between the retained chains.
     @ivar error: why the leader's last attempt failed; empty if it succeeded.
+    @ivar notice: a lasting warning that is recorded in the storage; empty if none is.
     @ivar is_unshared: whether this member, on becoming the leader, did not find what an
         earlier leader had stored at the same URL.
     """
@@ -59,6 +64,7 @@ class BackupProgress(PumpObserver):
     gaps: int = 0
     error: str = ""
     is_unshared: bool = False
+    notice: str = ""
     _digest: int | None = field(init=False)
     _started_at: float = field(init=False)
 
@@ -75,7 +81,7 @@ class BackupProgress(PumpObserver):
 
     def shipped_index(self) -> int | None:
         """The last log entry that the backup no longer needs; None if backup is off."""
-        return self.index if self.is_on else None
+        return max(self.index - WITNESS_ENTRIES, 0) if self.is_on else None
 
     def ticked(self) -> None:
         """Adopt the progress that the leader has reported."""
@@ -86,10 +92,12 @@ class BackupProgress(PumpObserver):
                 continue
             is_leader = member == self.pump.leader
             if is_leader:
-                self.error = report.error
+                self.error, self.notice = report.error, report.notice
+                if report.notice and report.age_ms is None:  # the backups have vanished
+                    self.complete_at, self.full_at, self.revision = None, None, 0
             # A member that has restarted may learn from anyone, since the leader may
             # have restarted too, and be unable to reach the storage.
-            if report.age_ms is not None and (is_leader or self.complete_at is None):
+            if report.age_ms is not None and (is_leader or not self.index):
                 sent_at = self.pump.clock.seconds() - age
                 self.index, self.revision = report.index, report.revision
                 self.complete_at = sent_at - report.age_ms / 1000
@@ -125,6 +133,7 @@ class BackupProgress(PumpObserver):
             full_age_ms=None if full_age is None else round(full_age * 1000),
             gaps=self.gaps,
             error=self.error,
+            notice=self.notice,
         )
 
     def status(self) -> BackupStatus | None:
@@ -138,6 +147,7 @@ class BackupProgress(PumpObserver):
             full_age_seconds=self.full_age(),
             gaps=self.gaps,
             error=self.error or None,
+            warning=next(self._other_warnings(), None),
         )
 
     def unprotected_seconds(self) -> float:
@@ -147,12 +157,17 @@ class BackupProgress(PumpObserver):
 
     def warnings(self) -> Iterator[str]:
         """Yield a sentence for each problem of continuous backup."""
+        if self.error:
+            yield f"continuous backup fails: {self.error}"
+        yield from self._other_warnings()
+
+    def _other_warnings(self) -> Iterator[str]:
         yield from self._option_warnings()
         if not self.is_on:
             return
         settings, seconds = self.pump.settings, self.unprotected_seconds()
-        if self.error:
-            yield f"continuous backup fails: {self.error}"
+        if self.notice:
+            yield self.notice
         if seconds > settings.backup_interval + OLD_SECONDS:
             yield (
                 f"no backup to {settings.backup_url} has been completed for"

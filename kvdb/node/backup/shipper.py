@@ -16,6 +16,8 @@ Rules:
   a bound (`kvdb.node.storage.compaction`).  Beyond it there is a gap, and a new chain
   begins.
 * The storage is the only record of progress: a new leader continues where it ends.
+* A leader continues a chain only if its own log shows that the chain is its cluster's.
+  A history that a copy of the cluster has continued is left for a new one.
 * Only applied entries are shipped.  They are the same on all members, so a deposed
   leader may finish its upload.
 * An error of a task is shown and retried, and never stops the member.
@@ -24,7 +26,7 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from attrs import define, field
@@ -33,11 +35,19 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.backup.link import UPGRADED_CHAIN, first_link, has_witness, new_chain
+from kvdb.backup.place import Claimant
+from kvdb.backup.retention import Retention
 from kvdb.database import DatabaseError
 from kvdb.health import Ability
-from kvdb.node.backup.destination import BackupDestination, BackupFailed, ChainEnd
+from kvdb.node.backup.destination import (
+    BackupDestination,
+    BackupFailed,
+    ChainEnd,
+    Claimed,
+)
 from kvdb.node.backup.online import Backups, OpenBackup
-from kvdb.node.backup.progress import BackupProgress
+from kvdb.node.backup.progress import WITNESS_ENTRIES, BackupProgress
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.timestamps import time_ms_of
 from kvdb.raft.messages import Entry
@@ -64,15 +74,14 @@ UNCHANGED_SECONDS: Final = 300.0
 Otherwise the renewals of one lease would write an object at every interval."""
 
 CLAIM_SECONDS: Final = 300.0
-"""The seconds between two checks that the storage still holds the newest chain."""
+"""The seconds between two listings of the newest chain, which find missing objects."""
 
 PRUNE_SECONDS: Final = 3600.0
 """The longest time between two removals of backups that exceed the retention."""
 
 MAX_RETRY_SECONDS: Final = 300.0
 """The longest pause before a failed full backup or pruning is repeated.  The pause
-doubles from one second, because an attempt may read the whole store or list the whole
-storage."""
+doubles from one second, because an attempt may read the whole store."""
 
 STALLED_UPLOAD_SECONDS: Final = 600.0
 """How long the storage may accept nothing of a full backup before that is abandoned.
@@ -84,6 +93,10 @@ LAST_UPLOAD_SECONDS: Final = 2.0
 RECENT_LEADER_SECONDS: Final = 15.0
 """A stopping member makes a last upload if it was the leader within so many seconds.
 It has just handed over, and its successor may be stopping too."""
+
+PREDECESSOR_SECONDS: Final = 5.0
+"""How long a new leader waits for its predecessor's last upload, if its own log begins
+after the end of the backup.  That is so on a member that has just joined."""
 
 
 def _doubled(pause: float) -> float:
@@ -99,12 +112,16 @@ class _Upload:
     """
     A full backup that is being uploaded.
 
+    @ivar index: the last entry that it contains.
+    @ivar link: the link at that entry; None until the segments have reached it.
     @ivar read_at: when the storage last took a piece.
     @ivar aborted: the error with which the upload must end, if any.
     """
 
     backup: OpenBackup
     read_at: float
+    index: int
+    link: str | None = None
     aborted: Exception | None = None
 
     def abort(self, error: Exception) -> None:
@@ -119,14 +136,26 @@ class BackupShipper(PumpObserver):
 
     @ivar backups: opens the full backups.
     @ivar progress: receives what has been stored.
+    @ivar is_upgraded: returns whether all members know layout 2.
     """
 
     pump: Pump
     backups: Backups
     destination: BackupDestination
     progress: BackupProgress
+    is_upgraded: Callable[[], bool] = lambda: False
     # The last entry of the chain that is being written; None until a chain is begun.
     _cursor: int | None = None
+    _link: str = ""  # at the cursor; empty in layout 1
+    _history: str = ""  # empty in layout 1
+    _foreign: set[str] = field(factory=set)  # histories with another copy's entries
+    # When this member first knew each stored full backup, by its index.
+    _known_since: dict[int, float] = field(factory=dict)
+    _old_index: int = 0
+    _was_upgraded: bool = False  # at the last claim
+    _owes_last_upload: bool = False
+    _waits_until: float = -math.inf
+    _next_check: float = -math.inf
     # The index of that chain's full backup; None until it is completely stored.
     _full_index: int | None = None
     _upload: _Upload | None = None
@@ -143,7 +172,6 @@ class BackupShipper(PumpObserver):
     _led_at: float = -math.inf
     _full_retry_seconds: float = 1.0
     _prune_retry_seconds: float = 1.0
-    _is_storage_ahead: bool = False
     _is_finishing: bool = False
     _is_stopped: bool = False
 
@@ -152,6 +180,10 @@ class BackupShipper(PumpObserver):
     def ticked(self) -> None:
         """On the leader, start the uploads that are due."""
         pump, now = self.pump, self.pump.clock.seconds()
+        if self._owes_last_upload and "segments" not in self._tasks:
+            self._owes_last_upload = False
+            if not pump.leading and not self._is_finishing:
+                self._start("segments", "segments", self._ship_last())
         # Until a leader has applied an entry of its term, it may lack committed ones.
         if not pump.leading or pump.store.applied_term != pump.term:
             return
@@ -172,6 +204,8 @@ class BackupShipper(PumpObserver):
 
     def leader_changed(self) -> None:
         """Forget the state of the storage, which another leader may change."""
+        self._owes_last_upload |= self._claimed is not None
+        self._waits_until = self.pump.clock.seconds() + PREDECESSOR_SECONDS
         self._claimed = None
         self._next_round = self._next_prune = -math.inf
         self._errors.clear()
@@ -243,17 +277,36 @@ class BackupShipper(PumpObserver):
         """Bring the chain up to date with what this member has applied."""
         now = self.pump.clock.seconds()
         self._next_round = now + self.pump.settings.backup_interval
+        checks = now >= self._next_check
         try:
-            if self._is_claim_due():
+            if self._is_claim_due() or (checks and await self._has_changed()):
                 await self._claim()
             await self._ship_applied()
+            if checks or self._is_finishing:
+                await self.destination.record_end()
+                self._next_check = now + self.destination.check_seconds
         except Exception:
             self._claimed = None  # the storage may come back with other contents
             raise
 
+    async def _ship_last(self) -> None:
+        """Ship what this member applied as the leader; its successor may lack it."""
+        self._quiet_until = -math.inf
+        await self._ship_applied()
+
+    async def _has_changed(self) -> bool:
+        try:
+            is_unchanged = await self.destination.is_unchanged()
+        except BackupFailed:
+            return True  # an unreadable marker must not stop the uploads
+        self._check_running()
+        return not is_unchanged
+
     def _is_claim_due(self) -> bool:
         if self.pump.clock.seconds() >= self._next_claim:
             return True
+        if self._claimed is not None and self.is_upgraded() > self._was_upgraded:
+            return not self._is_finishing
         # The last upload has no time to list the storage, and may overlap it.
         return self._claimed != self._instances() and not self._is_finishing
 
@@ -262,37 +315,83 @@ class BackupShipper(PumpObserver):
         pump, instances, term = self.pump, self._instances(), self.pump.term
         upload = self._active_upload()
         self._claimed = None  # so that no full backup begins meanwhile
-        end = await self.destination.claim(pump.store.cluster_id, instances)
-        self._check_running()
-        if end is not None and end.index > pump.store.applied_index:
-            # Either a newer leader has stored that, or this cluster has lost entries.
-            try:
-                await pump.read_barrier()
-            except DatabaseError:
-                raise _Abandoned from None
-            self._is_storage_ahead |= end.index > pump.store.applied_index
-        if end is not None and end.last_entry is not None:
-            # A cluster that has lost entries may have written others in their place.
-            self._is_storage_ahead |= self._has_other_entry(end.last_entry)
-        if self._is_storage_ahead:
-            # Other entries at the same indexes would make the stored ones ambiguous.
-            raise BackupFailed(
-                f"{pump.settings.backup_url} holds changes that this cluster lacks, as"
-                " after its data was replaced by an older copy: restore from that URL,"
-                " or use a new one"
-            )
+        found, is_own = await self._find_history(instances)
+        end = found.end
+        if found.history != self._history:
+            # Only the history of layout 1 goes on when it gets a name.
+            if self._history or end is None:
+                self._end_chain()
+                upload = self.progress.full_at = None
+                self._known_since, self._old_index = {}, 0
+            self._history = found.history
+            if not self._link and self._cursor is not None:
+                self._link = self._first_link(UPGRADED_CHAIN, self._cursor)
+        self.progress.notice = found.notice
         if term != self._claimed_term:
             self._claimed_term = term
-            self.progress.is_unshared = self.progress.index > (end.index if end else 0)
+            is_short = self.progress.index > (end.index if end else 0)
+            self.progress.is_unshared = is_short and not found.notice
         self._claimed = instances
         self._next_claim = pump.clock.seconds() + CLAIM_SECONDS
         # `end` may lack a full backup that has ended meanwhile, and it lacks the chain
         # whose first full backup is still being uploaded.
         if upload is None or (upload is self._upload and self._full_index is not None):
-            self._continue_at(end)
+            self._continue_at(end, is_own)
         if not self._needs_full():
             # An upload that has failed may have been stored, and then is not repeated.
             self._record("full backup", None)
+
+    async def _find_history(self, instances: frozenset[int]) -> tuple[Claimed, bool]:
+        """Claim this cluster's history, and say whether the log confirms its end."""
+        pump = self.pump
+        while True:
+            self._was_upgraded = self.is_upgraded()
+            claimant = Claimant(
+                is_upgraded=self._was_upgraded,
+                has_backed_up=self.progress.index > 0,
+                foreign=frozenset(self._foreign),
+                random_bits=pump.random.getrandbits(16),
+            )
+            found = await self.destination.claim(
+                pump.store.cluster_id, instances, claimant
+            )
+            self._check_running()
+            is_own = found.end is None or await self._is_own(found.end)
+            if is_own or (is_own is None and found.is_certain):
+                return found, bool(is_own)
+            assert found.history not in self._foreign, "a foreign history was claimed"
+            self._foreign.add(found.history)
+
+    async def _is_own(self, end: ChainEnd) -> bool | None:
+        """Whether the chain has this cluster's entries; None if the log cannot tell."""
+        pump = self.pump
+        if end.index > pump.store.applied_index:
+            # Either a newer leader has stored that, or a copy of this cluster.
+            try:
+                await pump.read_barrier()
+            except DatabaseError:
+                raise _Abandoned from None
+            self._check_running()
+        if end.is_forked or end.index > pump.store.applied_index:
+            return False
+        if not end.link:
+            return end.last_entry is None or not self._has_other_entry(end.last_entry)
+        if (end.index, end.link) == (self._cursor, self._link):
+            return True
+        return has_witness(end.link, self._witness(end.index))
+
+    def _witness(self, index: int) -> Entry | None:
+        """Return the last entry with data up to `index`; None if the log lacks it."""
+        try:
+            for at in range(index, max(index - WITNESS_ENTRIES, 0), -1):
+                if (entry := self.pump.log.entries(at, at + 1, 0)[0]).data:
+                    return entry
+        except (LogCompacted, CorruptLog):
+            pass
+        return None
+
+    def _first_link(self, chain: str, index: int) -> str:
+        return first_link(chain, self._witness(index)) if self._history else ""
 
     def _has_other_entry(self, stored: Entry) -> bool:
         """Whether this member has applied another entry at the index of `stored`."""
@@ -304,13 +403,23 @@ class BackupShipper(PumpObserver):
         except (LogCompacted, CorruptLog):
             return False  # then a gap follows, and a new chain begins
 
-    def _continue_at(self, end: ChainEnd | None) -> None:
+    def _continue_at(self, end: ChainEnd | None, is_own: bool) -> None:
+        progress, now = self.progress, self.pump.clock.seconds()
         if end is None:
+            # Nothing can be restored until a full backup is stored.
+            progress.complete_at = progress.full_at = None
+            progress.revision = 0
             self._end_chain()
             return
-        progress = self.progress
+        is_beyond_log = end.index < self.pump.log.first_index() - 1
+        if (is_beyond_log or not is_own) and now < self._waits_until:
+            self._claimed = None
+            raise _Abandoned
         progress.index, progress.revision = end.index, end.revision
-        progress.full_at = self._clock_time(end.full_time_ms)
+        # The time of day may be wrong, so an age that is already known is preferred.
+        if progress.full_at is None or self._full_index not in (None, end.full_index):
+            progress.full_at = self._clock_time(end.full_time_ms)
+        self._known_since.setdefault(end.full_index, now)
         if progress.complete_at is None:
             progress.complete_at = self._clock_time(end.time_ms)
         cursor = self._cursor
@@ -320,12 +429,16 @@ class BackupShipper(PumpObserver):
             cursor is not None
             and self.pump.log.first_index() - 1 <= cursor < end.index
             and end.index == end.full_index
+            and not self._history
         )
         if end.index != cursor and not keeps_cursor:
             self._cursor, self._shipped_content = end.index, None
+        self._link = end.link or self._first_link(UPGRADED_CHAIN, end.index)
         self._full_index = end.full_index
         if end.needs_full:
             self._note_gap("an object is missing from the storage")
+        elif not is_own:
+            self._note_gap(f"the log no longer holds the entries around {end.index}")
 
     def _clock_time(self, time_ms: int) -> float:
         """Convert a past time of day to the time of the member's monotonic clock."""
@@ -333,11 +446,13 @@ class BackupShipper(PumpObserver):
         return self.pump.clock.seconds() - age
 
     def _content(self) -> object:
-        """A value that changes whenever keys, accounts or the set of leases change."""
+        """A value that changes whenever keys, accounts, members or leases change."""
         store = self.pump.store
         leases = store.leases.by_id
         newest_lease = next(reversed(leases), 0)
-        return store.revision, store.accounts.state, len(leases), newest_lease
+        # A new member lacks the earlier entries, and could not ship them as the leader.
+        members = [*store.members.values()], store.conf_state
+        return store.revision, store.accounts.state, len(leases), newest_lease, members
 
     async def _ship_applied(self) -> None:
         store, now = self.pump.store, self.pump.clock.seconds()
@@ -348,21 +463,26 @@ class BackupShipper(PumpObserver):
             and not self._has_backlog()
         )
         while not is_quiet and self._cursor is not None and self._cursor < last:
-            cursor = self._cursor
+            cursor, parent, until = self._cursor, self._link, last
+            # A segment ends where a full backup is taken, which needs the link there.
+            if self._upload is not None and cursor < self._upload.index:
+                until = min(last, self._upload.index)
             try:
-                entries = await self._read_segment(cursor + 1, last)
+                entries = await self._read_segment(cursor + 1, until)
             except (LogCompacted, CorruptLog):
                 self._note_gap(f"the log no longer holds the entries after {cursor}")
                 return
-            await self.destination.put_segment(
+            link = await self.destination.put_segment(
                 entries,
                 revision if entries[-1].index == last else None,
                 time_ms_of(self.pump.time_of_day()),
+                parent,
             )
             self._check_running()
-            if self._cursor != cursor:
+            if (self._cursor, self._link) != (cursor, parent):
                 return  # the chain has ended meanwhile
-            self._cursor = entries[-1].index
+            self._cursor, self._link = entries[-1].index, link
+            self._link_upload()
             if self._full_index is not None:
                 self.progress.index = self._cursor
         if self._cursor is None:
@@ -371,6 +491,12 @@ class BackupShipper(PumpObserver):
             self._shipped_content, self._quiet_until = content, now + UNCHANGED_SECONDS
         if self._full_index is not None:
             self._note_complete(self._cursor, revision, now)
+
+    def _link_upload(self) -> None:
+        """Give the full backup its link, if the cursor is at its index."""
+        upload = self._upload
+        if upload is not None and upload.index == self._cursor:
+            upload.link = self._link
 
     async def _read_segment(self, first: int, last: int) -> list[Entry]:
         """Read the entries from `first` to at most `last`, a slice in each turn."""
@@ -409,12 +535,14 @@ class BackupShipper(PumpObserver):
     async def _take_full(self) -> None:
         clock, index = self.pump.clock, self.pump.store.applied_index
         begun = clock.seconds()
-        upload = self._upload = _Upload(self.backups.open_backup(), begun)
+        upload = self._upload = _Upload(self.backups.open_backup(), begun, index)
         begins_chain = self._full_index is None
         if begins_chain:
             # Segments follow at once: the log could not keep all entries that are
             # written while a large store is uploaded.
-            self._cursor = index
+            chain = new_chain(self.pump.random.getrandbits(32))
+            self._cursor, self._link = index, self._first_link(chain, index)
+        self._link_upload()
 
         def read_piece() -> bytes | None:
             if upload.aborted is not None:
@@ -423,8 +551,8 @@ class BackupShipper(PumpObserver):
             return next(upload.backup.pieces, None)
 
         try:
-            await self._await_segments(index, upload)
-            await self.destination.put_full(read_piece)
+            link = await self._await_segments(upload)
+            await self.destination.put_full(read_piece, link)
         except Exception as error:
             if self._full_index is None:
                 self._cursor = None
@@ -439,6 +567,7 @@ class BackupShipper(PumpObserver):
             self._claimed = None  # it was stored after all, which the next claim finds
             raise _Abandoned
         self._full_index, self.progress.full_at = index, begun
+        self._known_since.setdefault(index, clock.seconds())
         self._full_retry_seconds = 1.0
         self._next_prune = -math.inf
         if begins_chain:
@@ -450,15 +579,17 @@ class BackupShipper(PumpObserver):
             url=self.pump.settings.backup_url,
         )
 
-    async def _await_segments(self, index: int, upload: _Upload) -> None:
+    async def _await_segments(self, upload: _Upload) -> str:
         """
-        Wait until the chain reaches `index`, the index of the full backup `upload`.
+        Wait until the chain reaches the full backup `upload`, and return its link.
         A new leader continues after the newest full backup, so entries that were still
         missing before it would never be shipped.
         """
         while upload.aborted is None:
-            if self._cursor is not None and self._cursor >= index:
-                return
+            if upload.link is not None:
+                return upload.link
+            if self._cursor is not None and self._cursor > upload.index:
+                raise _Abandoned  # a claim has moved the cursor past it
             if self._claimed is not None:  # after an error, wait for the interval
                 self._next_round = self._quiet_until = -math.inf
             await deferLater(self.pump.clock, self.pump.settings.tick)
@@ -475,14 +606,27 @@ class BackupShipper(PumpObserver):
     async def _prune(self) -> None:
         pump = self.pump
         oldest = pump.time_of_day() - pump.settings.backup_retention
+        retention = self._retention()
         try:
-            self.progress.gaps = await self.destination.prune(time_ms_of(oldest))
+            gaps = await self.destination.prune(time_ms_of(oldest), retention)
         except Exception:
             self._next_prune = pump.clock.seconds() + self._prune_retry_seconds
             self._prune_retry_seconds = _doubled(self._prune_retry_seconds)
             raise
-        self._prune_retry_seconds = 1.0
+        self.progress.gaps, self._prune_retry_seconds = gaps, 1.0
         self._next_prune = pump.clock.seconds() + PRUNE_SECONDS
+
+    def _retention(self) -> Retention:
+        settings, now = self.pump.settings, self.pump.clock.seconds()
+        for index, since in [*self._known_since.items()]:
+            if now - since >= settings.backup_retention:
+                self._old_index = max(self._old_index, index)
+                del self._known_since[index]
+        return Retention(
+            span_ms=round(settings.backup_retention * 1000),
+            full_interval_ms=round(settings.backup_full_interval * 1000),
+            old_index=self._old_index,
+        )
 
     # Stopping.
 

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from kvdb.backup.file_format import BadBackup
 from kvdb.common.recorded_times import describe_choice, exact_utc
 from kvdb.offline.backups.archive import read_through
-from kvdb.offline.backups.point_in_time import Rebuilt, rebuilt
+from kvdb.offline.backups.point_in_time import Rebuilt, describe_history, rebuilt
 from kvdb.offline.backups.replay import write_all
 from kvdb.offline.directory import OneEngine, Progress, real_disk
 from kvdb.offline.etcd.restore import data_warnings, etcd_store
@@ -69,6 +69,8 @@ def temporary_store(
 def _notes(found: Rebuilt, time_ms: int | None) -> Iterator[str]:
     """Yield what the user must be told about a state from a continuous backup."""
     yield from (f"WARNING: {text}" for text in found.warnings)
+    if found.other_histories:
+        yield describe_history(found.history, found.other_histories)
     if time_ms is None:
         return
     revision = found.store.revision

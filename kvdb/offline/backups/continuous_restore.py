@@ -35,7 +35,8 @@ class RestoredPoint:
     @ivar restored_revision: the revision of the old cluster that was restored.
     @ivar digest: the SHA-256 of all keys with their values and revisions.
     @ivar was_locked: see `kvdb.offline.restore.Restored`.
-    @ivar backup_end_ms: see `kvdb.offline.backups.point_in_time.Rebuilt`.
+    @ivar backup_end_ms, history, other_histories: see
+        `kvdb.offline.backups.point_in_time.Rebuilt`.
     """
 
     cluster_id: int
@@ -46,6 +47,8 @@ class RestoredPoint:
     was_locked: bool
     warnings: Sequence[str]
     backup_end_ms: int | None
+    history: str = ""
+    other_histories: Sequence[str] = ()
 
 
 def restore_point(
@@ -81,7 +84,7 @@ def restore_point(
             was_locked = store.begin_anew(
                 cluster_id, cluster.founders(), first_revision
             )
-            write_log(disk, made, node_id, store)
+            write_log(disk, made, node_id, store, old.cluster_id)
     return RestoredPoint(
         cluster_id,
         first_revision,
@@ -91,6 +94,8 @@ def restore_point(
         was_locked,
         found.warnings,
         found.backup_end_ms,
+        found.history,
+        found.other_histories,
     )
 
 

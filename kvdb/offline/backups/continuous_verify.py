@@ -66,8 +66,10 @@ class _PeriodCheck:
     _index: int | None = None
 
     def run(self, period: Period) -> None:
+        segments = in_order(period)
+        self._reader.expect(segments)
         self._check_fulls(period.fulls[0].last)
-        for segment in in_order(period):
+        for segment in segments:
             self._check_fulls(segment.first - 1)
             self._check_segment(segment)
         self._check_fulls(period.last)

@@ -7,6 +7,8 @@ Rules:
   of users, roles and leases up to the next write;
 * the state at a time ends before the first entry that was proposed later, and a
   time that the recorded times leave ambiguous is refused (`time_choice`);
+* a restore follows one history, and one branch of it; if it is unclear which, it is
+  refused;
 * if the requested state cannot be reached, nothing else is restored in its place.
 """
 
@@ -19,11 +21,14 @@ from typing import Final
 
 from attrs import frozen
 
+from kvdb.backup.branches import Fork
 from kvdb.backup.catalog import Catalog, Period
 from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
+from kvdb.backup.histories import History, choose_history, selector
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import read_owner
 from kvdb.backup.storage.interface import Storage
+from kvdb.offline.backups.fetch_ahead import Start, in_thread
 from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
 from kvdb.offline.backups.time_choice import index_at
 from kvdb.offline.directory import Progress
@@ -45,11 +50,15 @@ class Rebuilt:
     @ivar warnings: damage that the restore was able to work around.
     @ivar backup_end_ms: the time at which the backup ends, if the newest state or a
         later time was requested.
+    @ivar history: the name of the history; empty if the backup has layout 1.
+    @ivar other_histories: the names of the place's other histories.
     """
 
     replay: Replay
     warnings: Sequence[str]
     backup_end_ms: int | None
+    history: str = ""
+    other_histories: Sequence[str] = ()
 
     @property
     def store(self) -> Store:
@@ -57,10 +66,32 @@ class Rebuilt:
         return self.replay.store
 
 
-def open_catalog(storage: Storage) -> tuple[Catalog, int]:
-    """
-    List the full backups in `storage`, and return them with the id of their cluster.
+def describe_history(history: str, others: Sequence[str]) -> str:
+    """Tell the user which history was chosen, if there were `others`."""
+    return (
+        f"using the history {history}; the backup also has {', '.join(others)}, which"
+        " you can choose as URL#HISTORY"
+    )
 
+
+def describe_fork(place: Storage, history: History, fork: Fork) -> str:
+    """Tell the user of `fork`, and how to choose one of its branches."""
+    choices = " or ".join(
+        f"{selector(place, history.name, name)} (up to revision {revision})"
+        for name, revision in fork.branches
+    )
+    return (
+        "two copies of the cluster, such as a machine and its clone, have written"
+        f" different changes to this history.  To follow one, use the URL {choices}"
+    )
+
+
+def open_catalog(storage: Storage, branch: str = "") -> tuple[Catalog, int]:
+    """
+    List the full backups of the history in `storage`, and return them with the id of
+    their cluster.
+
+    @param branch: the branch to follow at forks.
     @raise BadBackup: there is no full backup.
     """
     owner = read_owner(storage)
@@ -72,6 +103,8 @@ def open_catalog(storage: Storage) -> tuple[Catalog, int]:
                 f"{storage.url}: {what} is missing: nothing can be restored"
             )
         raise BadBackup(f"{storage.url} holds no continuous backup")
+    if branch:
+        catalog = catalog.following(branch)
     if owner is not None:
         return catalog, owner.cluster_id
     start = next(storage.stream(catalog.fulls[-1].name), b"")
@@ -86,17 +119,22 @@ def rebuilt(
     progress: Progress,
     revision: int | None = None,
     time_ms: int | None = None,
+    start: Start = in_thread,
 ) -> Iterator[Rebuilt]:
     """
     Rebuild, in the empty `engines`, the state at `revision` or at `time_ms`, or else
     the newest state.
 
+    @param start: starts the download of a segment ahead of its use.
     @raise BadBackup: that state cannot be restored; the message says what can.
     @raise StorageError: the storage cannot be read.
     """
     assert revision is None or time_ms is None, "both a revision and a time"
-    catalog, cluster_id = open_catalog(storage)
-    reader = ObjectReader(storage, cluster_id, progress)
+    place = storage
+    history, branch, others = choose_history(place, revision, time_ms)
+    storage = history.storage
+    catalog, cluster_id = open_catalog(storage, branch)
+    reader = ObjectReader(storage, cluster_id, progress, start)
     index = None if time_ms is None else _index_at(catalog, reader, time_ms)
     bases = [
         full
@@ -111,9 +149,19 @@ def rebuilt(
         )
     with closing(Replay(engines, reader)) as replay:
         damage: list[str] = []
-        periods = catalog.periods(_load_newest(replay, bases, damage, storage.url))
+        until = next(
+            (f for f in catalog.fulls if f > bases[-1] and not f.is_saved_by_hand), None
+        )
+        bases = _usable(catalog, bases, until)
+        periods = catalog.periods(
+            _load_newest(replay, bases, damage, storage.url), until
+        )
         is_reached = _advance(replay, reader, periods[0], revision, index, damage)
         store = replay.store
+        for fork in (fork for one in periods for fork in one.forks):
+            is_before = (revision or index) and store.applied_index <= fork.index
+            if not is_before and (revision is None or revision > fork.revision):
+                raise BadBackup(f"{storage.url}: {describe_fork(place, history, fork)}")
         if revision is not None:
             is_reached |= store.revision == revision
         elif index is not None:
@@ -126,12 +174,28 @@ def rebuilt(
         warnings = [f"{text}, but this restore did not need it" for text in damage]
         end_ms = periods[-1].time_ms
         wants_end = revision is None and (time_ms is None or time_ms > end_ms)
-        yield Rebuilt(replay, warnings, end_ms if wants_end else None)
+        yield Rebuilt(
+            replay, warnings, end_ms if wants_end else None, history.name, others
+        )
 
 
 def in_order(period: Period) -> list[Segment]:
     """Return the segments of `period` in the order in which they are applied."""
     return sorted(period.segments, key=lambda one: (one.first, one.last))
+
+
+def _usable(catalog: Catalog, fulls: list[Full], until: Full | None) -> list[Full]:
+    """
+    Leave out the full backups that were saved by hand within a period.  They may come
+    from a copy of the cluster, so no segment is applied to them.
+    """
+    chained = [one for one in fulls if not one.is_saved_by_hand]
+    if not chained:
+        return fulls
+    if fulls[-1] == chained[-1]:
+        return chained
+    end = catalog.periods(chained[-1], until)[0].last
+    return chained + [one for one in fulls if one.last > end]
 
 
 def _load_newest(
@@ -164,7 +228,9 @@ def _advance(
     @return: whether a command was found that leads beyond `revision`.
     @raise BadBackup: a segment does not lead to the revision that it names.
     """
-    for segment in in_order(period):
+    segments = in_order(period)
+    reader.expect(segments)
+    for segment in segments:
         applied = replay.store.applied_index
         if segment.first > applied + 1 or applied == index:
             break
@@ -214,4 +280,10 @@ def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int) -> int:
     # The newest of them may only seem early, if it was taken while a clock was behind.
     start = early[-2] if len(early) > 1 else catalog.fulls[0]
     url, now_ms = catalog.storage.url, int(time.time() * 1000)
-    return index_at(url, catalog.periods(start), reader.read_segment, time_ms, now_ms)
+    # Likewise, a full backup may only seem late.
+    after = early[-1] if early else start
+    late = [
+        f for f in catalog.fulls if f > after and f.time_ms > time_ms + CLOCK_SKEW_MS
+    ]
+    periods = catalog.periods(start, late[1] if len(late) > 1 else None)
+    return index_at(url, periods, reader.read_segment, time_ms, now_ms)

@@ -2,7 +2,8 @@
 Rebuilds a store from a continuous backup: loads a full backup, and applies the log
 entries of the segments after it.
 
-The store is on disk, and memory holds one segment and the changes of one entry.
+The store is on disk, and memory holds the changes of one entry, and the segments that
+are fetched ahead (`fetch_ahead`).
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ import io
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from kvdb.backup.file_format import BadBackup, LaterBackup
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.segment import decode_segment
 from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.offline.backups.archive import Contents, read_contents
+from kvdb.offline.backups.fetch_ahead import Fetcher, Start, in_thread
 from kvdb.offline.committed import Overlay, apply_entry
 from kvdb.offline.directory import OneEngine, Progress, keep_pace
 from kvdb.offline.sources import Source
@@ -49,7 +51,16 @@ class ObjectReader:
     storage: Storage
     cluster_id: int
     _progress: Progress
+    _start: Start = in_thread
     _done: int = field(default=0, init=False)
+    _fetcher: Fetcher = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._fetcher = Fetcher(self.storage, self._start)
+
+    def expect(self, segments: Sequence[Segment]) -> None:
+        """Begin to download the segments that will be read next, in this order."""
+        self._fetcher.expect(segments)
 
     def read_full(self, full: Full, engine: Engine | None) -> Contents:
         """
@@ -67,7 +78,8 @@ class ObjectReader:
                     lambda done: self._progress(before + done),
                 )
             header = contents.header
-            if Full(header.applied_index, header.revision, header.time_ms) != full:
+            named = evolve(full, link="")
+            if Full(header.applied_index, header.revision, header.time_ms) != named:
                 raise BadBackup("its header belongs to another name")
             if header.cluster_id != self.cluster_id:
                 raise BadBackup("it belongs to another cluster")
@@ -84,7 +96,7 @@ class ObjectReader:
         self._done += segment.size
         self._progress(self._done)
         try:
-            data = self.storage.get(segment.name)
+            data = self._fetcher.get(segment)
             return decode_segment(self.cluster_id, segment, data)
         except (BadBackup, MissingObject) as error:
             raise self._error(segment, error) from error

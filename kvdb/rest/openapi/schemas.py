@@ -363,6 +363,7 @@ _STATUS: Final[dict[str, Json]] = {
             "full_age_seconds": nullable(number("The age of the newest full backup.")),
             "gaps": integer("The number of periods that cannot be restored."),
             "error": nullable(string("Why the last attempt failed, if it did.")),
+            "warning": nullable(string("Another problem of the backup, if any.")),
         },
     ),
     "Identity": record(

@@ -1,21 +1,17 @@
 """Continuous backup by whole members in virtual time, to a destination in memory."""
 
 import pytest
-from attrs import evolve
-from twisted.internet.defer import Deferred, fail, maybeDeferred
+from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 
 from kvdb.backup.file_format import decode_header
 from kvdb.node.backup import shipper as backup_shipper
-from kvdb.node.backup.destination import BackupFailed, ChainEnd
+from kvdb.node.backup.destination import BackupFailed, ChainEnd, Claimed
 from kvdb.node.backup.progress import OLD_SECONDS
 from kvdb.node.storage import compaction
-from kvdb.peer.report import decode_report, encode_report
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import Compact, Put
+from tests.node.backup.reporting import INTERVAL, URL, Reporting, warns
 from tests.node.cluster import Cluster
-
-URL = "s3://bucket/kvdb"
-INTERVAL = 1.0
 
 
 class Storage:
@@ -24,6 +20,8 @@ class Storage:
 
     @ivar down, hanging: the names of the methods that fail, and that wait in `waiting`.
     """
+
+    check_seconds = 60.0
 
     def __init__(self):
         self.fulls, self.segments, self.pruned = [], [], []
@@ -52,8 +50,16 @@ class Storage:
                 index = max(index, last)
         return index
 
-    def claim(self, cluster_id, instances):
+    def is_unchanged(self):
+        return succeed(True)
+
+    def record_end(self):
+        return succeed(None)
+
+    def claim(self, cluster_id, instances, claimant):
         def work():
+            if claimant.foreign:
+                raise BackupFailed("it holds changes that this cluster lacks")
             if not self.fulls:
                 return None
             full = self.fulls[-1]
@@ -66,21 +72,23 @@ class Storage:
                 last_entry=self.entries.get(self.reach(full)),
             )
 
-        return self._call("claim", work)
+        return self._call("claim", lambda: Claimed(end=work()))
 
-    def put_segment(self, entries, revision, now_ms):
+    def put_segment(self, entries, revision, now_ms, parent):
         first, last = entries[0].index, entries[-1].index
         assert [entry.index for entry in entries] == [*range(first, last + 1)]
         self.entries |= {entry.index: entry for entry in entries}
-        return self._call("put_segment", lambda: self.segments.append((first, last)))
+        return self._call(
+            "put_segment", lambda: self.segments.append((first, last)) or ""
+        )
 
-    def put_full(self, read_piece):
+    def put_full(self, read_piece, link):
         def work():
             self.fulls.append(decode_header(b"".join(iter(read_piece, None))))
 
         return self._call("put_full", work)
 
-    def prune(self, before_ms):
+    def prune(self, before_ms, retention):
         def work():
             self.pruned.append(before_ms)
             return max(0, len({self.reach(full) for full in self.fulls}) - 1)
@@ -91,49 +99,16 @@ class Storage:
 ALL = {"claim", "put_segment", "put_full", "prune"}
 
 
-class BackedUp(Cluster):
-    """A cluster with continuous backup, whose members exchange reports."""
+class BackedUp(Reporting):
+    """A cluster whose destination is a `Storage`."""
 
     def __init__(self, size=3, storage=None, **settings):
-        self.storage = storage or Storage()
-        settings = {"backup_url": URL, "backup_interval": INTERVAL, **settings}
-        super().__init__(size, backup_destination=self.storage, **settings)
-        self._exchange_reports()
-
-    def _exchange_reports(self):
-        for sender in self.nodes():
-            report = decode_report(encode_report(sender.report()))
-            for node in self.nodes():
-                if node is not sender:
-                    node.report_received(sender.pump.node_id, report)
-        self.clock.callLater(0.5, self._exchange_reports)
-
-    def wait(self, seconds):
-        """Advance the time in long steps."""
-        for _ in range(round(seconds / 0.02)):
-            self.clock.advance(0.02)
-
-    def write(self, count, size=1):
-        leader = self.leader()
-        for number in range(count):
-            self.put(leader, b"k%d" % number, b"v" * size)
+        super().__init__(size, storage or Storage(), **settings)
 
     def catch_up(self):
         """Wait until the backup holds all that the leader has applied."""
         storage, index = self.storage, self.leader().store.applied_index
         self.until(lambda: storage.fulls and storage.reach(storage.fulls[-1]) >= index)
-
-    def restart(self, node_id, storage, **settings):
-        machine = self.machines[node_id]
-        machine.stop()
-        machine.settings = evolve(self.settings, **settings)
-        machine.backup_destination = storage
-        return machine.start()
-
-    def lead(self, node_id):
-        self.settle()
-        self.result(self.leader().transfer_leadership(node_id))
-        return self.leader()
 
 
 def started(size=3, **settings):
@@ -141,10 +116,6 @@ def started(size=3, **settings):
     cluster.write(1)
     cluster.catch_up()
     return cluster
-
-
-def warns(node, text):
-    return any(text in warning for warning in node.status().warnings)
 
 
 def test_every_member_shows_the_backup_that_the_leader_writes():
@@ -205,7 +176,7 @@ def test_a_new_leader_continues_the_chain_although_the_logs_were_compacted():
     cluster.write(30)
     cluster.wait(1)
     for node in cluster.nodes():
-        assert node.pump.log.first_index() > 100
+        assert node.pump.log.first_index() > 50
         assert node.status().warnings == []
 
 
@@ -294,7 +265,7 @@ def test_a_failed_full_backup_is_repeated_with_growing_pauses():
     storage = Storage()
     storage.down = {"put_full"}
     attempts, put_full = [], storage.put_full
-    storage.put_full = lambda read: attempts.append(1) or put_full(read)
+    storage.put_full = lambda *given: attempts.append(1) or put_full(*given)
     cluster = BackedUp(1, storage)
     cluster.wait(20)
     assert len(attempts) == 5
@@ -401,8 +372,8 @@ def test_a_failed_full_backup_that_was_stored_after_all_is_no_longer_an_error():
     storage, leader = cluster.storage, cluster.leader()
     put_full = storage.put_full
 
-    def lose_response(read_piece):
-        put_full(read_piece)
+    def lose_response(*given):
+        put_full(*given)
         storage.put_full, storage.down = put_full, ALL
         return fail(BackupFailed("the response was lost"))
 

@@ -1,0 +1,149 @@
+"""Whole members with the real writer and restore, on a storage in memory."""
+
+import re
+
+import pytest
+
+from kvdb.backup.catalog import Catalog
+from kvdb.backup.file_format import BadBackup
+from kvdb.backup.histories import Selection, read_histories
+from kvdb.backup.owner import read_layout
+from kvdb.backup.place import Place, VolatileNotes
+from kvdb.node.backup.place_destination import PlaceDestination
+from kvdb.store.releases import MAX_VERSION
+from tests.backup.memory import MemoryStorage
+from tests.backup.shipped import restored, state_of
+from tests.node.backup.reporting import Reporting, warns
+
+
+class BackedUp(Reporting):
+    """A cluster in which each member has its own writer."""
+
+    def __init__(self, size=1, place=None, check_seconds=0.0, **settings):
+        self.place, self.check_seconds = place or MemoryStorage(), check_seconds
+        super().__init__(size, None, **settings)
+        self.versions = dict.fromkeys(self.machines, MAX_VERSION)
+        self.notes = {node_id: VolatileNotes() for node_id in self.machines}
+        for node_id in self.machines:
+            self.reopen(node_id)
+
+    def reopen(self, node_id):
+        place = Place(self.place, self.notes[node_id])
+        return self.restart(node_id, PlaceDestination(place, self.check_seconds))
+
+    def back_up(self, key=b"k"):
+        self.put(self.leader(), key, b"v")
+        self.wait(1.5)
+
+    def state(self):
+        return state_of(self.leader().store)
+
+
+def clones(check_seconds):
+    """Two clusters with the same past and the same backup, as their seeds are equal."""
+    original, clone = (BackedUp(check_seconds=check_seconds) for _ in range(2))
+    for one in original, clone:
+        one.back_up()
+    clone.place.objects = original.place.objects
+    return original, clone
+
+
+def offered(place):
+    """The states at the URLs that a refused restore offers."""
+    with pytest.raises(BadBackup) as refusal:
+        restored(place)
+    names = re.findall(r"#([\w.-]+)", str(refusal.value))
+    return [restored(Selection(place, "", name)) for name in names]
+
+
+def test_leaders_take_turns_in_one_history():
+    cluster = BackedUp(3, backup_full_interval=4.0)
+    for node_id in 1, 2, 3, 1:
+        cluster.lead(node_id)
+        cluster.back_up()
+        cluster.back_up()
+        assert restored(cluster.place) == cluster.state()
+    [history] = read_histories(cluster.place)
+    [period] = Catalog.read(history.storage).periods()
+    assert len(period.fulls) > 1
+    assert all(node.status().warnings == [] for node in cluster.nodes())
+
+
+def test_clones_part_and_both_warn():
+    original, clone = clones(0.0)
+    for _ in range(2):
+        clone.back_up(b"clone")
+        original.back_up(b"original")
+    assert sorted(map(repr, offered(original.place))) == sorted(
+        repr(one.state()) for one in (original, clone)
+    )
+    assert warns(original.leader(), "two writers")
+    assert warns(clone.leader(), "two writers")
+
+
+def test_clones_that_have_not_noticed_each_other_are_never_mixed():
+    original, clone = clones(60.0)
+    common = original.state()
+    clone.back_up(b"clone")
+    original.back_up(b"first")
+    original.back_up(b"second")
+    assert offered(original.place) == [original.state(), clone.state()]
+    assert restored(original.place, common[0]) == common
+
+
+def test_a_segment_costs_about_one_request():
+    cluster = BackedUp(check_seconds=60.0)
+    cluster.back_up()
+    cluster.place.requests.clear()
+    for _ in range(50):
+        cluster.back_up()
+    assert cluster.place.requests.total() <= 50 + 3
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_loss_stays_visible_until_it_is_acknowledged(restarts):
+    cluster = BackedUp()
+    cluster.back_up()
+    cluster.place.objects.clear()
+    if restarts:
+        cluster.reopen(1)
+    cluster.back_up()
+    cluster.back_up()
+    cluster.reopen(1)
+    cluster.back_up()
+    assert restored(cluster.place) == cluster.state()
+    warning = cluster.leader().status().backup.warning
+    assert "have vanished" in warning
+    cluster.place.delete(re.findall(r"histories/\S+", warning))
+    cluster.back_up()
+    assert cluster.leader().status().warnings == []
+
+
+def test_an_upgrade_continues_the_period(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("kvdb.node.node.HISTORIES_VERSION", 99)
+        cluster = BackedUp(3)
+        cluster.back_up()
+        before = cluster.state()
+        assert read_layout(cluster.place) == 1
+    cluster.back_up()
+    cluster.lead(cluster.leader().pump.node_id % 3 + 1)
+    cluster.back_up()
+    assert read_layout(cluster.place) == 2
+    [period] = Catalog.read(cluster.place).periods()
+    assert len(period.fulls) == 1
+    assert period.segments[-1].link
+    assert restored(cluster.place, before[0]) == before
+    assert restored(cluster.place) == cluster.state()
+
+
+def test_a_deposed_leader_ships_what_its_successor_may_lack():
+    cluster = BackedUp(3)
+    cluster.back_up()
+    former = cluster.leader()
+    successor = former.pump.node_id % 3 + 1
+    cluster.restart(successor, None, backup_url="")
+    cluster.put(former, b"last", b"v")
+    cluster.lead(successor)
+    cluster.wait(0.5)
+    assert restored(cluster.place) == cluster.state()
