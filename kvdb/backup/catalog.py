@@ -113,7 +113,7 @@ class Catalog:
         @raise BadBackup: there is no such branch.
         """
         chained = [one for one in self.fulls if not one.is_saved_by_hand]
-        objects = [*chained, *self._segments(0, None)]
+        objects: list[Full | Segment] = [*chained, *self._segments(0, None)]
         others, _ = split(self.storage, objects, branch)
         fulls = [one for one in self.fulls if one not in others]
         return evolve(self, fulls=fulls, left_out=frozenset(others))

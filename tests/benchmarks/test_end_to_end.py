@@ -78,4 +78,4 @@ def test_the_cost_of_an_option_is_measured_with_that_option(tmp_path: Path) -> N
     options = ["--backup-url", str(tmp_path / "backups/{name}")]
     result = option_cost.measure(tmp_path, options, Load(Kind.PUT, 4, 16, 100), 1)
     assert result.rate > 0 and result.cpu > 0
-    assert list(tmp_path.glob("backups/kvdb-*/log/*"))
+    assert list(tmp_path.glob("backups/kvdb-*/**/log/*"))

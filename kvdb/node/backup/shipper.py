@@ -153,7 +153,8 @@ class BackupShipper(PumpObserver):
     _known_since: dict[int, float] = field(factory=dict)
     _old_index: int = 0
     _was_upgraded: bool = False  # at the last claim
-    _owes_last_upload: bool = False
+    # The index and revision at which it stopped leading, until they are shipped.
+    _owed: tuple[int, int] | None = None
     _waits_until: float = -math.inf
     _next_check: float = -math.inf
     # The index of that chain's full backup; None until it is completely stored.
@@ -180,10 +181,10 @@ class BackupShipper(PumpObserver):
     def ticked(self) -> None:
         """On the leader, start the uploads that are due."""
         pump, now = self.pump, self.pump.clock.seconds()
-        if self._owes_last_upload and "segments" not in self._tasks:
-            self._owes_last_upload = False
+        if self._owed is not None and "segments" not in self._tasks:
+            owed, self._owed = self._owed, None
             if not pump.leading and not self._is_finishing:
-                self._start("segments", "segments", self._ship_last())
+                self._start("segments", "segments", self._ship_last(owed))
         # Until a leader has applied an entry of its term, it may lack committed ones.
         if not pump.leading or pump.store.applied_term != pump.term:
             return
@@ -204,7 +205,8 @@ class BackupShipper(PumpObserver):
 
     def leader_changed(self) -> None:
         """Forget the state of the storage, which another leader may change."""
-        self._owes_last_upload |= self._claimed is not None
+        if self._claimed is not None:
+            self._owed = self.pump.store.applied_index, self.pump.store.revision
         self._waits_until = self.pump.clock.seconds() + PREDECESSOR_SECONDS
         self._claimed = None
         self._next_round = self._next_prune = -math.inf
@@ -289,10 +291,12 @@ class BackupShipper(PumpObserver):
             self._claimed = None  # the storage may come back with other contents
             raise
 
-    async def _ship_last(self) -> None:
+    async def _ship_last(self, end: tuple[int, int]) -> None:
         """Ship what this member applied as the leader; its successor may lack it."""
+        # Later entries might overlap a chain that the successor has begun meanwhile.
         self._quiet_until = -math.inf
-        await self._ship_applied()
+        await self._ship_applied(end)
+        self._shipped_content = None
 
     async def _has_changed(self) -> bool:
         try:
@@ -454,9 +458,11 @@ class BackupShipper(PumpObserver):
         members = [*store.members.values()], store.conf_state
         return store.revision, store.accounts.state, len(leases), newest_lease, members
 
-    async def _ship_applied(self) -> None:
+    async def _ship_applied(self, end: tuple[int, int] | None = None) -> None:
+        """Ship all applied entries, or those up to the index and revision `end`."""
         store, now = self.pump.store, self.pump.clock.seconds()
-        last, revision, content = store.applied_index, store.revision, self._content()
+        last, revision = end or (store.applied_index, store.revision)
+        content = self._content()
         is_quiet = (
             content == self._shipped_content
             and now < self._quiet_until

@@ -13,6 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
+from kvdb.backup.member_notes import BACKED_UP_FILE, RESTORED_FROM_FILE
 from kvdb.offline.checks.findings import LATER, START, Findings
 from kvdb.offline.files import ReadOnlyFileSystem
 from kvdb.raft.confchange import as_v2, decode_conf_change
@@ -30,7 +31,9 @@ from kvdb.wal.records import BadRecord
 from kvdb.wal.segment import CorruptLog, TornEnd, decode_batch, find_batch
 from kvdb.wal.unsynced import LOST, MARK, REMEDY, UnsyncedMarker
 
-_OTHER_FILES: Final = frozenset({"lock", "reserve", MARK, MOVES, FORMER_URLS})
+_OTHER_FILES: Final = frozenset(
+    {"lock", "reserve", MARK, MOVES, FORMER_URLS, RESTORED_FROM_FILE, BACKED_UP_FILE}
+)
 """The names of the files other than segments that belong in a log's directory."""
 
 SYNC: Final = "start the node, which syncs them, before the machine is shut down"
