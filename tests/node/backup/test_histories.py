@@ -14,6 +14,7 @@ from kvdb.store.releases import MAX_VERSION
 from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import restored, state_of
 from tests.node.backup.reporting import Reporting, warns
+from tests.node.cluster import url
 
 
 class BackedUp(Reporting):
@@ -147,3 +148,22 @@ def test_a_deposed_leader_ships_what_its_successor_may_lack():
     cluster.lead(successor)
     cluster.wait(0.5)
     assert restored(cluster.place) == cluster.state()
+
+
+def test_a_member_that_has_just_joined_leads_without_a_gap():
+    cluster = BackedUp(backup_interval=20.0, snapshot_count=10, catch_up_bytes=1)
+    cluster.wait(2)
+    for number in range(100):
+        cluster.put(cluster.leader(), b"%d" % number, b"v")
+    store, machine = cluster.leader().store, cluster.add(2)
+    machine.backup_destination = PlaceDestination(Place(cluster.place))
+    cluster.result(cluster.leader().add_member(2, url(2)))
+    machine.start()
+    cluster.until(lambda: 2 in store.conf_state.voters)
+    leader = cluster.lead(2)
+    [history] = read_histories(cluster.place)
+    assert leader.pump.log.first_index() > history.fulls[0].last + 1
+    cluster.put(leader, b"k", b"v")
+    cluster.wait(22)
+    [period] = Catalog.read(history.storage).periods()
+    assert (len(period.fulls), period.revision) == (1, leader.store.revision)
