@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 import shlex
-import subprocess
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,25 +15,12 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.end_to_end.machines import Loopback, Namespaces, has_namespaces
+from tests.end_to_end.writer import Writer
 from tests.support import ROOT
 from tests.support.installation import SCRIPT, built, environment_in, install
 from tests.support.processes import until
 
 ADMIN = "kvdbctl --profile kvdb-cluster/admin"
-
-WRITER = """
-import itertools, pathlib, time
-from kvdb.client.sync import Client
-
-numbers = itertools.count()
-while not pathlib.Path("stop").exists():
-    # Each client makes new connections, which the current certificates must allow.
-    with Client(profile="kvdb-cluster/client-app", timeout=60) as client:
-        for number in itertools.islice(numbers, 10):
-            client.put(f"/app/{number}", str(number))
-            print(number, flush=True)
-            time.sleep(0.02)
-"""
 
 
 @pytest.fixture
@@ -61,36 +47,6 @@ def commands_in(output):
 def follow(machines, output):
     """Type the commands in `output`, and return what the last one prints."""
     return [machines.type(command) for command in commands_in(output)][-1]
-
-
-class Writer:
-    """A program that writes with a client certificate, and fails if a write does."""
-
-    def __init__(self, machines):
-        self._home = machines.home()
-        self._log = machines.directory / "acknowledged"
-        with self._log.open("w") as log:
-            self.process = machines.start(
-                ["python", "-c", WRITER], stdout=log, stderr=subprocess.PIPE
-            )
-
-    def acknowledged(self):
-        return self._log.read_text().split()
-
-    def goes_on(self):
-        """Wait for writes over a connection that is opened after this call."""
-        wanted = len(self.acknowledged()) + 12
-
-        def has_written():
-            assert self.process.poll() is None, self.process.stderr.read()
-            return len(self.acknowledged()) >= wanted
-
-        until(has_written, "more writes", 120)
-
-    def stop(self):
-        (self._home / "stop").touch()
-        _, errors = self.process.communicate(timeout=120)
-        assert self.process.returncode == 0, errors
 
 
 def voters(machines):
