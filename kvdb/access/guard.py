@@ -20,7 +20,8 @@ Rules:
   and the addresses take turns.
 * An unknown name costs as much as a wrong secret.
 * Secrets are neither stored nor logged.
-* A token is valid until the user's secret or the key changes.
+* A token is valid until the user's secret or the key changes.  A member with
+  `--token-ttl` also dates its tokens, and refuses those that are older or undated.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ import binascii
 import hashlib
 import hmac
 import ipaddress
+import struct
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from itertools import islice
@@ -97,6 +99,16 @@ FAILURE_SECONDS: Final = 6.0
 """The seconds after which one failed login of a client address is forgotten."""
 
 _MAC_BYTES: Final = 32
+
+_DATED: Final = b"\xff"
+"""
+The byte after the MAC in a token that has a date.  No name begins with it, because it
+is not UTF-8, so earlier releases refuse such a token instead of ignoring its age.
+"""
+
+_DATE: Final = struct.Struct(">cq")
+"""`_DATED`, and the time at which a token was issued, in milliseconds since 1970."""
+
 _RULES_CHANGED: Final = "users or roles have just changed"
 
 InThread = Callable[[Callable[[], Any]], Deferred[Any]]
@@ -222,6 +234,9 @@ class Guard:
     @ivar confirm: waits until the rules include every change committed before the
         request, see `kvdb.rights.accounts`; None if they always do.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
+    @ivar token_ttl: the seconds for which a token is valid; 0 for no limit.
+    @ivar time_of_day: returns the seconds since 1970, which unlike `clock` can be
+        compared between members.
     @ivar revocations: how often the accounts in the store have lost permissions.
     @ivar _changed: called when the rules, `confirm`, `token_key` or `revocations` have
         changed; see `on_change`.
@@ -240,6 +255,8 @@ class Guard:
     revoked: Callable[[str], None] = field(kw_only=True)
     has_initial_accounts: bool = field(default=False, kw_only=True)
     certificates_are_optional: bool = field(default=False, kw_only=True)
+    token_ttl: float = field(default=0.0, kw_only=True)
+    time_of_day: Callable[[], float] = field(default=lambda: 0.0, kw_only=True)
     awaits_accounts: bool = field(default=False, init=False)
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
@@ -526,13 +543,18 @@ class Guard:
     def token_of(self, name: str) -> str:
         """
         Return a token for the user `name`, whom the caller has authenticated.  Every
-        member accepts the token until the user's secret or the signing key changes.
+        member accepts the token until it expires, or the user's secret or the signing
+        key changes.
 
         @raise KeyError: there is no such user (any more).
         """
         assert self.token_key, "a token without a key"
-        mac = self._mac(name, self._users[name])
-        return base64.urlsafe_b64encode(mac + name.encode()).decode()
+        claim = name.encode()
+        # Other tokens stay undated, so that members of earlier releases accept them.
+        if self.token_ttl:
+            claim = _DATE.pack(_DATED, int(self.time_of_day() * 1000)) + claim
+        mac = self._mac(claim, self._users[name])
+        return base64.urlsafe_b64encode(mac + claim).decode()
 
     def by_token(self, token: str) -> Principal | None:
         """
@@ -542,20 +564,32 @@ class Guard:
             return UNRESTRICTED
         try:
             data = base64.urlsafe_b64decode(token.encode("ascii"))
-            name = data[_MAC_BYTES:].decode()
-        except ValueError:
+            mac, claim = data[:_MAC_BYTES], data[_MAC_BYTES:]
+            issued_ms = _DATE.unpack_from(claim)[1] if claim[:1] == _DATED else None
+            name = claim[0 if issued_ms is None else _DATE.size :].decode()
+        except (ValueError, struct.error):
             return None
-        if not self.token_key:
+        if not self.token_key or self._has_expired(issued_ms):
             return None
         # An unknown name takes as long as a known one, so timing reveals no names.
         user = self._users.get(name, _NO_USER)
-        is_valid = hmac.compare_digest(data[:_MAC_BYTES], self._mac(name, user))
+        is_valid = hmac.compare_digest(mac, self._mac(claim, user))
         return user.principal if is_valid and user is not _NO_USER else None
 
-    def _mac(self, name: str, user: User) -> bytes:
+    def _has_expired(self, issued_ms: int | None) -> bool:
+        """Whether a token with the date `issued_ms`, or None, is too old to accept."""
+        if not self.token_ttl:
+            return False
+        if issued_ms is None:
+            return True
+        # The limit also applies to a date in the future.  Otherwise a token that was
+        # issued while a clock was a year ahead would be valid for a year.
+        return abs(self.time_of_day() - issued_ms / 1000) >= self.token_ttl
+
+    def _mac(self, claim: bytes, user: User) -> bytes:
         # The MAC covers the hash of the secret, so that a new secret makes old tokens
         # invalid.
-        signed = f"{user.hashed}\n{name}".encode()
+        signed = f"{user.hashed}\n".encode() + claim
         return hmac.digest(self.token_key, signed, hashlib.sha256)
 
     # Failures.

@@ -202,6 +202,8 @@ class Security(Service):
             host.entropy,
             revoked=self._revoked,
             has_initial_accounts=self._settings.initial_accounts is not None,
+            token_ttl=self._settings.token_ttl,
+            time_of_day=host.time_of_day,
             certificates_are_optional=tls is not None and not tls.client_cert_auth,
         )
 

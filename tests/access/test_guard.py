@@ -286,6 +286,27 @@ class AuthenticationTests(SynchronousTestCase):
         other.token_key = b""
         self.assertIsNone(other.by_token(token))
 
+    def test_tokens_expire(self) -> None:
+        issuer, other = self.guard, Guarded().guard
+        issuer.token_key = other.token_key = b"key"
+        undated = issuer.token_of("reader")
+        issuer.token_ttl = other.token_ttl = 60
+        issuer.time_of_day = lambda: 1000.0
+        token = issuer.token_of("reader")
+        for now, is_valid in ((1059, True), (1060, False), (990, True), (900, False)):
+            other.time_of_day = lambda now=now: now  # type: ignore[misc]
+            self.assertEqual(other.by_token(token) is not None, is_valid, now)
+        self.assertIsNone(issuer.by_token(undated))
+        data = base64.urlsafe_b64decode(token)
+        redated = data[:40] + bytes([data[40] ^ 1]) + data[41:]
+        for wrong in (redated, data[:36]):
+            self.assertIsNone(issuer.by_token(base64.urlsafe_b64encode(wrong).decode()))
+        other.token_ttl = 0
+        self.assertIsNone(
+            other.by_token(base64.b64encode(data[:32] + data[41:]).decode())
+        )
+        self.assertIsNotNone(other.by_token(token))
+
     def test_tokens_end_with_the_secret(self) -> None:
         self.guard.token_key = b"key"
         token = self.guard.token_of("reader")

@@ -177,7 +177,6 @@ def test_invalid_flags(line, status, message):
         "--client-cert-allowed-hostname=h",
         "--peer-client-cert-file=c",
         "--auth-token=jwt,pub-key=k",
-        "--auth-token-ttl=300",
         "--bcrypt-cost=12",
         "--force-new-cluster",
         "--discovery-srv=example.org",
@@ -206,6 +205,26 @@ def test_values_that_ask_for_what_kvdb_does_are_accepted():
     line = "--auto-tls=false --tls-min-version TLS1.2 --auth-token simple --proxy off"
     result = translated(f"{line} --client-crl-file= --cipher-suites {suites}")
     assert result == translated()
+
+
+@pytest.mark.parametrize(
+    ("line", "seconds"),
+    [
+        ("--auth-token=jwt,pub-key=a,priv-key=b,sign-method=RS512,ttl=10m", 600),
+        ("--auth-token=jwt,priv-key=b,sign-method=HS256 --auth-token-ttl=7", 300),
+        ("--auth-token=simple --auth-token-ttl=7", 7),
+        ("--auth-token-ttl=0", 300),
+    ],
+)
+def test_tokens_live_no_longer_than_in_etcd(line, seconds):
+    assert parsed(line).settings().token_ttl == seconds
+    [warning] = translated(line).warnings
+    assert warning.startswith("--auth-token")
+
+
+@pytest.mark.parametrize("value", ["other", "jwt,priv-key", "jwt,priv-key=b,ttl=10"])
+def test_a_malformed_kind_of_token_is_refused(value):
+    assert str(refusal(f"--auth-token={value}")).startswith("--auth-token")
 
 
 def test_a_request_size_above_the_maximum_is_lowered():

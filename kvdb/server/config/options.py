@@ -331,6 +331,13 @@ class Options(usage.Options):
             "Users (TOML) with which a new cluster enables accounts.",
         ),
         _option(
+            "token-ttl",
+            None,
+            "Time after which a login token of etcd's API expires, such as 10m."
+            "  [default: never]",
+            parse_long_time,
+        ),
+        _option(
             "audit-log",
             None,
             "File that gets a JSON line for each write and each refused request."
@@ -576,6 +583,7 @@ class Options(usage.Options):
             peer_tls=self._tls("peer-"),
             access_file=access_file and str(Path(access_file).absolute()),
             initial_accounts=initial and str(Path(initial).absolute()),
+            token_ttl=self["token-ttl"] or 0.0,
             audit_log=audit_log and str(Path(audit_log).absolute()),
             allowed_hosts=self["allowed-hosts"] or (),
             allowed_origins=self["allowed-origins"] or (),

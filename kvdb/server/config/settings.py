@@ -52,6 +52,7 @@ class Settings:
     @ivar peer_tls: the TLS files for members whose URL is https.
     @ivar access_file: the absolute path of the access file; None without one.
     @ivar initial_accounts: the absolute path of the file of initial accounts, if any.
+    @ivar token_ttl: the seconds for which a login token is valid; 0 for no limit.
     @ivar audit_log: the absolute path of the audit log; None without one.
     @ivar allowed_hosts, allowed_origins: see `kvdb.http.web_pages`.
     @ivar idle_seconds: after how long an idle client connection is closed.
@@ -95,6 +96,7 @@ class Settings:
     listen_peer_port: int | None = None
     cluster_token: str | None = None
     audit_log: str | None = None
+    token_ttl: float = 0.0
     is_started_as_etcd: bool = False
     option_names: Mapping[str, str] = field(factory=dict)
 

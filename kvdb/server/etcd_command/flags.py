@@ -172,6 +172,8 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
     "peer-key-file": _to("peer-key-file"),
     "peer-client-cert-auth": _to("peer-client-cert-auth", kind=Kind.BOOLEAN),
     "peer-trusted-ca-file": _to("peer-trusted-ca-file", "peer-client-cert-auth"),
+    "auth-token-ttl": _to("token-ttl", kind=Kind.NUMBER),
+    "auth-token": _to("token-ttl"),
     "cors": _to("allowed-origins"),
     "host-whitelist": _to("allowed-hosts"),
     "log-level": _to("log-level"),
@@ -205,10 +207,6 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
     ),
     "tls-min-version": Refused(_TLS_VERSIONS, accepts=_only("TLS1.2")),
     "tls-max-version": Refused(_TLS_VERSIONS, accepts=_only("TLS1.3")),
-    "auth-token": Refused("kvdb issues its own tokens", accepts=_only("simple")),
-    "auth-token-ttl": Refused(
-        "kvdb's tokens are valid until the password changes", Kind.NUMBER
-    ),
     "bcrypt-cost": Refused(
         "kvdb hashes passwords with scrypt, at a fixed cost",
         Kind.NUMBER,

@@ -68,6 +68,9 @@ _ETCD_DEFAULTS: Final[Mapping[str, str | bool]] = {
 _LOG_LEVELS: Final = dict.fromkeys(("dpanic", "panic", "fatal"), "critical")
 """kvdb's names for those of etcd's log levels that it does not have."""
 
+_ETCD_TOKEN_SECONDS: Final = 300
+"""The lifetime of etcd's tokens, of either kind, unless another one is given."""
+
 _UNSAFE_SYNC_MILLISECONDS: Final = 1000
 """The `--sync-interval` that stands in for `--unsafe-no-fsync`."""
 
@@ -118,6 +121,7 @@ def translate(
         if name in flags
     }
     options |= _client_urls(flags, warnings.append)
+    options |= _tokens(flags, warnings.append)
     options |= _request_size(flags, warnings.append)
     for part in (_client_certificates, _timing, _storage, _logging):
         options |= part(flags)
@@ -225,6 +229,43 @@ def _request_size(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Va
     if int(given.value) > MAX_STORED_BYTES:
         warn(f"{given.origin} is lowered to kvdb's maximum, {MAX_STORED_BYTES}")
     return {"max-request-bytes": str(min(int(given.value), MAX_STORED_BYTES))}
+
+
+def _tokens(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Values:
+    kind = flags.get("auth-token", Given("simple", ""))
+    if kind.value.split(",")[0] != "simple":
+        # As in etcd, --auth-token-ttl does not apply to JWTs.
+        seconds = _jwt_seconds(kind)
+        warn(
+            f"{kind.origin}: kvdb signs its own tokens, with a key in its data"
+            " directory.  It does not read the key files, and refuses JWTs of others"
+        )
+    elif given := flags.get("auth-token-ttl"):
+        seconds = int(given.value)
+        warn(f"{given.origin} counts from the login, not from a token's last use")
+    else:
+        return {}
+    return {"token-ttl": f"{seconds or _ETCD_TOKEN_SECONDS}s"}
+
+
+def _jwt_seconds(given: Given) -> int:
+    """Return the `ttl` in `--auth-token jwt,NAME=VALUE,...`; 0 if it has none."""
+    kind, *items = given.value.split(",")
+    if kind != "jwt" or not all("=" in item for item in items):
+        raise FlagError(f"{given.origin} is neither simple nor jwt,NAME=VALUE,...")
+    fields = dict(item.split("=", 1) for item in items)
+    if not fields.get("priv-key"):
+        raise FlagError(
+            f"{given.origin} is not supported: without priv-key, etcd lets nobody log"
+            " in with a password, but kvdb would"
+        )
+    text = fields.get("ttl") or "0"
+    try:
+        return math.ceil(duration_seconds(text))
+    except ValueError:
+        raise FlagError(
+            f"{given.origin}: the ttl {text[:99]!r} is not {Kind.DURATION.value}"
+        ) from None
 
 
 def _client_certificates(flags: Mapping[str, Given]) -> Values:
