@@ -49,6 +49,7 @@ from twisted.python.usage import Options
 from zope.interface import provider
 
 from kvdb.server.logs.destinations import RotatedFile, Stream, Syslog, syslog_observer
+from kvdb.server.logs.journal import is_journal, with_priorities
 from kvdb.server.logs.queue import Destination, LogQueue
 
 TEXT: Final = "text"
@@ -198,8 +199,12 @@ def observer_to(
     @param form: one of `FORMATS`.
     @param level: one of `LEVELS`; less severe events are omitted.
     """
+    return _filtered(_renaming(_OBSERVERS[form], namespaces, file), level)
+
+
+def _filtered(writing: ILogObserver, level: str) -> ILogObserver:
+    """Return an observer that passes on the events of `level` and above."""
     lowest = LogLevelFilterPredicate(defaultLogLevel=LogLevel.levelWithName(level))
-    writing = _renaming(_OBSERVERS[form], namespaces, file)
     observer: ILogObserver = FilteringLogObserver(writing, [lowest])
     return observer
 
@@ -293,6 +298,8 @@ def _set_up_twist(
     make = runner["fileLogObserverFactory"] if form is None else _OBSERVERS[form]
     if namespaces is not None:
         make = partial(_renaming, make, namespaces)
+    if is_journal(runner["logFile"]):
+        make = partial(with_priorities, make)
     if level is not None:
         runner["logLevel"] = LogLevel.levelWithName(level)
     queue = LogQueue(Stream(runner["logFile"]), partial(dropped_notice, make))
@@ -325,10 +332,12 @@ def _set_up_twistd(
     form, level = form or TEXT, level or DEFAULT_LEVEL
     destination = _open(runner)
     make = partial(_renaming, _OBSERVERS[form], namespaces)
+    if isinstance(destination, Stream) and is_journal(destination):
+        make = partial(with_priorities, make)
     queue = LogQueue(destination, partial(dropped_notice, make))
     if isinstance(destination, RotatedFile) and not signal.getsignal(signal.SIGUSR1):
         signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(queue.rotate))
-    return Log(queue, observer_to(cast("IO[str]", queue), form, level, namespaces))
+    return Log(queue, _filtered(make(cast("IO[str]", queue)), level))
 
 
 def _open(runner: Options) -> Destination:
