@@ -56,6 +56,8 @@ class NodeSettings:
     @ivar backup_full_interval: the seconds between two full backups.
     @ivar backup_retention: for how many seconds past states stay restorable.
     @ivar backup_recipients: the public keys to which continuous backup is encrypted.
+    @ivar shared_options: the name and a checksum of each option that should be equal
+        on all members.
     @ivar max_unshipped_bytes: the most bytes of flushed entries that stay in the log
         because continuous backup has not stored them yet.
     """
@@ -84,6 +86,7 @@ class NodeSettings:
     backup_retention: float = 7 * 86_400.0
     max_unshipped_bytes: int = 128 << 20
     backup_recipients: tuple[str, ...] = field(default=(), kw_only=True)
+    shared_options: tuple[tuple[str, int], ...] = field(default=(), eq=False)
 
     @property
     def election_timeout(self) -> float:

@@ -158,6 +158,31 @@ def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
             " set the same --sync-interval on all members"
         )
     yield from _access_warnings(pump, reports)
+    yield from _option_warnings(pump, reports)
+
+
+def _option_warnings(pump: Pump, reports: Reports) -> Iterator[str]:
+    """
+    Warn of each option that should be equal on all members, and is not.  The text is
+    the same on every member that has heard from all others.
+    """
+    reported = {
+        member: dict(found[1].options)
+        for member in sorted(pump.store.members)
+        if (found := reports.latest(member)) is not None
+    }
+    for name, _ in pump.settings.shared_options:
+        groups: dict[int, list[str]] = {}
+        for member, options in reported.items():
+            if name in options:  # another release may not have the option
+                groups.setdefault(options[name], []).append(str(member))
+        if len(groups) > 1:
+            first, *others = groups.values()
+            rest = "".join(f"; {_have(group)} another" for group in others)
+            yield (
+                f"--{name} should be the same on all members, but {_have(first)} one"
+                f" setting{rest}"
+            )
 
 
 def _access_warnings(pump: Pump, reports: Reports) -> Iterator[str]:

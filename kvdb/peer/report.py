@@ -32,8 +32,8 @@ is cut off.
 
 MAX_LISTED: Final = 255
 """
-The limit on each of the two lists in a member's status report: the peers that it is
-connected to, and the hashes of its applied entries.
+The limit on each of the lists in a member's status report: the peers that it is
+connected to, the hashes of its applied entries, and its options.
 """
 
 MAX_BACKUP_ERROR_BYTES: Final = 1000
@@ -67,6 +67,7 @@ _ID: Final = struct.Struct(">Q")
 _CONDITIONS: Final = struct.Struct(">I")
 _DIGEST: Final = struct.Struct(">Q")
 _TIME: Final = struct.Struct(">Q")
+_CHECKSUM: Final = struct.Struct(">I")
 _WINDOW: Final = struct.Struct(">QQ")
 _BACKUP: Final = struct.Struct(">QQQqqIH")
 _UNKNOWN_AGE: Final = -1
@@ -117,6 +118,8 @@ class MemberReport:
     @ivar backup: the state of continuous backup; None if that is off on the member.
     @ivar time_ms: the member's own clock, in milliseconds since 1970; None if its
         release does not report that.
+    @ivar options: the name and a checksum of each option that should be equal on all
+        members; empty if its release does not report them.
     """
 
     role: str
@@ -139,6 +142,7 @@ class MemberReport:
     access_digest: int | None = None
     backup: BackupReport | None = None
     time_ms: int | None = None
+    options: Sequence[tuple[str, int]] = ()
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -174,6 +178,14 @@ def encode_report(report: MemberReport) -> bytes:
     if report.backup is not None and report.backup.notice:
         notice = report.backup.notice.encode(errors="replace")[:MAX_BACKUP_ERROR_BYTES]
         parts += [len(notice).to_bytes(2, "big"), notice]
+    if report.time_ms is not None and (options := report.options[:MAX_LISTED]):
+        parts += [bytes([len(options)])]
+        for name, checksum in options:
+            parts += [
+                bytes([len(name)]),
+                name.encode("ascii"),
+                _CHECKSUM.pack(checksum),
+            ]
     return b"".join(parts)
 
 
@@ -235,6 +247,13 @@ def decode_report(body: bytes) -> MemberReport:
     if backup is not None and flags & _HAS_BACKUP_NOTICE:
         notice = read(int.from_bytes(read(2), "big")).decode(errors="replace")
         backup = evolve(backup, notice=notice)
+    # No flag is left for the options, so they are whatever follows in a report with a
+    # time.  Reports of earlier releases end here.
+    has_options = time_ms is not None and offset < len(body)
+    options = [
+        (read(read(1)[0]).decode("ascii", "replace"), *_CHECKSUM.unpack(read(4)))
+        for _ in range(read(1)[0] if has_options else 0)
+    ]
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -251,4 +270,5 @@ def decode_report(body: bytes) -> MemberReport:
         access_digest=access_digest,
         backup=backup,
         time_ms=time_ms,
+        options=tuple(options),
     )

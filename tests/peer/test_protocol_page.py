@@ -136,6 +136,7 @@ def test_report():
         conditions=15,
         access_digest=16,
         time_ms=22,
+        options=(("tick", 23),),
         backup=BackupReport(
             url_digest=17,
             index=18,
@@ -173,6 +174,9 @@ def test_report():
         "its own clock": 22,
         "length of the backup's last error": b"why",
         "length of a lasting warning": b"lost",
+        "number of options": 1,
+        "length of the option's name": b"tick",
+        "CRC-32": 23,
     }
     assert laid_out("Reports", values) == encode_report(report)
 

@@ -120,6 +120,7 @@ class Reports:
             conditions=to_bits(pump.health.conditions),
             access_digest=self.access_digest(),
             backup=self.backup(),
+            options=pump.settings.shared_options,
         )
 
     def full_voters(self) -> list[int]:

@@ -55,6 +55,7 @@ from kvdb.server.config.option_sources import (
     variable_name,
 )
 from kvdb.server.config.settings import Settings
+from kvdb.server.config.shared_options import option_checksums
 from kvdb.server.logs.events import FORMATS, FORMER_NAMESPACES, LEVELS
 from kvdb.server.preflight import (
     MAX_CONNECTIONS_LIMIT,
@@ -610,5 +611,6 @@ class Options(usage.Options):
                 backup_full_interval=self["backup-full-interval"],
                 backup_retention=self["backup-retention"],
                 backup_recipients=self["backup-recipient"] or (),
+                shared_options=option_checksums(self),
             ),
         )
