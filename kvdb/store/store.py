@@ -47,6 +47,7 @@ from kvdb.raft.confchange import Change, as_v2
 from kvdb.raft.messages import NO_NODE, ConfChangeV2, ConfState, Entry
 from kvdb.store.access.account_change import ChangeAccounts
 from kvdb.store.access.accounts import AccountTable
+from kvdb.store.access.first_enabling import forget_disabling
 from kvdb.store.alarms import AlarmTable
 from kvdb.store.codecs.command_codec import (
     Envelope,
@@ -313,6 +314,7 @@ class Store(StoreReads):
             was_locked = self.accounts.open_if_locked(self._batch)
         else:
             was_locked = adopt_restored_data(self._keys, self.accounts, revision)
+        forget_disabling(self.accounts, self._batch)
         self._start_cluster(cluster_id, members)
         return was_locked
 

@@ -24,6 +24,7 @@ from kvdb.bolt.records import (
 )
 from kvdb.store.access.account_change import KeyGrant
 from kvdb.store.access.accounts import AccountState, decode_role, decode_user
+from kvdb.store.access.first_enabling import WAS_ENABLED
 from kvdb.store.engine.base import Pair, View
 
 UNMATCHED_BCRYPT: Final = b"$2a$10$" + b"." * 53
@@ -51,7 +52,9 @@ def user_pairs(view: View) -> Iterator[Pair]:
 def role_pairs(view: View) -> Iterator[Pair]:
     """Yield the roles in `view` as the records of etcd's bucket `authRoles`."""
     for key, data in view.scan(b"o", b"p"):
-        yield key[1:], encode_etcd_role(key[1:], map(_permission, decode_role(data)))
+        name = key[1:]
+        if name != WAS_ENABLED:
+            yield name, encode_etcd_role(name, map(_permission, decode_role(data)))
 
 
 def _permission(grant: KeyGrant) -> Permission:

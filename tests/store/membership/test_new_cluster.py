@@ -12,6 +12,7 @@ from kvdb.store.access.account_change import (
     KeyGrant,
     KeyRight,
 )
+from kvdb.store.access.first_enabling import RECORD_ENABLING, was_ever_enabled
 from kvdb.store.commands import (
     AdvanceLeaseClock,
     Command,
@@ -26,6 +27,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.pair_kinds import all_taken_over, pairs_taken_over
+from kvdb.store.snapshots.etcd_accounts import role_pairs
 from kvdb.store.store import Store
 from tests.support.entries import Changer, bootstrap, do
 
@@ -113,6 +115,18 @@ def test_users_and_roles_are_kept() -> None:
     assert store.accounts.state.is_enabled
     assert store.accounts.state.revision == old.accounts.state.revision
     assert not store.accounts.state.token_key, "tokens of the old cluster are valid"
+
+
+@pytest.mark.parametrize("keeps_history", [False, True])
+def test_the_decision_to_disable_accounts_is_not_taken_over(keeps_history) -> None:
+    old = filled(*ACCOUNTS, RECORD_ENABLING, ChangeAccounts(K.DISABLE))
+    assert was_ever_enabled(old.accounts)
+    store = taken_over(old)
+    store.begin_anew(99, NEW, store.revision, keeps_history=keeps_history)
+    for again in (store, Store.open(store.engines)):
+        assert not was_ever_enabled(again.accounts)
+        assert [*again.accounts.roles] == [b"app"]
+    assert [name for name, _ in role_pairs(old.engine)] == [b"app"]
 
 
 def test_without_root_users_and_roles_are_disabled() -> None:
