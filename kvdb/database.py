@@ -465,6 +465,15 @@ class Database(Protocol):
         @raise Unavailable, OutcomeUnknown, NoSpace, NotCapable: through the Deferred.
         """
 
+    def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
+        """
+        Propose a few short `commands` in one log entry, so that all are applied or
+        none, and no client sees a state between them.  A command that the store refuses
+        does not undo the others.  Fires with the outcome of the last one.
+
+        @raise Unavailable, OutcomeUnknown, NoSpace, NotCapable: through the Deferred.
+        """
+
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
         """
         Propose `command`, and pass the outcome or the error to `caller` once this

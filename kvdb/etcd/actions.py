@@ -27,7 +27,7 @@ from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.database import Database
 from kvdb.etcd import errors
 from kvdb.etcd.backend import node_of, range_of, unsigned
-from kvdb.etcd.calls import LongResponse, UnaryResponse
+from kvdb.etcd.calls import ROTATE_KEY, LongResponse, UnaryResponse
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import METHODS, Method
 from kvdb.telemetry.limits import Limit
@@ -128,6 +128,8 @@ def operation_of(method: str) -> Operation:
     Return the operation of the gRPC method with the full name `method`.  A method that
     `METHOD_OPERATIONS` lacks counts as a change, so that it is always recorded.
     """
+    if method == ROTATE_KEY.name:
+        return Operation("auth.rotate-key")
     if method not in METHODS:
         return UNKNOWN_OPERATION
     return METHOD_OPERATIONS.get(method) or Operation(method)

@@ -29,6 +29,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from kvdb.activity.action import Action
 from kvdb.database import Completion
 from kvdb.etcd.errors import EtcdError
+from kvdb.etcd.messages import AuthEnableRequest, AuthEnableResponse, Method
 
 UNREAD_SECONDS: Final = 60.0
 """
@@ -187,3 +188,12 @@ If the method takes a single request, that request also arrives through
 
 Services: TypeAlias = Mapping[str, Unary | Streaming]
 """The handlers of etcd's API by method name, such as `etcdserverpb.KV/Range`."""
+
+
+ROTATE_KEY: Final = Method(
+    "kvdb.Auth/RotateKey", AuthEnableRequest, AuthEnableResponse, False, False
+)
+"""
+The call `/v3/auth/rotate-key`, which kvdb adds to etcd's calls for accounts.  It is
+served only as JSON, and borrows an empty request and a response with only a header.
+"""

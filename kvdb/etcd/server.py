@@ -7,7 +7,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.access.guard import Guard
 from kvdb.database import Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES, Backend
-from kvdb.etcd.calls import Services
+from kvdb.etcd.calls import ROTATE_KEY, Services
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.required_leader import RequiredLeader
 from kvdb.etcd.services.auth import Auth
@@ -59,7 +59,7 @@ def make_services(
         max_request_bytes=max_request_bytes,
         max_key_bytes=max_key_bytes,
     )
-    keys = KV(backend)
+    keys, auth = KV(backend), Auth(backend)
     services = {
         **keys.services(),
         **RangeStream(keys).services(),
@@ -68,9 +68,10 @@ def make_services(
         **Leases(backend, forwarder).services(),
         **Locks(backend).services(),
         **Elections(backend).services(),
-        **Auth(backend).services(),
+        **auth.services(),
         **Cluster(backend).services(),
         **Maintenance(backend, version).services(),
         **Health(database, clock).services(),
     }
-    return RequiredLeader(database, clock).wrap(services)
+    wrapped = RequiredLeader(database, clock).wrap(services)
+    return {**wrapped, ROTATE_KEY.name: auth.rotate_key}

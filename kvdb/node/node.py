@@ -16,7 +16,7 @@ from itertools import chain
 from typing import Any, Final, Protocol
 
 from attrs import define, evolve, field
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -379,6 +379,11 @@ class Node(PumpObserver):
         done: Deferred[Outcome] = Deferred()
         self.write_for(command, done)
         return done
+
+    def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
+        if self.health.ruled_out and (error := self.health.refusal(Ability.WRITE)):
+            return fail(error)
+        return self.pump.write_together(commands)
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
         if self.health.ruled_out and (error := self.health.refusal(Ability.WRITE)):

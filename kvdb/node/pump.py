@@ -494,6 +494,23 @@ class Pump:
         self.write_for(command, done)
         return done
 
+    def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
+        """Propose a few short `commands` in one entry; fires with the last outcome."""
+        time_ms = time_ms_of(self.time_of_day())
+        encoded = []
+        for command in commands:
+            try:
+                sequence = self._admission.admit(command, is_running=self.running)
+            except DatabaseError as error:
+                return fail(error)
+            encoded.append(encode_command(self.session, sequence, time_ms, command))
+        done: Deferred[Outcome] = Deferred()
+        self.proposals.submit(
+            self.clock.seconds(), sequence, encoded[-1], done, preceding=encoded[:-1]
+        )
+        self.wake()
+        return done
+
     def write_if(
         self, command: Command, check: Callable[[], None]
     ) -> Deferred[Outcome]:

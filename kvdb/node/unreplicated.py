@@ -6,7 +6,7 @@ applications, and that of kvdb's own tests.  A server never uses it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from random import Random
 
 from attrs import define, field
@@ -111,6 +111,12 @@ class Unreplicated(Database):
 
     def add_batch_listener(self, listener: BatchListener) -> None:
         self.listeners.append(listener)
+
+    def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
+        # Each write is applied at once, and whatever refuses one refuses the last too.
+        for command in commands[:-1]:
+            self.write(command).addErrback(lambda _: None)
+        return self.write(commands[-1])
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
         self.write(command).addCallbacks(

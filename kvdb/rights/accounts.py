@@ -236,7 +236,11 @@ class EnforcedAccounts:
         is_closed = now.is_enabled or guard.awaits_accounts
         may_lag = is_closed or not self._has_caught_up
         guard.confirm = self._confirm if may_lag else None
-        may_have_lost_access = not before.is_enabled or now.revoked > before.revision
+        may_have_lost_access = (
+            not before.is_enabled
+            or now.revoked > before.revision
+            or before.token_key not in (b"", now.token_key)
+        )
         revokes = is_closed and may_have_lost_access
         guard.revocations += revokes
         guard.replace(self._access_of(accounts))

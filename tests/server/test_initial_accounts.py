@@ -116,3 +116,48 @@ async def test_every_request_is_retryable_until_the_accounts_exist(tmp_path):
 def test_an_invalid_file_is_refused(text, reason):
     with pytest.raises(ValueError, match=reason):
         parse_initial(text.encode())
+
+
+@timed
+async def test_the_signing_key_is_replaced_while_the_cluster_stays_closed(tmp_path):
+    nodes = Nodes(tmp_path, 2)
+
+    async def call(member, name, body=b"{}", **headers):
+        status, data, _ = await nodes.ask(
+            "POST", member, f"/v3/{name}", body, **headers
+        )
+        return status, json.loads(data)
+
+    try:
+        for member in (1, 2):
+            nodes.start(member, option(tmp_path), "--token-ttl=1h")
+        await nodes.elect()
+        await nodes.ready(1, 2)
+        stores = [nodes.running[n].node_service.node.store for n in (1, 2)]
+        await nodes.until(lambda: all(WAS_ENABLED in s.accounts.roles for s in stores))
+        seen = []
+        for store in stores:
+
+            def changed(store=store, update=store.accounts_changed):
+                seen.append(store.accounts.state.is_enabled)
+                update()
+
+            store.accounts_changed = changed
+        assert (await call(1, "auth/rotate-key"))[0] == 400
+        for member in (1, 2):  # the leader, and a follower that forwards the entry
+            old = (await call(member, "auth/authenticate", LOGIN))[1]["token"]
+            assert (await call(3 - member, "auth/user/list", authorization=old))[
+                0
+            ] == 200
+            guard = nodes.running[member].node_service._security.guard
+            revocations = guard.revocations
+            assert (await call(member, "auth/rotate-key", authorization=old))[0] == 200
+            assert guard.revocations == revocations + 1, "watches are checked again"
+            await call(member, "auth/authenticate", LOGIN)
+            for asked in (1, 2):
+                assert (await call(asked, "auth/user/list", authorization=old))[
+                    0
+                ] == 401
+        assert seen and all(seen)
+    finally:
+        await nodes.end()

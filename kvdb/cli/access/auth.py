@@ -1,5 +1,5 @@
 """
-`auth`: enables and disables the accounts in the replicated data.
+`auth`: enables and disables the accounts, and replaces the key that signs their tokens.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import click
 from kvdb.cli.access.account_calls import Accounts, UsesAccessFile
 from kvdb.cli.runtime.options import Group
 from kvdb.cli.runtime.session import Session, short_job
+from kvdb.client.errors import NotFound, Refused
 
 
 @click.group("auth", cls=Group)
@@ -32,6 +33,24 @@ async def disable(session: Session) -> None:
     """Let every client do everything.  Users and roles are kept."""
     await Accounts(session).change("disable")
     _show(session, is_enabled=False)
+
+
+@auth.command("rotate-key")
+@short_job
+async def rotate_key(session: Session) -> None:
+    """Replace the key that signs login tokens.
+
+    All tokens become invalid, so clients of etcd must log in again.  Accounts stay
+    enabled throughout.  Run this after you have removed a machine from the cluster."""
+    try:
+        await Accounts(session).change("rotate-key")
+    except NotFound as error:
+        raise Refused(
+            "this member runs a release that cannot replace the key",
+            endpoint=error.endpoint,
+            hint="Upgrade it, or ask a member that is upgraded.",
+        ) from None
+    session.result({"rotated": True}, "the key is replaced: all tokens are invalid")
 
 
 @auth.command("status")

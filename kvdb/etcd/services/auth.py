@@ -30,6 +30,7 @@ from kvdb.etcd.calls import Caller, Services
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import (
     AuthDisableResponse,
+    AuthEnableRequest,
     AuthEnableResponse,
     AuthenticateRequest,
     AuthenticateResponse,
@@ -72,7 +73,7 @@ from kvdb.store.access.account_change import (
     KeyGrant,
     KeyRight,
 )
-from kvdb.store.access.accounts import AccountTable
+from kvdb.store.access.accounts import ROOT, AccountTable
 from kvdb.store.access.first_enabling import RECORD_ENABLING, WAS_ENABLED, is_unrecorded
 from kvdb.store.commands import Reason
 from kvdb.store.limits import MAX_NAME_BYTES
@@ -338,6 +339,29 @@ class Auth:
         except KeyError as error:  # The user was deleted during the login.
             raise errors.authentication_failed() from error
         return AuthenticateResponse(header=self.backend.header(), token=token)
+
+    @inlineCallbacks
+    def rotate_key(self, request: AuthEnableRequest, caller: Caller) -> _Steps:
+        """
+        Serve kvdb's own call `auth/rotate-key`: discard the key that signs tokens,
+        which makes all tokens invalid.  The next login creates a new key.
+        """
+        self._require_stored_accounts()
+        yield self.backend.linearize(caller, [ADMIN])
+        database = self.backend.database
+        accounts = database.store.accounts
+        if not accounts.state.is_enabled:
+            raise errors.auth_not_enabled()
+        # Without this user, the accounts could be disabled but not enabled again.
+        root = accounts.users.get(ROOT)
+        if root is None or ROOT not in root.roles:
+            raise errors.invalid_auth_management()
+        # Disabling drops the key, in every release.  A member updates its access rules
+        # only after whole entries, so it is never open in between.
+        kinds = AccountChange.DISABLE, AccountChange.ENABLE
+        outcome = yield database.write_together([*map(ChangeAccounts, kinds)])
+        check_outcome(outcome)
+        return AuthEnableResponse(header=self.backend.header())
 
     # Reading.
 

@@ -28,6 +28,7 @@ from kvdb.activity.action import Action
 from kvdb.common.json_fields import JSON_DECODER
 from kvdb.etcd.actions import CallActions, failed
 from kvdb.etcd.calls import (
+    ROTATE_KEY,
     Caller,
     LongResponse,
     Requests,
@@ -257,7 +258,8 @@ class Gateway:
 
 def method_at(path: bytes) -> Method | None:
     """Return the method that a path below `ETCD_PREFIXES` names, if there is one."""
-    return PATHS.get(path.decode("latin-1").split("/", 2)[2])
+    name = path.decode("latin-1").split("/", 2)[2]
+    return ROTATE_KEY if name == "auth/rotate-key" else PATHS.get(name)
 
 
 def _metadata(headers: Mapping[str, str]) -> Mapping[str, str]:

@@ -188,6 +188,7 @@ class GrpcService:
         self._services = {
             b"/" + name.encode(): _Service(METHODS[name], call)
             for name, call in services.items()
+            if name in METHODS  # the others are served only as JSON
         }
         self.started: Counter[str] = Counter()
         self.received_bytes = self.sent_bytes = 0

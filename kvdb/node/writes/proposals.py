@@ -109,6 +109,7 @@ class _Proposal:
         again each time it is about to be handed to a leader.
     @ivar is_long: whether the command may be slow to apply, and so gets its own entry.
     @ivar value_bytes: how many bytes of `data` count less towards the size of an entry.
+    @ivar preceding: encoded short commands that go before `data` in the same entry.
     @ivar term: the term whose leader accepted the proposal; `_QUEUED` if none has yet;
         or `_UNKNOWN` if the outcome can no longer be determined.
     @ivar window: 0 unless the proposal was forwarded to the leader.  A follower limits
@@ -123,6 +124,7 @@ class _Proposal:
     renew: Callable[[], bytes] | None
     is_long: bool = False
     value_bytes: int = 0
+    preceding: Sequence[bytes] = ()
     term: int = _QUEUED
     window: int = 0
 
@@ -192,6 +194,7 @@ class Proposals:
         *,
         is_long: bool = False,
         value_bytes: int = 0,
+        preceding: Sequence[bytes] = (),
     ) -> None:
         """
         Queue a proposal.
@@ -206,11 +209,20 @@ class Proposals:
         @param is_long: whether the command may take as long to apply as thousands of
             ordinary ones.
         @param value_bytes: how many bytes of `data` are values, which apply quickly.
+        @param preceding: encoded short commands that must be applied right before
+            `data`, in the same entry.  Their outcomes are not reported.
         """
         if not self._timed_sequence:
             self._timed_sequence, self._timed_since = sequence, now
         self._queue[sequence] = _Proposal(
-            caller, now + self.timeout, data, kind, renew, is_long, value_bytes
+            caller,
+            now + self.timeout,
+            data,
+            kind,
+            renew,
+            is_long,
+            value_bytes,
+            preceding,
         )
         self.queued_bytes += len(data)
 
@@ -298,6 +310,7 @@ class Proposals:
             if commands and size + length > GATHERED_ENTRY_BYTES:
                 entries.append(Entry(0, 0, data=join_commands(commands)))
                 commands, size = [], 0
+            commands += one.preceding
             commands.append(one.data)
             size += length
         if commands:
