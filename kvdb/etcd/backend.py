@@ -29,6 +29,16 @@ Bytes of keys and values that one request may hold: the default of
 `--max-request-bytes`, which is also etcd's.
 """
 
+MAX_OPERATIONS: Final = 128
+"""
+The limit on a transaction's compares, and on the operations in each branch: the default
+of `--max-txn-ops`.  As in etcd, the limit for a nested transaction is reduced by what
+the transactions around it use.
+"""
+
+MAX_ALL_OPERATIONS: Final = 4096
+"""The limit on all compares and operations of a transaction, with nested ones."""
+
 DEFAULT_MAX_KEY_BYTES: Final = 4096
 """The default limit on the length of a key that is written, in bytes."""
 
@@ -54,6 +64,8 @@ class Backend:
     @ivar max_key_bytes: the limit on the length of a key that is written.  HTTP clients
         could neither read a longer key nor continue a list from it.
     @ivar sorting: the memory shared by range reads that are not sorted by key.
+    @ivar max_txn_ops: the limit on the compares of a transaction, and on the operations
+        in each of its branches.
     @ivar _cached_header: the term, revision and result of the last `encoded_header`.
     """
 
@@ -64,6 +76,7 @@ class Backend:
     max_request_bytes: int = MAX_REQUEST_BYTES
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
     sorting: SortMemory = field(factory=SortMemory)
+    max_txn_ops: int = field(default=MAX_OPERATIONS, kw_only=True)
     _header: ResponseHeader = field(factory=ResponseHeader)
     _cached_header: tuple[int, int, bytes] = (-1, -1, b"")
     _cached_rotation: int = 0

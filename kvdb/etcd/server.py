@@ -6,7 +6,12 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.guard import Guard
 from kvdb.database import Database
-from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES, Backend
+from kvdb.etcd.backend import (
+    DEFAULT_MAX_KEY_BYTES,
+    MAX_OPERATIONS,
+    MAX_REQUEST_BYTES,
+    Backend,
+)
 from kvdb.etcd.calls import ROTATE_KEY, Services
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.required_leader import RequiredLeader
@@ -35,6 +40,7 @@ def make_services(
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES,
     *,
     max_request_bytes: int = MAX_REQUEST_BYTES,
+    max_txn_ops: int = MAX_OPERATIONS,
     version: str = VERSION,
     limit_hits: LimitHits | None = None,
     forwarder: RenewalForwarder | None = None,
@@ -45,6 +51,8 @@ def make_services(
     @param guard: checks credentials; None without access control.
     @param max_key_bytes: the limit on the length of a key that is written.
     @param max_request_bytes: the limit on the bytes of keys and values in one request.
+    @param max_txn_ops: the limit on the compares of a transaction, and on the
+        operations in each of its branches.
     @param version: the release of etcd that the member reports to clients.
     @param limit_hits: counts the watches that a limit refuses; by default, a new
         counter.
@@ -58,6 +66,7 @@ def make_services(
         permissions,
         max_request_bytes=max_request_bytes,
         max_key_bytes=max_key_bytes,
+        max_txn_ops=max_txn_ops,
     )
     keys, auth = KV(backend), Auth(backend)
     services = {

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.activity.activity import Activity
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Database
-from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_REQUEST_BYTES
+from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.transports.gateway import Gateway
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
@@ -42,6 +42,7 @@ class RestSettings:
     The limits and options of a member's server for clients.
 
     @ivar max_request_bytes: the limit on keys and values in one request to etcd's API.
+    @ivar max_txn_ops: the limit on a transaction's operations in etcd's API.
     @ivar has_fast_path: whether simple GETs and PUTs of a key bypass twisted.web, which
         saves CPU time and changes no response.
     @ivar max_connections: beyond this number, connections serve only health checks and
@@ -58,6 +59,7 @@ class RestSettings:
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
     max_value_bytes: int = DEFAULT_MAX_VALUE_BYTES
     max_request_bytes: int = MAX_REQUEST_BYTES
+    max_txn_ops: int = MAX_OPERATIONS
     idle_seconds: int = SERVER_IDLE_SECONDS
     has_fast_path: bool = True
     max_connections: int = MAX_CONNECTIONS

@@ -73,6 +73,7 @@ def make_site(
         guard,
         longest_key,
         max_request_bytes=settings.max_request_bytes,
+        max_txn_ops=settings.max_txn_ops,
         version=settings.etcd_version,
         limit_hits=limit_hits,
         forwarder=forwarder,

@@ -358,6 +358,7 @@ class HTTPService(Service):
             max_key_bytes=settings.max_key_bytes,
             max_value_bytes=settings.max_value_bytes,
             max_request_bytes=settings.max_request_bytes,
+            max_txn_ops=settings.max_txn_ops,
             max_connections=settings.connections,
             idle_seconds=settings.idle_seconds,
             hosts=clients.hosts if checks_hosts else None,

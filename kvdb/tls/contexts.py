@@ -23,9 +23,11 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
+from kvdb.tls.policy import DEFAULT_POLICY, TLS_12_SUITES, TLS_13, TLSPolicy
+
 CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """
-The cipher suites that are allowed with TLS 1.2.  All suites of TLS 1.3 are allowed.
+The cipher suites that are allowed with TLS 1.2, unless a `TLSPolicy` names fewer.
 """
 
 _OPTIONS: Final = (
@@ -38,7 +40,11 @@ _OPTIONS: Final = (
 _OPEN_FILES: Final = "/proc/self/fd"
 
 
-def new_context(is_server: bool, trusted: Sequence[x509.Certificate]) -> ssl.SSLContext:
+def new_context(
+    is_server: bool,
+    trusted: Sequence[x509.Certificate],
+    policy: TLSPolicy = DEFAULT_POLICY,
+) -> ssl.SSLContext:
     """
     Create a context that trusts only the certificates in `trusted`.  A client's context
     verifies the server's chain, but not its names: `kvdb.common.certificates` does
@@ -50,8 +56,12 @@ def new_context(is_server: bool, trusted: Sequence[x509.Certificate]) -> ssl.SSL
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_ciphers(CIPHERS)
+    if policy.min_version == TLS_13:
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    else:
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+    chosen = ":".join(TLS_12_SUITES[name] for name in policy.cipher_suites)
+    context.set_ciphers(chosen or CIPHERS)
     context.options |= _OPTIONS
     # Every certificate in `trusted` is trusted, even if it is not a root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from kvdb.common.saved_text import pem_hint, plain_pem
 from kvdb.tls.contexts import new_context, present
 from kvdb.tls.fitness import objections
+from kvdb.tls.policy import DEFAULT_POLICY, TLSPolicy
 from kvdb.tls.presented import observe
 from kvdb.tls.reasons import text_of
 from kvdb.tls.reload import Files, InvalidFile, read_file
@@ -40,6 +41,7 @@ class Material:
     @ivar objections: why the other side will refuse the certificate, apart from its
         names and dates.
     @ivar all_expiries: when each of the presented and trusted certificates expires.
+    @ivar policy: the versions and cipher suites that both contexts allow.
     """
 
     server: ssl.SSLContext
@@ -49,6 +51,7 @@ class Material:
     begins: float
     objections: Sequence[str]
     all_expiries: Sequence[float] = ()
+    policy: TLSPolicy = DEFAULT_POLICY
 
     def next_expiry(self, now: float) -> float:
         """
@@ -71,7 +74,8 @@ def load(files: Files, named: TLSFiles) -> Material:
     trusted = []
     if named.ca is not None:
         trusted = _certificates(files, named.ca, f"--{named.prefix}trusted-ca-file")
-    server, client = new_context(True, trusted), new_context(False, trusted)
+    server = new_context(True, trusted, named.policy)
+    client = new_context(False, trusted, named.policy)
     try:
         for context in (server, client):
             present(context, chain, key)
@@ -92,6 +96,7 @@ def load(files: Files, named: TLSFiles) -> Material:
         max(one.not_valid_before_utc.timestamp() for one in chain),
         found,
         [_expiry(one) for one in (*chain, *trusted)],
+        named.policy,
     )
 
 

@@ -62,9 +62,13 @@ _HANDSHAKE_ERRORS: Final = (
     ),
     (
         "alert protocol version",
-        "the other side does not support TLS 1.2 or later",
+        "the other side accepts none of this side's versions of TLS",
     ),
-    ("unsupported protocol", "the other side does not support TLS 1.2 or later"),
+    (
+        "unsupported protocol",
+        "the other side does not support TLS 1.2 or later, or not the version in"
+        " --tls-min-version",
+    ),
     ("no shared cipher", "the other side has no cipher in common with this one"),
     (
         "peer did not return a certificate",

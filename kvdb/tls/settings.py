@@ -6,6 +6,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from kvdb.tls.policy import DEFAULT_POLICY, TLSPolicy
+
 
 @frozen(slots=True, kw_only=True)
 class TLSFiles:
@@ -19,6 +21,7 @@ class TLSFiles:
     @ivar ca: the trusted CAs; None if no certificate is requested.
     @ivar client_cert_auth: the connecting side must present a certificate.
     @ivar is_login: whether a client's certificate logs it in.
+    @ivar policy: the versions and cipher suites with which the files are used.
     """
 
     prefix: str
@@ -27,6 +30,7 @@ class TLSFiles:
     ca: str | None
     client_cert_auth: bool
     is_login: bool = True
+    policy: TLSPolicy = DEFAULT_POLICY
 
     @property
     def paths(self) -> list[str]:

@@ -321,7 +321,8 @@ class Server(WrappingFactory[Any]):
         created it, so that context is replaced once it contains a session.
         """
         if self._initial is None or self._initial.session_stats()["number"]:
-            self._initial = new_context(True, ())
+            # A connection keeps the range of versions of the context that created it.
+            self._initial = new_context(True, (), self._material.value.policy)
             observe(self._initial)
             if self._client_cert_auth:
                 self._initial.verify_mode = ssl.CERT_REQUIRED

@@ -1,4 +1,4 @@
-"""`--max-request-bytes` moves every limit on the size of a request to etcd's API."""
+"""The options that move the limits on the size of a request to etcd's API."""
 
 import json
 from base64 import b64encode
@@ -59,3 +59,23 @@ def test_the_largest_transaction_fits_an_entry():
     assert request.ByteSize() == MAX_STORED_BYTES
     assert status_of(server, server.site(), "etcdserverpb.KV/Txn", request) == Code.OK
     assert server.database.store.get(b"k").value == put.value
+
+
+@pytest.mark.parametrize("limit", [2, 1000])
+def test_the_number_of_operations_in_a_transaction(limit):
+    server = Server(RestSettings(max_txn_ops=limit))
+    site, method = server.site(), "etcdserverpb.KV/Txn"
+    puts = [{"request_put": {"key": b"%d" % n}} for n in range(limit + 1)]
+    too_many, most = TxnRequest(success=puts), TxnRequest(success=puts[1:])
+    assert status_of(server, site, method, too_many) == Code.INVALID_ARGUMENT
+    assert status_of(server, site, method, most) == Code.OK
+    assert server.database.store.get(b"%d" % limit) is not None
+
+
+def test_the_limit_on_all_operations_holds_without_nesting():
+    server = Server(RestSettings(max_txn_ops=4096))
+    site, reads = server.site(), [{"request_range": {"key": b"k"}}] * 2049
+    request = TxnRequest(success=reads, failure=reads)
+    status = status_of(server, site, "etcdserverpb.KV/Txn", request)
+    assert status == Code.INVALID_ARGUMENT
+    assert site.limit_hits.counts == {Limit.TRANSACTION_OPERATIONS: 1}

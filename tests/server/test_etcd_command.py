@@ -90,6 +90,11 @@ def test_the_defaults_are_those_of_etcd():
             9,
         ),
         ("--auto-compaction-retention 0s", "history", 0),
+        ("--max-txn-ops 7", "max-txn-ops", 7),
+        ("--max-txn-ops 0", "max-txn-ops", 128),
+        ("--max-txn-ops 100000", "max-txn-ops", 4096),
+        ("--tls-min-version TLS1.3", "tls-min-version", "TLS1.3"),
+        ("--cipher-suites TLS_AES_128_GCM_SHA256", "tls-min-version", "TLS1.3"),
         ("--log-level fatal", "log-level", "critical"),
         ("--log-format console", "log-format", "text"),
         ("--listen-peer-urls http://localhost:0", "listen-peer-port", 0),
@@ -143,6 +148,7 @@ def test_clients_may_use_several_ports_and_sockets(tmp_path):
         ("grpc-proxy start", 1, "no equivalent of etcd grpc-proxy"),
         ("--listen-client-urls :2379", 1, "--listen-client-urls: ':2379' is not"),
         ("--listen-peer-urls unix://peer:0", 1, "cannot use Unix sockets"),
+        ("--cipher-suites TLS_RSA_WITH_RC4_128_SHA", 1, "none of these suites"),
         ("--election-timeout 400", 1, "at least 5 times --heartbeat-interval"),
         ("--auto-compaction-retention 1d", 1, "neither a number of hours nor"),
         ("--initial-cluster-state old", 1, "'old' is not new or existing"),
@@ -168,8 +174,6 @@ def test_invalid_flags(line, status, message):
     [
         "--auto-tls",
         "--peer-auto-tls=1",
-        "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-        "--tls-min-version=TLS1.3",
         "--tls-max-version=TLS1.2",
         "--client-crl-file=false",
         "--peer-crl-file=crl",
@@ -193,18 +197,22 @@ def test_protection_that_kvdb_lacks_is_refused_from_every_source(flag, tmp_path)
 
 
 def test_values_that_ask_for_what_kvdb_does_are_accepted():
-    suites = ",".join(
-        f"TLS_ECDHE_{key}_WITH_{cipher}"
-        for key in ("RSA", "ECDSA")
-        for cipher in (
-            "AES_128_GCM_SHA256",
-            "AES_256_GCM_SHA384",
-            "CHACHA20_POLY1305_SHA256",
-        )
-    )
-    line = "--auto-tls=false --tls-min-version TLS1.2 --auth-token simple --proxy off"
-    result = translated(f"{line} --client-crl-file= --cipher-suites {suites}")
-    assert result == translated()
+    line = "--auto-tls=false --tls-max-version TLS1.3 --auth-token simple --proxy off"
+    assert translated(f"{line} --client-crl-file= --cipher-suites=") == translated()
+
+
+def test_suites_that_kvdb_lacks_are_left_out():
+    ours, weak = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_RSA_WITH_AES_128_CBC_SHA"
+    line = f"--cipher-suites {weak},{ours},TLS_AES_128_GCM_SHA256,"
+    assert parsed(line)["cipher-suites"] == [f"{ours}_SHA256"]
+    [warning] = translated(line).warnings
+    assert f"does not have {weak}, so" in warning
+
+
+def test_a_transaction_size_that_kvdb_cannot_always_serve_gets_a_warning():
+    assert not translated("--max-txn-ops 1000").warnings
+    [warning] = translated("--max-txn-ops 1001").warnings
+    assert "changes more than 1000 keys" in warning
 
 
 @pytest.mark.parametrize(

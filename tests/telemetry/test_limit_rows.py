@@ -41,7 +41,7 @@ COUNTED = {
     "etcd.backend.MAX_REQUEST_BYTES": Limit.REQUEST_SIZE,
     "etcd.transports.framing.MAX_MESSAGE_BYTES": Limit.REQUEST_SIZE,
     "etcd.transports.gateway.MAX_OBJECTS": Limit.JSON_OBJECTS,
-    "etcd.transactions.txn_plan.MAX_ALL_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
+    "etcd.backend.MAX_ALL_OPERATIONS": Limit.TRANSACTION_OPERATIONS,
     "etcd.transactions.txn_response.MAX_RESPONSE_BYTES": Limit.RESPONSE_SIZE,
     "queries.range_query.MAX_SORTED_BYTES": Limit.SORTED_RANGE_SIZE,
     "queries.range_query.MAX_ALL_SORTED_BYTES": Limit.SORT_MEMORY,

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from kvdb.telemetry.limits import LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 from kvdb.tls.files import Material, load
+from kvdb.tls.policy import DEFAULT_POLICY, TLSPolicy
 from kvdb.tls.reload import RealFiles, Reloadable
 from kvdb.tls.settings import TLSFiles
 from kvdb.tls.transport import Dialler, Server
@@ -48,7 +49,10 @@ class Wire(StringTransport):
 
 
 def material(
-    pair: Pair, authority: Authority | None, auth: bool = False
+    pair: Pair,
+    authority: Authority | None,
+    auth: bool = False,
+    policy: TLSPolicy = DEFAULT_POLICY,
 ) -> Reloadable[Material]:
     """Load real files."""
     named = TLSFiles(
@@ -57,6 +61,7 @@ def material(
         key=pair.key,
         ca=None if authority is None else authority.path,
         client_cert_auth=auth,
+        policy=policy,
     )
     files = RealFiles()
     return Reloadable("TLS", named.paths, files, partial(load, files, named))

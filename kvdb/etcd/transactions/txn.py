@@ -103,7 +103,8 @@ class Txn:
 
         @raise EtcdError: the request is invalid, or exceeds a limit.
         """
-        backend, plan = self.kv.backend, plan_of(request)
+        backend = self.kv.backend
+        plan = plan_of(request, backend.max_txn_ops)
         for branch in (plan.command.success, plan.command.failure):
             if branch:
                 for key in keys_set_by(branch):

@@ -12,6 +12,7 @@ that is changed twice.
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
@@ -20,7 +21,7 @@ from attrs import define
 from kvdb.access.rights import Need, reads, writes
 from kvdb.common.key_range import KeyRange, one_key
 from kvdb.etcd import errors, limit_errors
-from kvdb.etcd.backend import range_of
+from kvdb.etcd.backend import MAX_ALL_OPERATIONS, MAX_OPERATIONS, range_of
 from kvdb.etcd.messages import Compare as CompareRequest
 from kvdb.etcd.messages import RangeRequest, TxnRequest
 from kvdb.etcd.services.kv import check_put, check_range, put_key
@@ -36,16 +37,6 @@ from kvdb.store.transaction import (
     Transaction,
 )
 from kvdb.telemetry.limits import Limit
-
-MAX_OPERATIONS: Final = 128
-"""
-The limit on a transaction's compares, and on the operations in each branch.  As in
-etcd, the limit for a nested transaction is reduced by what the transactions around it
-use.
-"""
-
-MAX_ALL_OPERATIONS: Final = 4096
-"""The limit on all compares and operations of a transaction, with nested ones."""
 
 _TARGETS: Final = {
     int(Target.VERSION): (Target.VERSION, "version"),
@@ -153,6 +144,7 @@ def plan_of(request: TxnRequest, left: int = MAX_OPERATIONS) -> Plan:
     left -= max(lengths)
     if left < 0:
         raise errors.too_many_operations()
+    _check_parts(sum(lengths))
     command = Transaction(tuple(map(_compare_of, compares)))
     plan = Plan(command, [], [], sum(lengths))
     if success:
@@ -241,7 +233,11 @@ def _include_nested(plan: Plan, nested: Plan) -> None:
     plan.has_changes |= nested.has_changes
     plan.reads_ranges |= nested.reads_ranges
     plan.parts += nested.parts
-    if plan.parts > MAX_ALL_OPERATIONS:
+    _check_parts(plan.parts)
+
+
+def _check_parts(parts: int) -> None:
+    if parts > MAX_ALL_OPERATIONS:
         raise limit_errors.too_many_operations(
             Limit.TRANSACTION_OPERATIONS,
             f"the limit is {MAX_ALL_OPERATIONS}, with nested ones",
@@ -279,20 +275,30 @@ def _changed_by(
         success_puts, success_deleted = _changed_by(inner.success, depth - 1)
         failure_puts, failure_deleted = _changed_by(inner.failure, depth - 1)
         # Only one of the two branches is executed, so both may set the same key.
-        _add_puts(puts, success_puts | failure_puts, deleted)
+        _add_puts(puts, success_puts | failure_puts)
         deleted_in_nested += success_deleted + failure_deleted
+    _check_not_deleted(puts, deleted)
     deleted += deleted_in_nested
-    _add_puts(puts, keys, deleted)
+    _add_puts(puts, keys)
+    _check_not_deleted(keys, deleted)
     return puts, deleted
 
 
-def _add_puts(
-    puts: set[bytes], keys: Collection[bytes], deleted: Sequence[KeyRange]
-) -> None:
-    """Add `keys` to `puts`; raise `EtcdError` if one is repeated, or is `deleted`."""
+def _add_puts(puts: set[bytes], keys: Collection[bytes]) -> None:
+    """Add `keys` to `puts`; raise `EtcdError` if one is repeated."""
     expected = len(puts) + len(keys)
     puts.update(keys)
     if len(puts) < expected:
         raise errors.duplicate_key()
-    if deleted and any(key in one for one in deleted for key in keys):
-        raise errors.duplicate_key()
+
+
+def _check_not_deleted(keys: Collection[bytes], deleted: Sequence[KeyRange]) -> None:
+    """Raise `EtcdError` if one of `keys` is in one of the `deleted` ranges."""
+    if not (keys and deleted):
+        return
+    # There may be thousands of each, too many to try every key with every range.
+    ordered = sorted(keys)
+    for one in deleted:
+        first = bisect_left(ordered, one.low)
+        if first < len(ordered) and ordered[first] in one:
+            raise errors.duplicate_key()

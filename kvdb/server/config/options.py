@@ -24,7 +24,7 @@ from kvdb.backup.encryption import parse_recipients
 from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_VALUE_BYTES
 from kvdb.common.saved_text import lookalike_hint, meant_path, unquoted
 from kvdb.common.version import __version__
-from kvdb.etcd.backend import MAX_REQUEST_BYTES
+from kvdb.etcd.backend import MAX_ALL_OPERATIONS, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
@@ -64,6 +64,13 @@ from kvdb.server.preflight import (
 )
 from kvdb.store.limits import MAX_KEY_BYTES, MAX_STORED_BYTES
 from kvdb.store.membership.peer_urls import read_url
+from kvdb.tls.policy import (
+    TLS_12,
+    TLS_13,
+    TLSPolicy,
+    parse_cipher_suite,
+    parse_tls_version,
+)
 from kvdb.tls.settings import TLSFiles
 
 # Programs also import `MAX_MEMBER_NAME`, `ignored_variables` and `parse_cluster`
@@ -257,6 +264,13 @@ class Options(usage.Options):
             amount_parser(1, MAX_STORED_BYTES, "B"),
         ),
         _option(
+            "max-txn-ops",
+            str(MAX_OPERATIONS),
+            "Most compares, and most operations in each branch, of a transaction in"
+            " etcd's API.",
+            number_parser(1, MAX_ALL_OPERATIONS),
+        ),
+        _option(
             "history",
             "100000",
             "Number of past revisions to keep, or a time such as 1h; 0: all, until they"
@@ -321,6 +335,19 @@ class Options(usage.Options):
             "peer-key-file", None, "Private key of this member for its peers (PEM)."
         ),
         _option("peer-trusted-ca-file", None, "CA of the members' certificates (PEM)."),
+        _option(
+            "tls-min-version",
+            TLS_12,
+            f"Lowest version of TLS, for clients and peers: {TLS_12} or {TLS_13}.",
+            parse_tls_version,
+        ),
+        _option(
+            "cipher-suites",
+            None,
+            "Cipher suites for TLS 1.2, separated by commas.  [default: those of ECDHE"
+            " with AES-GCM or ChaCha20]",
+            list_parser(parse_cipher_suite),
+        ),
         _option(
             "access-file",
             None,
@@ -502,6 +529,11 @@ class Options(usage.Options):
                 "--initial-accounts: cannot be combined with --access-file, as a member"
                 " with an access file ignores accounts"
             )
+        if self["cipher-suites"] and self["tls-min-version"] == TLS_13:
+            raise usage.UsageError(
+                "--cipher-suites: applies only to TLS 1.2, which --tls-min-version"
+                " excludes"
+            )
         self._check_tls("")
         self._check_tls("peer-")
         if listeners := self["listen-client-urls"]:
@@ -540,6 +572,10 @@ class Options(usage.Options):
             key=str(Path(key).absolute()),
             ca=None if ca is None else str(Path(ca).absolute()),
             client_cert_auth=bool(self[f"{prefix}client-cert-auth"]),
+            policy=TLSPolicy(
+                min_version=self["tls-min-version"],
+                cipher_suites=tuple(self["cipher-suites"] or ()),
+            ),
         )
 
     def opt_version(self) -> NoReturn:
@@ -580,6 +616,7 @@ class Options(usage.Options):
             max_key_bytes=self["max-key-bytes"],
             max_value_bytes=self["max-value-bytes"],
             max_request_bytes=self["max-request-bytes"],
+            max_txn_ops=self["max-txn-ops"],
             tls=self._tls(""),
             peer_tls=self._tls("peer-"),
             access_file=access_file and str(Path(access_file).absolute()),

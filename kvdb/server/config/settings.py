@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import field, frozen
 
-from kvdb.etcd.backend import MAX_REQUEST_BYTES
+from kvdb.etcd.backend import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
@@ -81,6 +81,7 @@ class Settings:
     allowed_hosts: Sequence[str] = ()
     allowed_origins: Sequence[str] = ()
     max_request_bytes: int = MAX_REQUEST_BYTES
+    max_txn_ops: int = MAX_OPERATIONS
     idle_seconds: int = SERVER_IDLE_SECONDS
     max_connections: int = MAX_CONNECTIONS
     etcd_metrics: bool = False

@@ -76,13 +76,6 @@ _DURATION_PART: Final = (
     r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})(ns|[uµμm]s|[smh])"
 )
 
-_TLS_12_SUITES: Final = frozenset(
-    f"TLS_ECDHE_{key}_WITH_{cipher}"
-    for key in ("ECDSA", "RSA")
-    for cipher in ("AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305")
-)
-"""Go's names for the suites that `kvdb.tls.contexts.CIPHERS` allows."""
-
 
 def duration_seconds(text: str) -> float:
     """
@@ -117,11 +110,6 @@ def normalized(kind: Kind, text: str) -> str:
     return text
 
 
-def _allows_our_suites(value: str) -> bool:
-    suites = value.replace("POLY1305_SHA256", "POLY1305").split(",")
-    return _TLS_12_SUITES.issubset(suites)
-
-
 def _to(*options: str, kind: Kind = Kind.TEXT) -> Translated:
     return Translated(options, kind)
 
@@ -140,7 +128,6 @@ def _unless_off(why: str) -> Refused:
 
 _NO_DISCOVERY: Final = "kvdb has no discovery; list the members in --initial-cluster"
 _NO_AUTO_TLS: Final = "kvdb always verifies certificates; kvdbctl init creates them"
-_TLS_VERSIONS: Final = "kvdb always accepts TLS 1.2 and 1.3"
 
 ETCD_FLAGS: Final[Mapping[str, Flag]] = {
     "name": _to("name"),
@@ -158,6 +145,7 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
     "election-timeout": _to("election-ticks", kind=Kind.NUMBER),
     "snapshot-count": _to("snapshot-count", kind=Kind.NUMBER),
     "max-request-bytes": _to("max-request-bytes", kind=Kind.NUMBER),
+    "max-txn-ops": _to("max-txn-ops", kind=Kind.NUMBER),
     "auto-compaction-retention": _to("history"),
     "auto-compaction-mode": _to("history"),
     "watch-progress-notify-interval": _to(
@@ -174,6 +162,8 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
     "peer-trusted-ca-file": _to("peer-trusted-ca-file", "peer-client-cert-auth"),
     "auth-token-ttl": _to("token-ttl", kind=Kind.NUMBER),
     "auth-token": _to("token-ttl"),
+    "tls-min-version": _to("tls-min-version"),
+    "cipher-suites": _to("cipher-suites"),
     "cors": _to("allowed-origins"),
     "host-whitelist": _to("allowed-hosts"),
     "log-level": _to("log-level"),
@@ -200,13 +190,7 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
         "kvdb checks a member's certificate against its peer URL, which also works"
         " behind NAT"
     ),
-    "cipher-suites": Refused(
-        "with TLS 1.2, kvdb always accepts the six suites of ECDHE with AES-GCM or"
-        " ChaCha20",
-        accepts=_allows_our_suites,
-    ),
-    "tls-min-version": Refused(_TLS_VERSIONS, accepts=_only("TLS1.2")),
-    "tls-max-version": Refused(_TLS_VERSIONS, accepts=_only("TLS1.3")),
+    "tls-max-version": Refused("kvdb always accepts TLS 1.3", accepts=_only("TLS1.3")),
     "bcrypt-cost": Refused(
         "kvdb hashes passwords with scrypt, at a fixed cost",
         Kind.NUMBER,
@@ -239,7 +223,7 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
         """
         backend-batch-limit bootstrap-defrag-threshold-megabytes compaction-batch-limit
         distributed-tracing-sampling-rate max-concurrent-streams max-learners
-        max-snapshots max-txn-ops max-wals proxy-dial-timeout proxy-failure-wait
+        max-snapshots max-wals proxy-dial-timeout proxy-failure-wait
         proxy-read-timeout proxy-refresh-interval proxy-write-timeout
         quota-backend-bytes self-signed-cert-validity snapshot-catchup-entries
         """,

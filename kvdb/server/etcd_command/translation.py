@@ -15,6 +15,7 @@ from attrs import frozen
 from twisted.python.usage import UsageError
 
 from kvdb.common.saved_text import typed_path
+from kvdb.etcd.backend import MAX_ALL_OPERATIONS
 from kvdb.server.config.listen_urls import is_unspecified
 from kvdb.server.config.option_sources import OptionSources, variable_name
 from kvdb.server.config.options import Options
@@ -31,6 +32,8 @@ from kvdb.server.etcd_command.peer_flags import PeerFlags, listeners_in
 from kvdb.server.etcd_command.sources import Configuration, Given
 from kvdb.store.limits import MAX_STORED_BYTES
 from kvdb.store.membership.peer_urls import read_url
+from kvdb.store.transaction import MAX_CHANGED_KEYS
+from kvdb.tls.policy import TLS_12_SUITES, TLS_13, TLS_13_SUITES, standard_name
 from kvdb.wal.data_directory import RealDirectories, has_log
 
 Values = dict[str, str | bool]
@@ -49,6 +52,7 @@ _COPIED_FLAGS: Final = (
     "peer-cert-file",
     "peer-key-file",
     "peer-trusted-ca-file",
+    "tls-min-version",
     "cors",
     "host-whitelist",
 )
@@ -123,6 +127,8 @@ def translate(
     options |= _client_urls(flags, warnings.append)
     options |= _tokens(flags, warnings.append)
     options |= _request_size(flags, warnings.append)
+    options |= _transaction_size(flags, warnings.append)
+    options |= _cipher_suites(flags, warnings.append)
     for part in (_client_certificates, _timing, _storage, _logging):
         options |= part(flags)
     own = _own_options(environment)
@@ -266,6 +272,48 @@ def _jwt_seconds(given: Given) -> int:
         raise FlagError(
             f"{given.origin}: the ttl {text[:99]!r} is not {Kind.DURATION.value}"
         ) from None
+
+
+def _transaction_size(
+    flags: Mapping[str, Given], warn: Callable[[str], None]
+) -> Values:
+    given = flags.get("max-txn-ops")
+    if given is None:
+        return {}
+    count = int(given.value)
+    if count < 1:
+        warn(f"{given.origin} is ignored: {count} would refuse every transaction")
+        return {}
+    if count > MAX_CHANGED_KEYS:
+        warn(
+            f"{given.origin}: kvdb still refuses a transaction that changes more than"
+            f" {MAX_CHANGED_KEYS} keys, or has more than {MAX_ALL_OPERATIONS} compares"
+            " and operations in all"
+        )
+    return {"max-txn-ops": str(min(count, MAX_ALL_OPERATIONS))}
+
+
+def _cipher_suites(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Values:
+    """Allow those of the listed suites that kvdb has, which is never more than etcd."""
+    given = flags.get("cipher-suites")
+    if given is None:
+        return {}
+    listed = dict.fromkeys(filter(None, map(standard_name, given.value.split(","))))
+    usable = [name for name in listed if name in TLS_12_SUITES]
+    if not usable and TLS_13_SUITES.isdisjoint(listed):
+        raise FlagError(
+            f"{given.origin}: kvdb has none of these suites; add one of"
+            f" {', '.join(TLS_12_SUITES)}"
+        )
+    if missing := listed.keys() - TLS_12_SUITES.keys() - TLS_13_SUITES:
+        warn(
+            f"{given.origin}: kvdb does not have {', '.join(sorted(missing))}, so a"
+            " client that offers no other suite cannot connect"
+        )
+    # With only suites of TLS 1.3, no handshake of TLS 1.2 succeeds in etcd either.
+    if not usable:
+        return {"tls-min-version": TLS_13}
+    return {"cipher-suites": ",".join(usable)}
 
 
 def _client_certificates(flags: Mapping[str, Given]) -> Values:
