@@ -249,6 +249,7 @@ def test_each_tuning_flag_gets_one_warning():
         "--max-wals",
         "ETCD_QUOTA_BACKEND_BYTES",
     ]
+    assert "accepts writes until its disk is full" in result.warnings[1]
     assert result.options == translated().options
 
 
@@ -343,12 +344,16 @@ def test_the_file_replaces_flags_and_variables(encoding, tmp_path):
     ("text", "message"),
     [
         ("name: a\n\tdata-dir: d", "line 2: invalid YAML"),
-        ("name: !!python/name:os.getcwd", "line 1: invalid YAML"),
-        ("name: 2026-13-45", "invalid YAML"),
+        ("name: \x01", "invalid YAML"),
+        ("name: a\n<<: b", "line 2: invalid YAML: only mappings"),
+        ("[a]: b", "a key is not text"),
+        ("snapshot-count: 1.5", "'1.5' is not a whole number"),
+        ("snapshot-count: 1e999", "'1e999' is not a whole number"),
         pytest.param("name: " + "[" * 2000, "invalid YAML", id="deep"),
         pytest.param("#" * (2 << 20), "is longer than 1048576 bytes", id="long"),
         ("ETCD_NAME=a", "must have lines of the form KEY: VALUE"),
-        ("name: &a [*a]", "must be a value or a list of values"),
+        ("name: &a [*a]", "an alias has no complete anchor"),
+        ("name: [[a]]", "must be a value or a list of values"),
         ("max-wals: many", "max-wals in f: 'many' is not a whole number"),
         ("client-cert-auth: true", "under client-transport-security"),
         ("peer-transport-security: {allowed-cn: [a]}", "is not supported"),
@@ -358,6 +363,48 @@ def test_the_file_replaces_flags_and_variables(encoding, tmp_path):
 def test_invalid_files(text, message, tmp_path):
     (tmp_path / "f").write_text(text)
     assert message in str(refusal("--config-file f"))
+
+
+@pytest.mark.parametrize(
+    ("text", "flag", "value"),
+    [
+        ("name:\ta\t# comment", "name", "a"),
+        ("---\nname: a\n---\n", "name", "a"),
+        ("name: 12:30", "name", "12:30"),
+        ("name: 010", "name", "010"),
+        ("name: 2026-13-45", "name", "2026-13-45"),
+        ("name: 'null'", "name", "null"),
+        ("name: !!python/name:os.getcwd a", "name", "a"),
+        ("name: !!binary YQ==", "name", "a"),
+        ("name: a\nname: b", "name", "b"),
+        ("data-dir: &x a\nwal-dir: &x b\nname: *x", "name", "b"),
+        ("name: a\n<<: [{name: b}, {name: c}]", "name", "b"),
+        ("debug: y", "debug", "true"),
+        ("auto-tls: N", "auto-tls", "false"),
+        ("max-wals: 8.589934592e+09", "max-wals", "8589934592"),
+        ("max-wals: 1e3", "max-wals", "1000"),
+        ("max-wals: 0_10", "max-wals", "8"),
+        ("corrupt-check-time: 5e+09", "corrupt-check-time", "5000000000ns"),
+        ("corrupt-check-time: 5s", "corrupt-check-time", "5s"),
+    ],
+)
+def test_the_file_is_read_as_etcd_reads_it(text, flag, value, tmp_path):
+    (tmp_path / "f").write_text(text)
+    configuration = read_configuration({}, {"ETCD_CONFIG_FILE": "f"})
+    assert configuration.flags[flag].value == value
+    assert configuration.warnings == []
+
+
+@pytest.mark.parametrize(
+    "text", ["name: a\n---\nname: b", "name: a\n---\n[[", " name: a\nname: b"]
+)
+def test_what_follows_the_first_document_gets_a_warning(text, tmp_path):
+    (tmp_path / "f").write_text(text)
+    result = translated("--config-file f")
+    assert result.options["name"] == "a"
+    assert result.warnings == [
+        "f: the first YAML document ends at line 2, and the rest is ignored"
+    ]
 
 
 def test_messages_name_what_the_user_can_set():

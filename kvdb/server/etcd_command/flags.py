@@ -1,8 +1,9 @@
 """
 The flags of etcd 3.4 to 3.6, the types of their values, and how kvdb treats each.
 
-Rules: a flag that only tunes etcd is ignored with a warning.  A flag on which security
-or the meaning of the data depends is translated or refused, never ignored.
+Rules: a flag that only tunes etcd is ignored, with a warning that says what kvdb does
+instead.  A flag on which security or the meaning of the data depends is translated or
+refused, never ignored.
 """
 
 from __future__ import annotations
@@ -47,9 +48,14 @@ class Translated:
 
 @frozen
 class Ignored:
-    """A flag that tunes something that kvdb does not have."""
+    """
+    A flag that tunes something that kvdb does not have.
+
+    @ivar instead: what kvdb does whatever the value, for the warning.
+    """
 
     kind: Kind
+    instead: str = "kvdb has no equivalent"
 
 
 @frozen
@@ -116,6 +122,22 @@ def _to(*options: str, kind: Kind = Kind.TEXT) -> Translated:
 
 def _each(names: str, flag: Flag) -> dict[str, Flag]:
     return dict.fromkeys(names.split(), flag)
+
+
+def _ignored(
+    instead: str,
+    booleans: str = "",
+    numbers: str = "",
+    times: str = "",
+    texts: str = "",
+) -> dict[str, Flag]:
+    """Return ignored flags that share a warning, given their names for each type."""
+    return {
+        **_each(booleans, Ignored(Kind.BOOLEAN, instead)),
+        **_each(numbers, Ignored(Kind.NUMBER, instead)),
+        **_each(times, Ignored(Kind.DURATION, instead)),
+        **_each(texts, Ignored(Kind.TEXT, instead)),
+    }
 
 
 def _only(*values: str) -> Callable[[str], bool]:
@@ -204,53 +226,139 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
         "discovery discovery-srv discovery-endpoints discovery-token",
         Refused(_NO_DISCOVERY),
     ),
-    # YAML reads an unquoted `off` as false.
-    "proxy": Refused("kvdb is not a proxy", accepts=_only("off", "false")),
-    **_each(
-        """
-        discovery-insecure-skip-tls-verify discovery-insecure-transport
-        enable-distributed-tracing enable-log-rotation enable-pprof enable-v2
-        experimental-compact-hash-check-enabled experimental-enable-lease-checkpoint
-        experimental-enable-lease-checkpoint-persist experimental-initial-corrupt-check
-        experimental-set-member-localaddr experimental-stop-grpc-service-on-defrag
-        experimental-txn-mode-write-with-shared-buffer initial-election-tick-advance
-        memory-mlock pre-vote socket-reuse-address socket-reuse-port
-        strict-reconfig-check
-        """,
-        Ignored(Kind.BOOLEAN),
+    "proxy": Refused(
+        "kvdb is not a proxy",
+        accepts=lambda value: value.lower() in ("off", "false", "no"),  # as in YAML
     ),
-    **_each(
-        """
-        backend-batch-limit bootstrap-defrag-threshold-megabytes compaction-batch-limit
-        distributed-tracing-sampling-rate max-concurrent-streams max-learners
-        max-snapshots max-wals proxy-dial-timeout proxy-failure-wait
-        proxy-read-timeout proxy-refresh-interval proxy-write-timeout
-        quota-backend-bytes self-signed-cert-validity snapshot-catchup-entries
-        """,
-        Ignored(Kind.NUMBER),
+    **_ignored(
+        "kvdb has no quota, and accepts writes until its disk is full",
+        numbers="quota-backend-bytes",
     ),
-    **_each(
-        """
-        backend-batch-interval compact-hash-check-time compaction-sleep-interval
-        corrupt-check-time discovery-dial-timeout discovery-keepalive-time
-        discovery-keepalive-timeout discovery-request-timeout downgrade-check-time
-        grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout
-        raft-read-timeout raft-write-timeout warning-apply-duration
-        warning-unary-request-duration
-        """,
-        Ignored(Kind.DURATION),
+    **_ignored(
+        "kvdb does not serve etcd's v2 API, so programs that use it will fail",
+        booleans="enable-v2",
+        texts="experimental-enable-v2v3 v2-deprecation",
     ),
-    # The flags of discovery in this list have no effect without the refused ones.
-    **_each(
-        """
-        backend-bbolt-freelist-type discovery-cacert discovery-cert discovery-fallback
-        discovery-key discovery-password discovery-proxy discovery-srv-name
-        discovery-user distributed-tracing-address distributed-tracing-instance-id
-        distributed-tracing-service-name experimental-enable-v2v3 feature-gates
-        log-output log-package-levels log-rotation-config-json logger metrics
-        v2-deprecation wal-dir
-        """,
-        Ignored(Kind.TEXT),
+    **_ignored(
+        "a connection can always have 24,000 open calls, and further calls fail"
+        " instead of waiting",
+        numbers="max-concurrent-streams",
+    ),
+    **_ignored(
+        "kvdb adds every new member as a learner, has no separate limit for learners,"
+        " and promotes them by itself",
+        numbers="max-learners",
+    ),
+    **_ignored(
+        "kvdb always refuses a membership change that would leave no reachable"
+        " majority",
+        booleans="strict-reconfig-check",
+    ),
+    **_ignored(
+        "the Raft log is in the data directory, and so on the same disk as the store",
+        texts="wal-dir",
+    ),
+    **_ignored(
+        "kvdb sends no pings and sets no minimum time between a client's; it finds"
+        " dead clients by TCP keep-alive",
+        times="grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout",
+    ),
+    **_ignored(
+        "all members track the age of leases, so a new leader does not start it again",
+        booleans="experimental-enable-lease-checkpoint"
+        " experimental-enable-lease-checkpoint-persist",
+    ),
+    **_ignored(
+        "members always compare hashes of the changes that they apply, but do not"
+        " compare their whole stores",
+        booleans="experimental-compact-hash-check-enabled"
+        " experimental-initial-corrupt-check",
+        times="compact-hash-check-time corrupt-check-time",
+    ),
+    **_ignored(
+        "kvdb always sets SO_REUSEADDR and never SO_REUSEPORT, so two processes"
+        " cannot share a port",
+        booleans="socket-reuse-address socket-reuse-port",
+    ),
+    **_ignored(
+        "the system chooses the source address of connections to other members",
+        booleans="experimental-set-member-localaddr",
+    ),
+    **_ignored(
+        "a member keeps serving while it frees space",
+        booleans="experimental-stop-grpc-service-on-defrag",
+    ),
+    **_ignored(
+        "kvdb does not lock its memory, which can therefore be swapped out",
+        booleans="memory-mlock",
+    ),
+    **_ignored(
+        "kvdb always uses pre-vote, and has its own timing for the first election",
+        booleans="initial-election-tick-advance pre-vote",
+    ),
+    **_ignored(
+        "kvdb has its own timeouts for connections between members",
+        times="raft-read-timeout raft-write-timeout",
+    ),
+    **_ignored(
+        "kvdb decides by itself how much of the Raft log it keeps",
+        numbers="max-snapshots max-wals snapshot-catchup-entries",
+    ),
+    **_ignored(
+        "it tunes etcd's storage engine, which kvdb does not use",
+        booleans="experimental-txn-mode-write-with-shared-buffer",
+        numbers="backend-batch-limit bootstrap-defrag-threshold-megabytes"
+        " compaction-batch-limit",
+        times="backend-batch-interval compaction-sleep-interval",
+        texts="backend-bbolt-freelist-type",
+    ),
+    **_ignored(
+        "kvdb has none of etcd's feature gates",
+        texts="feature-gates",
+    ),
+    **_ignored(
+        "kvdb serves no profiles at /debug/pprof",
+        booleans="enable-pprof",
+    ),
+    **_ignored(
+        "kvdb always serves the same metrics",
+        texts="metrics",
+    ),
+    **_ignored(
+        "kvdb sends no traces",
+        booleans="enable-distributed-tracing",
+        numbers="distributed-tracing-sampling-rate",
+        texts="distributed-tracing-address distributed-tracing-instance-id"
+        " distributed-tracing-service-name",
+    ),
+    **_ignored(
+        "kvdb does not log each slow request",
+        times="warning-apply-duration warning-unary-request-duration",
+    ),
+    **_ignored(
+        "kvdb always rotates a log file, by its own rules",
+        booleans="enable-log-rotation",
+        texts="log-rotation-config-json",
+    ),
+    **_ignored(
+        "only --log-outputs, --log-level and --log-format configure the log",
+        texts="log-output log-package-levels logger",
+    ),
+    **_ignored(
+        "it only matters together with a flag that kvdb refuses",
+        booleans="discovery-insecure-skip-tls-verify discovery-insecure-transport",
+        numbers="proxy-dial-timeout proxy-failure-wait proxy-read-timeout"
+        " proxy-refresh-interval proxy-write-timeout"
+        " self-signed-cert-validity",
+        times="discovery-dial-timeout discovery-keepalive-time"
+        " discovery-keepalive-timeout discovery-request-timeout",
+        texts="discovery-cacert discovery-cert discovery-fallback discovery-key"
+        " discovery-password discovery-proxy discovery-srv-name"
+        " discovery-user",
+    ),
+    **_ignored(
+        "kvdb does not support etcd's downgrades",
+        times="downgrade-check-time",
     ),
 }
 """Every flag by its name in the newest release of etcd that has it."""

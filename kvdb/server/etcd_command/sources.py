@@ -143,11 +143,12 @@ def _variables(environment: Mapping[str, str]) -> Iterator[tuple[str | None, Giv
 
 
 def _from_file(file: Given, unused: Sequence[str]) -> Configuration:
+    notes: list[str] = []
     try:
-        entries = list(read_yaml(file.value))
+        entries = list(read_yaml(file.value, notes.append))
     except ValueError as error:
         raise FlagError(f"{file.origin}: {file.value}: {error}") from None
-    flags, warnings = {}, []
+    flags, warnings = {}, [f"{file.value}: {note}" for note in notes]
     for name, key, value in entries:
         origin = f"{key} in {file.value}"
         if name is None:

@@ -191,7 +191,7 @@ def _without_equivalent(flags: Mapping[str, Given]) -> Iterator[str]:
         if isinstance(flag, Refused) and not flag.accepts(given.value):
             raise FlagError(f"{given.origin} is not supported: {flag.why}")
         if isinstance(flag, Ignored):
-            yield f"{given.origin} is ignored: kvdb has no equivalent"
+            yield f"{given.origin} is ignored: {flag.instead}"
 
 
 def _is_on(flags: Mapping[str, Given], name: str) -> bool:

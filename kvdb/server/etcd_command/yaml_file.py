@@ -9,13 +9,13 @@ would have no effect is refused, although etcd ignores it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
-import yaml
-
 from kvdb.common.saved_text import decode_text
-from kvdb.server.etcd_command.flags import ETCD_FLAGS, Kind, current_name
+from kvdb.server.etcd_command.flags import ETCD_FLAGS, Kind, current_name, normalized
+from kvdb.server.etcd_command.yaml_document import first_document
 
 MAX_YAML_BYTES: Final = 1 << 20
 """The maximum size of the file, and of the text of one list in it."""
@@ -45,14 +45,24 @@ _YAML_SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
 """The flag for each key of each section."""
 
 
-def read_yaml(path: str) -> Iterator[tuple[str | None, str, str]]:
+_BOOLEANS: Final = {
+    **dict.fromkeys(("y", "yes", "on", "true"), "true"),
+    **dict.fromkeys(("n", "no", "off", "false"), "false"),
+}
+"""The words for booleans in YAML 1.1, with their values on the command line."""
+
+
+def read_yaml(
+    path: str, warn: Callable[[str], None] = lambda _: None
+) -> Iterator[tuple[str | None, str, str]]:
     """
     Yield, for each setting that is not empty, the name of its flag (None if there is
     none), its key, and its value as it would be written on the command line.
 
+    @param warn: called if a part of the file is ignored.
     @raise ValueError: the file cannot be read, or is invalid.
     """
-    for key, value in _settings(_load(path), "the file"):
+    for key, value in _settings(_load(path, warn), "the file"):
         if key in _YAML_SECTIONS:
             yield from _section(key, value)
         elif key == "discovery-config":
@@ -60,9 +70,10 @@ def read_yaml(path: str) -> Iterator[tuple[str | None, str, str]]:
         elif (name := current_name(key)) is None:
             yield None, key, ""
         else:
-            if value is not False:
+            text = _as_flag_value(name, key, value)
+            if text != "false":
                 _check_place(name, key)
-            yield name, key, _as_flag_value(name, key, value)
+            yield name, key, text
 
 
 def _section(section: str, content: Any) -> Iterator[tuple[str, str, str]]:
@@ -81,7 +92,7 @@ def _check_place(name: str, key: str) -> None:
                 raise ValueError(f"{key} must be written as {inner} under {section}")
 
 
-def _load(path: str) -> Any:
+def _load(path: str, warn: Callable[[str], None]) -> Any:
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_YAML_BYTES + 1)
@@ -89,15 +100,7 @@ def _load(path: str) -> Any:
         raise ValueError(f"cannot be read ({error.strerror})") from None
     if len(data) > MAX_YAML_BYTES:
         raise ValueError(f"is longer than {MAX_YAML_BYTES} bytes")
-    text = decode_text(data)
-    try:
-        found = yaml.safe_load(text)
-    except yaml.MarkedYAMLError as error:
-        line = 1 + (error.problem_mark.line if error.problem_mark else 0)
-        raise ValueError(f"line {line}: invalid YAML: {error.problem}") from None
-    except Exception:
-        # PyYAML lets errors of many types escape, such as for an impossible date.
-        raise ValueError("invalid YAML") from None
+    found = first_document(decode_text(data), warn)
     return {} if found is None else found
 
 
@@ -112,14 +115,37 @@ def _settings(content: Any, what: str) -> Iterator[tuple[str, Any]]:
 
 
 def _as_flag_value(name: str, key: str, value: Any) -> str:
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, int) and ETCD_FLAGS[name].kind is Kind.DURATION:
-        return f"{value}ns"  # how Go stores a duration
+    if isinstance(value, str):
+        return _typed(ETCD_FLAGS[name].kind, value)
     items = value if isinstance(value, list) else [value]
-    if any(isinstance(item, (dict, list, tuple, set)) for item in items):
+    if any(isinstance(item, (dict, list)) for item in items):
         raise ValueError(f"{key} must be a value or a list of values")
+    items = [item for item in items if item is not None]
     # With aliases, a small file can repeat a long text many times.
-    if sum(len(str(item)) for item in items) > MAX_YAML_BYTES:
+    if sum(len(item) for item in items) > MAX_YAML_BYTES:
         raise ValueError(f"{key} is longer than {MAX_YAML_BYTES} characters")
-    return ",".join(map(str, items))
+    return ",".join(items)
+
+
+def _typed(kind: Kind, text: str) -> str:
+    """
+    Rewrite a boolean or a number of YAML for a flag of the type `kind`.  Anything else
+    is returned as it is, to be validated like a value on the command line.
+    """
+    if kind is Kind.BOOLEAN:
+        return _BOOLEANS.get(text.lower(), text)
+    if kind is Kind.TEXT or (number := _whole_number(text)) is None:
+        return text
+    # Go stores a duration as a number of nanoseconds.
+    return f"{number}ns" if kind is Kind.DURATION else number
+
+
+def _whole_number(text: str) -> str | None:
+    digits = text.replace("_", "")
+    with suppress(ValueError):
+        return normalized(Kind.NUMBER, digits)
+    # Helm and other tools that pass through JSON write 8 GiB as 8.589934592e+09.
+    with suppress(ValueError):
+        if float(digits).is_integer():
+            return str(int(float(digits)))
+    return None
