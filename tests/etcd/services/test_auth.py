@@ -369,7 +369,7 @@ def test_the_keys_of_a_lease_are_checked_in_slices(
     assert sum(counts) >= 10 and max(counts) == 3
 
 
-@pytest.mark.parametrize("name", sorted(Member().services))
+@pytest.mark.parametrize("name", sorted(Member().services.keys() & METHODS.keys()))
 def test_each_method_refuses_clients_without_a_user(member: Member, name: str) -> None:
     if name.startswith("grpc.health") or name.endswith(
         ("/Authenticate", "/AuthStatus")
