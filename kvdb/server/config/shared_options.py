@@ -26,6 +26,7 @@ _VALUES: Final = (
     "allowed-origins",
     "backup-full-interval",
     "backup-retention",
+    "cipher-suites",
     "client-cert-auth",
     "election-ticks",
     "etcd-version",
@@ -34,9 +35,11 @@ _VALUES: Final = (
     "history-bytes",
     "max-key-bytes",
     "max-request-bytes",
+    "max-txn-ops",
     "max-value-bytes",
     "peer-client-cert-auth",
     "tick",
+    "tls-min-version",
     "token-ttl",
 )
 
