@@ -19,6 +19,10 @@ from kvdb.cli.runtime.options import Group, is_json
 from kvdb.common.version import __version__
 
 COMMANDS: Final = {
+    "apply": (
+        "machines.apply:apply",
+        "Make the machines match the administrator's directory, over ssh.",
+    ),
     "auth": (
         "access.auth:auth",
         "Enable and disable accounts, and show which rules apply.",
@@ -145,7 +149,7 @@ SECTIONS: Final = {
     " txn lease lock elect export import compact",
     "Cluster": "status health top member leader bench",
     "Access": "user role auth",
-    "Machines": "init install cert",
+    "Machines": "init apply cert install",
     "Files": "snapshot fsck dump recover readdress check",
     "Other commands": "shell completion version",
 }

@@ -6,8 +6,8 @@ Rules:
 * `ca.crt` holds all trusted CAs, and the one that belongs to `ca.key` signs.
 * The administrator's directory changes first.  `Administrator.refresh` then brings the
   other directories up to date, so a command that was interrupted can be repeated.
-* A machine's configuration file is written once, because the user may edit it.  Only
-  the member's own URLs are changed in it, when the member moves.
+* A machine's configuration is written from the record.  Options that were edited in it
+  by hand are first taken over into the record.
 """
 
 from __future__ import annotations
@@ -15,9 +15,8 @@ from __future__ import annotations
 import fcntl
 import os
 import secrets
-import tomllib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -27,7 +26,8 @@ from attrs import evolve
 from cryptography import x509
 
 from kvdb.access import initial
-from kvdb.deploy import templates
+from kvdb.common.certificates import common_name
+from kvdb.deploy import machine_users, options, templates
 from kvdb.deploy.authority import (
     KeyPair,
     issue_client,
@@ -39,6 +39,7 @@ from kvdb.deploy.authority import (
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import PUBLIC_MODE, move_aside, new_tree, read_text, write_file
 from kvdb.deploy.hosts import parse_hosts
+from kvdb.deploy.machine_users import own_user
 from kvdb.deploy.record import (
     Machine,
     Record,
@@ -47,6 +48,7 @@ from kvdb.deploy.record import (
     read_record,
     read_toml,
     record_text,
+    toml_lines,
 )
 from kvdb.deploy.templates import (
     ACCOUNTS_FILE,
@@ -57,6 +59,8 @@ from kvdb.deploy.templates import (
     MEMBER_PAIR,
     PROFILE_NAME,
 )
+from kvdb.deploy.unit_edits import with_stamp
+from kvdb.former_names import keep_former_names
 
 ADMIN_NAME: Final = "admin"
 RECORD_FILE: Final = "cluster.toml"
@@ -64,15 +68,19 @@ CA_KEY_FILE: Final = "ca.key"
 PASSWORD_FILE: Final = "password"
 
 ADMIN_USER: Final = "root"
-MACHINE_USER: Final = "kvdb-machine"
-"""The user of the machines' profiles.  It has the role root, which backups require."""
+
+keep_former_names(__name__)
 
 
 def new_machine(host: str, peer_port: int, joined_as: int = 0) -> Machine:
     """Return the record of a machine whose member has not been installed yet."""
     installation = secrets.token_hex(8)
     return Machine(
-        host=host, peer_port=peer_port, installation=installation, joined_as=joined_as
+        host=host,
+        peer_port=peer_port,
+        installation=installation,
+        joined_as=joined_as,
+        user=own_user(installation),
     )
 
 
@@ -87,15 +95,13 @@ def create_cluster(path: Path, record: Record, now: datetime) -> Administrator:
         admin.mkdir(0o700)
         authority = new_authority(now, record.ca_days)
         password = secrets.token_hex(24)
-        # Machines log in with certificates, so nobody is given their user's password.
-        passwords = {ADMIN_USER: password, MACHINE_USER: secrets.token_hex(24)}
         profile = templates.profile_text(
             record.endpoints, user=ADMIN_USER, password_file=PASSWORD_FILE
         )
         write_file(admin / CA_KEY_FILE, authority.key_pem)
         write_file(admin / CA_FILE, authority.certificate_pem, PUBLIC_MODE)
         write_file(admin / PASSWORD_FILE, f"{password}\n")
-        write_file(admin / ACCOUNTS_FILE, initial.render(passwords))
+        write_file(admin / ACCOUNTS_FILE, initial.render({ADMIN_USER: password}))
         write_file(admin / PROFILE_NAME, profile, PUBLIC_MODE)
         write_file(admin / RECORD_FILE, record_text(record), PUBLIC_MODE)
         Administrator(admin, now).refresh()
@@ -133,11 +139,14 @@ class Administrator:
     An administrator's directory.  The other directories are written beside it.
 
     @ivar now: the time of day from which new certificates are valid.
+    @ivar notes: sentences about options that were taken over or left behind, which the
+        command shows to the operator.
     """
 
     def __init__(self, path: Path, now: datetime) -> None:
         self.path = path
         self.now = now
+        self.notes: list[str] = []
         self.record = read_record(path / RECORD_FILE)
 
     def authority(self) -> KeyPair:
@@ -147,6 +156,11 @@ class Administrator:
     def trusted(self) -> list[x509.Certificate]:
         """Return the CAs that members and clients should trust, the oldest first."""
         return read_certificates(self.path / CA_FILE)
+
+    def password(self) -> str | None:
+        """Return root's password, unless the operator has removed its file."""
+        path = self.path / PASSWORD_FILE
+        return read_text(path).strip() if path.exists() else None
 
     def machine_path(self, machine: Machine) -> Path:
         """Return the directory of `machine`."""
@@ -163,9 +177,13 @@ class Administrator:
 
     def refresh(self) -> None:
         """
-        Give every machine's and client's directory the current endpoints and trusted
-        CAs, and new certificates unless it has some from the CA that now signs.
+        Give every machine's and client's directory the current options, endpoints and
+        trusted CAs, and new certificates unless it has some from the CA that now signs.
+
+        @raise DeployError: an option that was edited by hand contradicts the record.
         """
+        self.take_over_directories()
+        self._write_own_profile(renew=False)
         for machine in self.record.machines:
             self._write_machine(machine, self.record.days, renew=False)
         for user in self.record.clients:
@@ -173,8 +191,43 @@ class Administrator:
 
     def renew(self, days: int) -> None:
         """Write new keys, and certificates that are valid for `days`, for machines."""
+        self.take_over_directories()
+        self._write_own_profile(renew=True)
         for machine in self.record.machines:
             self._write_machine(machine, days, renew=True)
+
+    def take_over_directories(self) -> None:
+        """
+        Record the options that were edited by hand in the machines' directories.
+
+        @raise DeployError: one of them contradicts the record.
+        """
+        found = {}
+        for machine in self.record.machines:
+            path = self.machine_path(machine)
+            if (path / CONFIG_FILE).exists() and (path / MACHINE_FILE).exists():
+                marker = read_toml(path / MACHINE_FILE)
+                if marker.get("installation") == machine.installation:
+                    config = path / CONFIG_FILE
+                    found[machine.host] = options.Found(
+                        str(config), read_text(config), marker
+                    )
+        self.take_over(found)
+
+    def take_over(self, found: Mapping[str, options.Found]) -> None:
+        """
+        Record the options that were edited by hand in configurations, given by host.
+
+        @raise DeployError: one of them contradicts the record.
+        """
+        record, notes = options.take_over(self.record, found)
+        self.change(record)
+        self.notes += notes
+
+    def change(self, record: Record) -> None:
+        """Replace the record.  If it is equal, the file keeps the user's comments."""
+        if record != self.record:
+            self._save(record)
 
     def issue(self, user: str, days: int, renew: bool) -> Path:
         """
@@ -201,6 +254,7 @@ class Administrator:
         @param others: the peer URLs of the members that stay in the cluster.
         @raise DeployError: it cannot.
         """
+        self.take_over_directories()
         host, port = parse_peer_address(url)
         if port == self.record.port:
             raise DeployError(f"{port} is the port for clients: use another in {url}")
@@ -220,12 +274,22 @@ class Administrator:
         @param others: the peer URLs of the other members.  Further machines are dropped
             from the record.
         """
+        self.take_over_directories()
         # A repeated command must not describe a new member, or installing its directory
         # would move the data of this one aside.
         known = [m for m in self.machines_among([url]) if m.joined_as == member_id]
         machine = (
             known[0] if known else new_machine(*parse_peer_address(url), member_id)
         )
+        for other in self.record.machines:
+            if other.host == machine.host:
+                machine = evolve(machine, options=options.inherited(other))
+        self.notes += [
+            f"{machine.host} does not get these options of {other.host}, unless you add"
+            f" them to {RECORD_FILE}: {', '.join(lacking)}"
+            for other in self.record.machines
+            if (lacking := sorted(options.inherited(other).keys() - machine.options))
+        ]
         machines = [*self.machines_among(others), machine]
         self._save(evolve(self.record, machines=machines))
         self.refresh()
@@ -256,6 +320,7 @@ class Administrator:
         @param others: the peer URLs of the other members.
         @raise DeployError: the record has no machine for that member.
         """
+        self.take_over_directories()
         staying = self.machines_among(others)
         # After an interruption, only the record still has the member's earlier URL.
         found = self.machines_among([old_url]) or [
@@ -295,34 +360,45 @@ class Administrator:
         self.record = record
         _write_profile(self.path, record.endpoints)
 
+    def _write_own_profile(self, renew: bool) -> None:
+        """Update the profile, with a certificate once members require one."""
+        record, path = self.record, self.path / PROFILE_NAME
+        _write_profile(self.path, record.endpoints)
+        certificate = read_toml(path).get("cert")
+        is_required = any(
+            templates.member_options(record, machine).get("client-cert-auth")
+            for machine in record.machines
+        )
+        if certificate == CLIENT_PAIR[0] or (is_required and certificate is None):
+            self._write_login(self.path, ADMIN_USER, record.days, renew)
+            if certificate is None:
+                lines = toml_lines({"cert": CLIENT_PAIR[0], "key": CLIENT_PAIR[1]})
+                write_file(path, f"{read_text(path).rstrip()}\n{lines}", PUBLIC_MODE)
+
     def _write_machine(self, machine: Machine, days: int, renew: bool) -> None:
         path, record = self.machine_path(machine), self.record
-        config = templates.config_text(record, machine)
         if (path / MACHINE_FILE).exists():
             found = read_toml(path / MACHINE_FILE)
             if found.get("installation") != machine.installation:
                 # It has the earlier member's data if that member ran from it.
                 move_aside(path, self.now)
             elif found.get("peer-url") != machine.peer_url:
-                edited = read_text(path / CONFIG_FILE)
-                edited = templates.with_addresses(edited, tomllib.loads(config))
-                write_file(path / CONFIG_FILE, edited, PUBLIC_MODE)
                 (path / MACHINE_FILE).unlink()
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
-        for names, issue in (
-            (MEMBER_PAIR, partial(issue_member, host=machine.host)),
-            (CLIENT_PAIR, partial(issue_client, user=MACHINE_USER)),
-        ):
-            self._write_pair(path, names, issue, days, renew)
+        issue = partial(issue_member, host=machine.host)
+        self._write_pair(path, MEMBER_PAIR, issue, days, renew)
+        self._write_login(path, machine_users.user_of(record, machine), days, renew)
         own = record.client_url(machine)
         _write_profile(path, sorted(record.endpoints, key=lambda url: url != own))
-        write_file(path / ACCOUNTS_FILE, read_text(self.path / ACCOUNTS_FILE))
+        accounts = read_text(self.path / ACCOUNTS_FILE)
+        write_file(path / ACCOUNTS_FILE, machine_users.accounts_text(record, accounts))
+        config = templates.config_text(record, machine)
+        write_file(path / CONFIG_FILE, config, PUBLIC_MODE)
         texts = {
-            name: templates.unit_text(name, record.bin_dir)
+            name: with_stamp(templates.unit_text(name, record.bin_dir))
             for name in templates.UNIT_FILES
         }
-        texts[CONFIG_FILE] = config
         texts[MACHINE_FILE] = templates.machine_text(machine)
         for name, text in texts.items():
             if not (path / name).exists():
@@ -333,6 +409,12 @@ class Administrator:
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
         _write_profile(path, self.record.endpoints)
+        self._write_login(path, user, days, renew)
+
+    def _write_login(self, path: Path, user: str, days: int, renew: bool) -> None:
+        """Write a client certificate for `user` into `path`, unless one is there."""
+        with suppress(FileNotFoundError, DeployError):  # `_write_pair` repairs it
+            renew |= common_name(read_certificates(path / CLIENT_PAIR[0])[0]) != user
         issue = partial(issue_client, user=user)
         self._write_pair(path, CLIENT_PAIR, issue, days, renew)
 

@@ -4,25 +4,32 @@ Installs a machine's directory on that machine, as a systemd service.
 Rules:
 
 * Everything that can be refused is checked before anything is changed.
-* Installing again is safe.  It replaces the certificates and the profile, and keeps the
-  configuration and the units, which the operator may have edited.  If the member has
-  moved, its own URLs are changed in the configuration.
+* Installing again is safe.  It replaces the certificates and the profile.  Only an
+  update also replaces the configuration and the units, and it loses no edit in them.
+  If the member has moved, its own URLs are changed in the configuration.
+* An update saves the files that it replaces in `UNFINISHED_FILE` until the member has
+  started with the new ones, so an interrupted update still restarts when repeated.
 * `machine.toml` is written after the other files and before the member starts.  So an
   interrupted replacement can be repeated, and a finished one moves no data aside again.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
 import sys
 from collections.abc import Callable
 from datetime import datetime
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from kvdb.deploy import templates
+from attrs import frozen
+
+from kvdb.deploy import options, templates
+from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE
 from kvdb.deploy.authority import read_certificates, read_pair
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import (
@@ -40,27 +47,52 @@ from kvdb.deploy.templates import (
     CA_FILE,
     CLIENT_PAIR,
     CONFIG_FILE,
+    COPIED_FILES,
     DATA_NAME,
+    ETC_DIRECTORY,
     MACHINE_FILE,
     MEMBER_PAIR,
     MEMBER_UNIT,
     PROFILE_NAME,
+    STATE_DIRECTORY,
     UNIT_FILES,
 )
+from kvdb.deploy.unit_edits import settings_of, with_edits, with_stamp
 
 SERVICE_USER: Final = "kvdb"
-ETC_DIRECTORY: Final = "/etc/kvdb"
-STATE_DIRECTORY: Final = "/var/lib/kvdb"
 UNIT_DIRECTORY: Final = "/etc/systemd/system"
 
-_SECRET_FILES: Final = (MEMBER_PAIR[1], CLIENT_PAIR[1], ACCOUNTS_FILE)
-_COPIED_FILES: Final = (
-    CA_FILE,
-    *MEMBER_PAIR,
-    *CLIENT_PAIR,
-    ACCOUNTS_FILE,
-    PROFILE_NAME,
-)
+_KEY_FILES: Final = (MEMBER_PAIR[1], CLIENT_PAIR[1])
+_SECRET_FILES: Final = (*_KEY_FILES, ACCOUNTS_FILE)
+
+UNFINISHED_FILE: Final = "unfinished-update.json"
+PREVIOUS_FILE: Final = "before-update.json"
+"""The configuration and the units from before the last update that restarted."""
+
+
+class Action(StrEnum):
+    """What an installation does to the member."""
+
+    NONE = "none"
+    RELOAD = "reload"
+    START = "start"
+    RESTART = "restart"
+
+
+@frozen
+class _Plan:
+    """
+    An installation that has passed all checks.
+
+    @ivar texts: the new files, by path.
+    @ivar options: the options with which the member will run.
+    @ivar is_new: whether the member is not the one that is installed.
+    """
+
+    texts: dict[Path, str]
+    options: dict[str, Any]
+    is_new: bool
+    action: Action
 
 
 class Installer:
@@ -86,14 +118,100 @@ class Installer:
         self._report = report
         self._etc = self._on_disk(ETC_DIRECTORY)
 
-    def install(self, replace: bool, keep_data: bool = False) -> None:
+    def check(
+        self, replace: bool, keep_data: bool = False, update: bool = False
+    ) -> Action:
+        """
+        Return what `install` would do to the member, and change nothing.
+
+        @raise DeployError: the directory or the machine is unsuitable.
+        """
+        return self._plan(replace, keep_data, update).action
+
+    def install(
+        self,
+        replace: bool,
+        keep_data: bool = False,
+        update: bool = False,
+        restart: bool = False,
+    ) -> None:
         """
         Install the files, and start the member or make it reload them.
 
         @param replace: whether to move the data of a different member aside.
         @param keep_data: whether data that no installed member owns is this member's.
+        @param update: whether to replace an installed member's configuration and units.
+        @param restart: whether to restart the member even if nothing requires it.
         @raise DeployError: the directory or the machine is unsuitable, or a step fails.
         """
+        plan = self._plan(replace, keep_data, update)
+        restart = restart or plan.action in (Action.START, Action.RESTART)
+        owner = self._service_user()
+        if plan.is_new and replace:
+            self._retire_member()
+        self._create_directories(plan.options, owner)
+        can_revert = (
+            update and restart and not plan.is_new and self._save_previous(plan)
+        )
+        self._write(plan.texts, owner, keep_previous=plan.is_new)
+        config = self._etc / CONFIG_FILE
+        if config not in plan.texts:
+            self._report(
+                f"Installed the certificates and the profile, and kept {config}, which"
+                " --update replaces."
+            )
+        try:
+            self._start(restart)
+        except DeployError as error:
+            if not can_revert:
+                raise
+            try:
+                self.revert()
+            except DeployError as second:
+                raise DeployError(
+                    f"{error}. The earlier installation is back in place, but does not"
+                    f" start either: {second}"
+                ) from None
+            raise DeployError(f"{error}. The earlier installation runs again") from None
+        if restart and (self._etc / UNFINISHED_FILE).exists():
+            (self._etc / UNFINISHED_FILE).replace(self._etc / PREVIOUS_FILE)
+        self._erase_copied_keys()
+
+    def revert(self) -> None:
+        """
+        Restart the member with the configuration and units from before the last update.
+
+        @raise DeployError: none are saved, or the member does not start.
+        """
+        unfinished, previous = self._etc / UNFINISHED_FILE, self._etc / PREVIOUS_FILE
+        if not unfinished.exists():
+            if not previous.exists():
+                raise DeployError("this machine has no earlier installation")
+            previous.replace(unfinished)
+        try:
+            saved = dict(json.loads(read_text(unfinished)))
+        except (ValueError, TypeError):
+            raise DeployError(f"{unfinished} is damaged: remove it") from None
+        for path in self._updated_paths():
+            if path.name in saved:
+                write_file(path, saved[path.name], PUBLIC_MODE)
+        self._start(restart=True)
+        unfinished.unlink()
+
+    def _updated_paths(self) -> list[Path]:
+        units = self._on_disk(UNIT_DIRECTORY)
+        return [self._etc / CONFIG_FILE, *(units / name for name in UNIT_FILES)]
+
+    def _save_previous(self, plan: _Plan) -> bool:
+        """Save the files that an update replaces; return whether any are saved."""
+        path = self._etc / UNFINISHED_FILE
+        present = [one for one in self._updated_paths() if one.exists()]
+        # After an interruption, the installed files may be ones that never ran.
+        if not path.exists() and any(_differs(one, plan.texts[one]) for one in present):
+            write_file(path, json.dumps({one.name: read_text(one) for one in present}))
+        return path.exists()
+
+    def _plan(self, replace: bool, keep_data: bool, update: bool) -> _Plan:
         machine = self._check_source()
         self._check_system(replace)
         marker = self._etc / MACHINE_FILE
@@ -101,27 +219,27 @@ class Installer:
         is_new = installed.get("installation") != machine["installation"]
         has_moved = installed.get("peer-url") != machine.get("peer-url")
         # The new files, by path.  Building them completes the checks.
-        texts = {self._etc / n: read_text(self._source / n) for n in _COPIED_FILES}
+        texts = {self._etc / n: read_text(self._source_file(n)) for n in COPIED_FILES}
         config = self._etc / CONFIG_FILE
-        if is_new or not config.exists():
+        if is_new or update or not config.exists():
             texts[config] = self._fitted(
                 self._config_text(), machine["host"], self._source / CONFIG_FILE
             )
         elif has_moved:
-            options = read_toml(self._source / CONFIG_FILE)
-            moved = templates.with_addresses(read_text(config), options)
+            addresses = read_toml(self._source / CONFIG_FILE)
+            moved = templates.with_addresses(read_text(config), addresses)
             texts[config] = self._fitted(moved, machine["host"], config)
         if not is_new:
             self._check_not_outdated()
         elif not replace:
             self._check_vacant(installed, keep_data)
-        url = read_toml(self._source / CONFIG_FILE).get("backup-url")
-        backups = None if url is None else templates.backup_directory(str(url))
+        text = texts[config] if config in texts else read_text(config)
+        wanted = options.read_options(text, str(config))
         for name in UNIT_FILES:
             path = self._on_disk(UNIT_DIRECTORY) / name
-            if is_new or not path.exists():
-                needed = [sys.base_prefix, str(Path(__file__).resolve().parent)]
-                texts[path] = templates.unit_text(name, self._bin_dir, needed, backups)
+            if is_new or update or not path.exists():
+                is_own = path.exists() and not is_new
+                texts[path] = self._unit_text(name, wanted, path if is_own else None)
         texts[marker] = read_text(self._source / MACHINE_FILE)
         # A member that was set up by hand has no machine.toml, but may use these files.
         foreign = [path for path in texts if is_new and _differs(path, texts[path])]
@@ -130,18 +248,84 @@ class Installer:
                 f"{foreign[0]} exists, and is not from this directory: add --replace to"
                 " move it aside"
             )
+        has_changed = update and not is_new and self._check_update(texts, wanted)
+        if is_new or not self._is_running():
+            action = Action.START
+        elif has_moved or has_changed:
+            action = Action.RESTART
+        elif any(not one.exists() or _differs(one, texts[one]) for one in texts):
+            action = Action.RELOAD
+        else:
+            action = Action.NONE
+        return _Plan(texts, wanted, is_new, action)
 
-        owner = self._service_user()
-        if backups is not None:
-            self._create_backup_directory(self._on_disk(backups), owner)
-        if is_new and replace:
-            self._retire_member()
-        self._write(texts, owner, keep_previous=is_new)
-        if config not in texts:
-            self._report(
-                f"Installed the certificates and the profile, and kept {config}."
+    def _check_update(self, texts: dict[Path, str], wanted: dict[str, Any]) -> bool:
+        """Refuse an update that loses something; return whether it needs a restart."""
+        config = self._etc / CONFIG_FILE
+        unit = self._on_disk(UNIT_DIRECTORY) / MEMBER_UNIT
+        if not config.exists():
+            return True
+        text = read_text(config)
+        if lost := options.lost_edits(text, texts[config], str(config)):
+            raise DeployError(
+                f"these options were edited by hand in {config}, and would be lost:"
+                f" {', '.join(lost)}. Put them into the administrator's {RECORD_FILE},"
+                ' as "kvdbctl apply" does'
             )
-        self._start(restart=is_new or has_moved)
+        present = options.read_options(text, str(config))
+        old, new = self._data_directory(present), self._data_directory(wanted)
+        if _has_files(old) and not _has_files(new):
+            raise DeployError(
+                f"data-dir changes, but the member's data is in {old}: stop the member,"
+                f" move that directory to {new}, and repeat this command"
+            )
+        return (
+            bool(options.differences(present, wanted))
+            or (self._etc / UNFINISHED_FILE).exists()
+            or not unit.exists()
+            or sorted(settings_of(read_text(unit))) != sorted(settings_of(texts[unit]))
+        )
+
+    def _unit_text(
+        self, name: str, wanted: dict[str, Any], installed: Path | None
+    ) -> str:
+        """Return a unit, with the edits in the directory's and the installed one."""
+        offered = self._source / name
+        edited = [
+            read_text(one) for one in (offered, installed) if one and one.exists()
+        ]
+        if name == MEMBER_UNIT:
+            writable = templates.written_directories(wanted)
+        else:
+            pattern = r"^ExecStart=.* snapshot save (/[\w/.-]+) "
+            writable = re.findall(pattern, "".join(edited), re.MULTILINE)[-1:]
+        needed = [sys.base_prefix, str(Path(__file__).resolve().parent)]
+        text = templates.unit_text(name, self._bin_dir, needed, writable=writable)
+        if offered.exists():
+            text = with_edits(text, name, edited[0])
+        # The stamp comes before the machine's own edits, so that they remain edits.
+        text = with_stamp(text)
+        return text if installed is None else with_edits(text, name, edited[-1])
+
+    def _source_file(self, name: str) -> Path:
+        """Return a file of the directory, or the installed key if it is erased."""
+        path, installed = self._source / name, self._etc / name
+        is_erased = name in _KEY_FILES and not path.exists() and installed.exists()
+        return installed if is_erased else path
+
+    def _erase_copied_keys(self) -> None:
+        """Erase the keys, which give the role root, from a copy in the user's home."""
+        home, source = self._system.login_home(), self._source.resolve()
+        is_original = (source.parent / ADMIN_NAME / RECORD_FILE).exists()
+        if home is None or is_original or not source.is_relative_to(home.resolve()):
+            return
+        try:
+            for name in _KEY_FILES:
+                (source / name).unlink(missing_ok=True)
+        except OSError as error:
+            self._report(f"Delete {source}, which has keys ({error.strerror}).")
+        else:
+            self._report(f"Erased the keys in {source}.")
 
     def _on_disk(self, path: str) -> Path:
         return self._system.root / path.lstrip("/")
@@ -149,15 +333,15 @@ class Installer:
     def _check_source(self) -> dict[str, Any]:
         """Check that the directory is complete, and return its `machine.toml`."""
         source = self._source
-        for name in (MACHINE_FILE, CONFIG_FILE, *_COPIED_FILES):
-            if not (source / name).is_file():
+        for name in (MACHINE_FILE, CONFIG_FILE, *COPIED_FILES):
+            if not self._source_file(name).is_file():
                 raise DeployError(
                     f"{source / name} is missing: name a complete copy of a directory"
                     ' kvdb-HOST that "kvdbctl init" has written'
                 )
         trusted = [one.subject for one in read_certificates(source / CA_FILE)]
         for certificate, key in (MEMBER_PAIR, CLIENT_PAIR):
-            pair = read_pair(source / certificate, source / key)
+            pair = read_pair(source / certificate, self._source_file(key))
             if pair.certificate.issuer not in trusted:
                 raise DeployError(
                     f"{source / certificate} is not from a CA in {CA_FILE}: copy the"
@@ -170,6 +354,8 @@ class Installer:
                 )
         for name in (PROFILE_NAME, ACCOUNTS_FILE):
             read_toml(source / name)
+        if not read_toml(source / CONFIG_FILE):
+            raise DeployError(f"{source / CONFIG_FILE} has no options: copy it again")
         machine = read_toml(source / MACHINE_FILE)
         if not all(isinstance(machine.get(n), str) for n in ("host", "installation")):
             raise DeployError(f"{source / MACHINE_FILE} is damaged: copy it again")
@@ -236,18 +422,20 @@ class Installer:
                 f" {self._etc / CA_FILE}"
             )
 
-    def _data_directory(self) -> Path:
-        """Return the data directory that the new member's configuration names."""
-        named = read_toml(self._source / CONFIG_FILE).get("data-dir", DATA_NAME)
-        return self._on_disk(str(Path(STATE_DIRECTORY, str(named))))
+    def _data_directory(self, chosen: dict[str, Any] | None = None) -> Path:
+        """Return the data directory in `chosen`, by default in the new options."""
+        if chosen is None:
+            path = self._source / CONFIG_FILE
+            chosen = options.read_options(read_text(path), str(path))
+        named = chosen.get("data-dir", DATA_NAME)
+        return self._on_disk(templates.service_path("data-dir", named))
 
     def _config_text(self) -> str:
         """Return the directory's configuration with absolute paths."""
         text = read_text(self._source / CONFIG_FILE)
-        places = dict.fromkeys(_COPIED_FILES, ETC_DIRECTORY)
-        for name, directory in (places | {DATA_NAME: STATE_DIRECTORY}).items():
+        for name, path in templates.INSTALLED_PATHS.items():
             pattern = rf'^([\w-]+ *= *)"{re.escape(name)}"'
-            text = re.sub(pattern, rf'\1"{directory}/{name}"', text, flags=re.MULTILINE)
+            text = re.sub(pattern, rf'\1"{path}"', text, flags=re.MULTILINE)
         return text
 
     def _fitted(self, text: str, host: str, origin: Path) -> str:
@@ -289,16 +477,28 @@ class Installer:
             raise DeployError(f"useradd has not created the user {SERVICE_USER}")
         return ids
 
-    def _create_backup_directory(self, path: Path, owner: tuple[int, int]) -> None:
-        """Create the directory of the continuous backup; an existing one is kept."""
-        missing = [one for one in (path, *path.parents) if not one.exists()]
-        for directory in reversed(missing):
-            directory.mkdir()
-            # Whatever root's umask is, the service must be able to enter the parents.
-            directory.chmod(0o700 if directory == path else 0o755)
-        if missing:
-            os.chown(path, *owner)
-            self._report(f"Created {path} for the continuous backup.")
+    def _create_directories(
+        self, wanted: dict[str, Any], owner: tuple[int, int]
+    ) -> None:
+        """Create what the member writes outside its own directory, for its user."""
+        data = self._data_directory(wanted)
+        for path in map(self._on_disk, templates.written_directories(wanted)):
+            missing = [one for one in (path, *path.parents) if not one.exists()]
+            for directory in reversed(missing):
+                directory.mkdir()
+                # Whatever root's umask is, the service must be able to enter parents.
+                directory.chmod(0o700 if directory == path else 0o755)
+            # An empty data directory may be the root of a new volume.
+            if missing or (path == data and not _has_files(path)):
+                os.chown(path, *owner)
+            if missing:
+                self._report(f"Created {path} for the member.")
+        if "audit-log" in wanted:
+            name = templates.service_path("audit-log", wanted["audit-log"])
+            log = self._on_disk(name)
+            # The member could not create it in a directory such as /var/log.
+            if log.parent.is_dir() and not os.path.lexists(log):
+                write_file(log, "", PRIVATE_MODE, owner)
 
     def _retire_member(self) -> None:
         """Stop the installed member, and move its data directory aside."""

@@ -9,11 +9,15 @@ import shlex
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.hosts import bracketed
 from kvdb.deploy.record import Machine
 from kvdb.deploy.system import running_bin_dir
+
+USUAL_OUTPUT_DIR: Final = "kvdb-cluster"
+"""The directory that `init` writes by default, and in which `apply` looks."""
 
 
 def short_path(path: Path) -> str:
@@ -31,6 +35,14 @@ def kvdbctl_command(profile: Path, *words: str) -> str:
     if found is not None and os.path.realpath(found) == os.path.realpath(program):
         program = "kvdbctl"
     return shlex.join([program, "--profile", short_path(profile), *words])
+
+
+def uses_apply(admin: Administrator, as_json: bool) -> bool:
+    """
+    Whether the next command is `apply`, and not `scp` and `install` for each machine.
+    Programs that read JSON always get the latter, which they can run without a prompt.
+    """
+    return bool(admin.record.source) and not as_json
 
 
 def as_root_on(machine: Machine, *words: str) -> str:

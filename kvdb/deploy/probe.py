@@ -7,12 +7,13 @@ client port is asked.  The calls block.
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import ssl
 from contextlib import closing
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from cryptography import x509
 
@@ -26,6 +27,9 @@ TLS_PROBE_SECONDS: Final = 5.0
 MAX_MEMBER_LIST_BYTES: Final = 1 << 20
 """The most bytes that are read of a member's response."""
 
+MAX_QUOTED_CHARACTERS: Final = 200
+"""The most characters of a member's refusal that an error message repeats."""
+
 
 class NoAnswer(Exception):
     """A member cannot be asked; the message says why."""
@@ -37,9 +41,16 @@ class Probe:
 
     @param trusted: the CAs that may have issued a member's certificate.
     @param now: the time of day from which the probe's own certificates are valid.
+    @param password: root's, for members at which a certificate does not log in.
     """
 
-    def __init__(self, trusted: list[x509.Certificate], now: datetime) -> None:
+    def __init__(
+        self,
+        trusted: list[x509.Certificate],
+        now: datetime,
+        password: str | None = None,
+    ) -> None:
+        self._password = password
         self._trusted = trusted
         self._now = now
 
@@ -88,21 +99,42 @@ class Probe:
         except (ValueError, KeyError, TypeError):
             raise NoAnswer("its response is not a list of members") from None
 
-    def _get(self, host: str, port: int, path: str, authority: KeyPair) -> bytes:
+    def _get(
+        self,
+        host: str,
+        port: int,
+        path: str,
+        authority: KeyPair,
+        body: str | None = None,
+    ) -> bytes:
+        """Return the response to a request as root; one with a body is a POST."""
+        method = "GET" if body is None else "POST"
+        request: dict[str, Any] = {"method": method, "url": path, "body": body}
+        status, data = self._exchange(host, port, authority, request)
+        if status in (400, 401, 403) and self._password is not None:
+            # With --client-cert-auth, a certificate logs in only over gRPC.
+            login = base64.b64encode(f"{ADMIN_USER}:{self._password}".encode()).decode()
+            request["headers"] = {"Authorization": f"Basic {login}"}
+            status, data = self._exchange(host, port, authority, request)
+        if status != 200:
+            text = data.decode(errors="replace").strip()[:MAX_QUOTED_CHARACTERS]
+            raise NoAnswer(f"it responds to {path} with {status} {text}".rstrip())
+        return data
+
+    def _exchange(
+        self, host: str, port: int, authority: KeyPair, request: dict[str, Any]
+    ) -> tuple[int, bytes]:
         context = new_context(False, self._trusted)
         context.check_hostname = True
         pair = issue_client(authority, ADMIN_USER, self._now, 1)
         present(context, [pair.certificate], pair.key)
         try:
             with closing(_connection(host, port, context)) as connection:
-                connection.request("GET", path)
+                connection.request(**request)
                 response = connection.getresponse()
-                body = response.read(MAX_MEMBER_LIST_BYTES)
+                return response.status, response.read(MAX_MEMBER_LIST_BYTES)
         except (OSError, http.client.HTTPException) as error:
             raise NoAnswer(_reason(error)) from None
-        if response.status != 200:
-            raise NoAnswer(f"it responds to {path} with {response.status}")
-        return body
 
 
 def _connection(

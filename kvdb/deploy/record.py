@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from attrs import asdict, field, frozen
+from attrs import asdict, field, fields_dict, frozen
 from attrs.validators import and_, deep_iterable, ge, instance_of, le
 
 from kvdb.deploy.errors import DeployError
@@ -60,6 +60,28 @@ def parse_peer_address(url: str) -> tuple[str, int]:
     )
 
 
+def parse_options(table: Mapping[str, Any]) -> dict[str, Any]:
+    """
+    Return a table of a member's options, with hyphens in their names.  Whether a member
+    accepts them depends on its release, so `install` checks that.
+
+    @raise ValueError: a name or a value is of a kind that no option has.
+    """
+    options = {}
+    for key, value in table.items():
+        name = key.replace("_", "-")
+        if re.fullmatch(r"[A-Za-z0-9-]+", name) is None:
+            raise ValueError(f"{key!r} cannot be the name of an option")
+        if name in options:
+            raise ValueError(f"the option {name} is given more than once")
+        try:
+            json.dumps(value, allow_nan=False)
+        except (TypeError, ValueError):
+            raise ValueError(f"put the value of {name} in quotes") from None
+        options[name] = value
+    return options
+
+
 @frozen(kw_only=True)
 class Machine:
     """
@@ -68,12 +90,16 @@ class Machine:
     @ivar installation: a random text that is new for each member, so that `install` can
         tell renewed files from those of a member that replaces the installed one.
     @ivar joined_as: the id under which the member was added; 0 for a founding member.
+    @ivar user: the user of its profile; empty for the one that machines share.
+    @ivar options: its exceptions from the cluster's options.
     """
 
     host: str = field(converter=parse_host)
     peer_port: int = field(validator=_IS_PORT)
     installation: str = field(validator=_IS_TEXT)
     joined_as: int = field(validator=instance_of(int))
+    user: str = field(default="", validator=_IS_TEXT)
+    options: dict[str, Any] = field(factory=dict, converter=parse_options, hash=False)
 
     @property
     def peer_url(self) -> str:
@@ -93,6 +119,9 @@ class Record:
     @ivar founders: the peer URLs of the first members, in the order of their ids.
     @ivar clients: the users for whom certificates have been issued.
     @ivar backup_url: the members' `--backup-url`; empty without continuous backup.
+    @ivar source: the wheel, checkout or git URL from which `apply` installs kvdb; empty
+        while the operator installs it.
+    @ivar options: the options of all members.  False leaves an option out.
     """
 
     port: int = field(validator=_IS_PORT)
@@ -104,6 +133,8 @@ class Record:
     clients: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
     machines: list[Machine]
     backup_url: str = field(default="", validator=_IS_TEXT)
+    source: str = field(default="", validator=_IS_TEXT)
+    options: dict[str, Any] = field(factory=dict, converter=parse_options)
 
     def client_url(self, machine: Machine) -> str:
         """Return the URL at which clients reach the member on `machine`."""
@@ -115,10 +146,19 @@ class Record:
         return [self.client_url(machine) for machine in self.machines]
 
 
+def toml_value(value: object) -> str:
+    """Format a string, a number, a boolean, or a list or table of those as TOML."""
+    if isinstance(value, dict):
+        pairs = (f"{toml_value(key)} = {toml_value(one)}" for key, one in value.items())
+        return "{" + ", ".join(pairs) + "}"
+    # DEL is the one character that TOML, unlike JSON, wants escaped.
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
 def toml_lines(values: Mapping[str, object]) -> str:
     """Format strings, numbers, booleans and lists as TOML, with hyphens in the keys."""
     return "".join(
-        f"{name.replace('_', '-')} = {json.dumps(value, ensure_ascii=False)}\n"
+        f"{name.replace('_', '-')} = {toml_value(value)}\n"
         for name, value in values.items()
     )
 
@@ -138,13 +178,26 @@ def read_toml(path: Path) -> dict[str, Any]:
 def record_text(record: Record) -> str:
     """Return the text of the file that holds `record`."""
     values = asdict(record)
-    if not record.backup_url:
-        del values["backup_url"]  # earlier releases refuse the field
-    tables = [f"\n[[machines]]\n{toml_lines(one)}" for one in values.pop("machines")]
-    heading = (
-        "# The machines and clients of this cluster.  kvdbctl rewrites this file.\n"
+    machines, options = values.pop("machines"), values.pop("options")
+    text = (
+        '# This cluster.  After an edit, run "kvdbctl apply".  kvdbctl rewrites this'
+        " file,\n# and keeps your settings but not your comments.\n"
+        + _field_lines(values)
+        + '\n# The options of all members, as "kvdb --help" lists them.  A table'
+        "\n# [machines.options] after a machine has the exceptions for that machine."
+        f"\n[options]\n{toml_lines(options)}"
     )
-    return heading + toml_lines(values) + "".join(tables)
+    for machine in machines:
+        exceptions = machine.pop("options")
+        text += f"\n[[machines]]\n{_field_lines(machine)}"
+        if exceptions:
+            text += f"[machines.options]\n{toml_lines(exceptions)}"
+    return text
+
+
+def _field_lines(values: Mapping[str, object]) -> str:
+    optional = ("backup_url", "source", "user")
+    return toml_lines({n: v for n, v in values.items() if v or n not in optional})
 
 
 def read_record(path: Path) -> Record:
@@ -154,16 +207,32 @@ def read_record(path: Path) -> Record:
     @raise DeployError: a field is missing, unknown or invalid.
     """
     values = _with_underscores(read_toml(path))
+    _check_fields(path, values, Record)
+    try:
+        for table in values.get("machines", []):
+            _check_fields(path, _with_underscores(table), Machine)
+    except (TypeError, AttributeError):
+        raise DeployError(f"{path} is damaged: write [[machines]]") from None
     try:
         machines = [Machine(**_with_underscores(m)) for m in values.pop("machines", [])]
         record = Record(machines=machines, **values)
-        for name in record.clients:
+        for name in (*record.clients, *(one.user for one in machines if one.user)):
             parse_user(name)
     except (TypeError, ValueError, AttributeError, DeployError) as error:
         raise DeployError(f"{path} is damaged: {error.args[0]}") from None
     if not machines:
         raise DeployError(f"{path} is damaged: it lists no machines")
     return record
+
+
+def _check_fields(
+    path: Path, table: Mapping[str, Any], kind: type[Record] | type[Machine]
+) -> None:
+    if unknown := sorted(table.keys() - fields_dict(kind).keys()):
+        raise DeployError(
+            f"{path}: {unknown[0].replace('_', '-')} is unknown here: a member's"
+            " options belong under [options], or under a machine's [machines.options]"
+        )
 
 
 def _with_underscores(table: Mapping[str, Any]) -> dict[str, Any]:

@@ -74,6 +74,11 @@ def advance(admin: Administrator) -> Step:
     return current_step(admin)
 
 
+def needs_confirmation(admin: Administrator, step: Step) -> bool:
+    """Whether the step after `step` shuts out issued clients that have older files."""
+    return bool(admin.record.clients) and step in (Step.TRUST, Step.PRESENT)
+
+
 def check_membership(admin: Administrator, probe: Probe) -> None:
     """
     Compare the record with the cluster's members, and drop removed members from it.

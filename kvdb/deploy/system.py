@@ -58,6 +58,13 @@ class System:
             why = done.stderr.strip().rstrip(".") or f"status {done.returncode}"
             raise DeployError(f'"{shlex.join(command)}" failed: {why}')
 
+    def login_home(self) -> Path | None:
+        """Return the home directory of the user who has called sudo, if one has."""
+        try:
+            return Path(pwd.getpwnam(os.environ["SUDO_USER"]).pw_dir)
+        except KeyError:
+            return None
+
     def user_ids(self, name: str) -> tuple[int, int] | None:
         """Return the user and group ids of a user, or None if there is no such user."""
         try:

@@ -10,13 +10,15 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from importlib.resources import files
-from typing import Final
+from pathlib import PurePosixPath
+from typing import Any, Final
 from urllib.parse import unquote
 
 from kvdb.backup.storage.destination import check_url, is_url
 from kvdb.backup.storage.interface import StorageError
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import Machine, Record, toml_lines
+from kvdb.deploy.record import Machine, Record, toml_lines, toml_value
+from kvdb.deploy.stamps import fingerprint, stamped
 
 CA_FILE: Final = "ca.crt"
 CONFIG_FILE: Final = "kvdb.toml"
@@ -28,6 +30,31 @@ CLIENT_PAIR: Final = ("client.crt", "client.key")
 DATA_NAME: Final = "data"
 MEMBER_UNIT: Final = "kvdb.service"
 UNIT_FILES: Final = (MEMBER_UNIT, "kvdb-backup.service", "kvdb-backup.timer")
+
+ETC_DIRECTORY: Final = "/etc/kvdb"
+STATE_DIRECTORY: Final = "/var/lib/kvdb"
+
+COPIED_FILES: Final = (CA_FILE, *MEMBER_PAIR, *CLIENT_PAIR, ACCOUNTS_FILE, PROFILE_NAME)
+"""The files that `install` copies unchanged."""
+
+INSTALLED_PATHS: Final = {
+    **{name: f"{ETC_DIRECTORY}/{name}" for name in COPIED_FILES},
+    DATA_NAME: f"{STATE_DIRECTORY}/{DATA_NAME}",
+}
+"""The paths that `install` puts in place of the names in a machine's configuration."""
+
+FIXED_OPTIONS: Final[dict[str, Any]] = {
+    "data-dir": DATA_NAME,
+    "cert-file": MEMBER_PAIR[0],
+    "key-file": MEMBER_PAIR[1],
+    "trusted-ca-file": CA_FILE,
+    "initial-accounts": ACCOUNTS_FILE,
+    "peer-cert-file": MEMBER_PAIR[0],
+    "peer-key-file": MEMBER_PAIR[1],
+    "peer-trusted-ca-file": CA_FILE,
+    "peer-client-cert-auth": True,
+}
+"""The options with which the members of every cluster from `init` begin."""
 
 ENV_PATH: Final = "/etc/kvdb/kvdb.env"
 """The optional file from which the member's unit reads environment variables."""
@@ -41,35 +68,81 @@ HOME_DIRECTORIES: Final = ("/home/", "/root/", "/run/user/")
 _TEMPORARY_DIRECTORIES: Final = ("/tmp/", "/var/tmp/")
 
 
-def config_text(record: Record, machine: Machine) -> str:
-    """Return the configuration file of the member on `machine`."""
-    certificate, key = MEMBER_PAIR
+def standard_options(record: Record, machine: Machine) -> dict[str, Any]:
+    """Return the options of the member on `machine`, without the operator's own."""
     current = [one.peer_url for one in record.machines]
-    place = {
+    options = {
         "peer-url": machine.peer_url,
         "cluster": current if machine.joined_as else record.founders,
         "join": bool(machine.joined_as),
         "port": record.port,
         "advertise-client-url": record.client_url(machine),
-        "data-dir": DATA_NAME,
+        "listen-host": record.listen_host,
+        "listen-peer-host": record.listen_host,
+        **FIXED_OPTIONS,
+        "backup-url": record.backup_url,
     }
-    tls = {"cert-file": certificate, "key-file": key, "trusted-ca-file": CA_FILE}
-    peer_tls = {f"peer-{name}": value for name, value in tls.items()}
-    return (
-        f'# The member on {machine.host}.  "kvdb --help" lists all options.\n'
-        + toml_lines(place)
-        + (listen_lines(record.listen_host) if record.listen_host else "")
-        + "\n# Clients log in with a password, or with a certificate from the CA.\n"
-        + toml_lines(tls | {"initial-accounts": ACCOUNTS_FILE})
-        + "\n# Members verify each other's certificates.\n"
-        + toml_lines(peer_tls | {"peer-client-cert-auth": True})
-        + (_backup_lines(record.backup_url) if record.backup_url else "")
+    return {name: value for name, value in options.items() if value != ""}
+
+
+def member_options(record: Record, machine: Machine) -> dict[str, Any]:
+    """Return all options of the member on `machine`."""
+    options = standard_options(record, machine) | record.options | machine.options
+    return {
+        n: value for n, value in options.items() if value is not False or n == "join"
+    }
+
+
+def option_fingerprint(value: object) -> str:
+    """Return the hash by which a configuration's stamp lists an option's value."""
+    return fingerprint(toml_value(value))
+
+
+def config_text(record: Record, machine: Machine) -> str:
+    """Return the configuration file of the member on `machine`."""
+    options = member_options(record, machine)
+    heading = (
+        f"# The member on {machine.host}.  Change its options in the administrator's\n"
+        '# cluster.toml.  "kvdbctl apply" takes edits of this file over into it.\n'
     )
+    marks = (f"{name}:{option_fingerprint(one)}" for name, one in options.items())
+    return stamped(heading + toml_lines(options), marks)
 
 
-def _backup_lines(url: str) -> str:
-    comment = f"Continuous backup.  The service reads AWS_* variables from {ENV_PATH}."
-    return f"\n# {comment}\n" + toml_lines({"backup-url": url})
+def service_path(option: str, value: object) -> str:
+    """
+    Return the absolute path that the value of `option` means to the service.
+
+    @raise DeployError: a unit cannot name that path.
+    """
+    text = re.sub(r"^(~|\$HOME)(/|$)", "", str(value))  # the service's home
+    path = PurePosixPath(STATE_DIRECTORY, text)
+    if not _is_unit_path(str(path)) or ".." in path.parts:
+        raise DeployError(
+            f"{option}: a service cannot use {value!r}: use a path without quotes,"
+            " backslashes, $ and the part .."
+        )
+    return str(path)
+
+
+def written_directories(options: Mapping[str, Any]) -> list[str]:
+    """
+    Return the directories to which a member with `options` writes, other than those in
+    the service's own directory.
+
+    @raise DeployError: a unit cannot name one of them.
+    """
+    found = [service_path("data-dir", options.get("data-dir", DATA_NAME))]
+    if "backup-url" in options:
+        found.append(backup_directory(str(options["backup-url"])) or STATE_DIRECTORY)
+    written = [("audit-log", options["audit-log"])] if "audit-log" in options else []
+    for name in ("listen-client-urls", "listen-metrics-urls"):
+        urls = options.get(name, [])
+        text = ",".join(map(str, urls)) if isinstance(urls, list) else str(urls)
+        written += [(name, one) for one in re.findall(r"unixs?://([^,;\s]+)", text)]
+    found += [str(PurePosixPath(service_path(*one)).parent) for one in written]
+    usable = (f"{STATE_DIRECTORY}/", "/dev/", "/proc/")
+    return [one for one in dict.fromkeys(found) if not f"{one}/".startswith(usable)]
 
 
 def backup_directory(url: str) -> str | None:
@@ -154,13 +227,18 @@ def check_bin_dir(path: str) -> str:
 
 
 def unit_text(
-    name: str, bin_dir: str, needed: Sequence[str] = (), backups: str | None = None
+    name: str,
+    bin_dir: str,
+    needed: Sequence[str] = (),
+    backups: str | None = None,
+    writable: Sequence[str] = (),
 ) -> str:
     """
     Return the systemd unit `name`, for programs in `bin_dir`.
 
     @param needed: further directories that the programs need, such as Python's.
     @param backups: the directory of the continuous backup, to which the member writes.
+    @param writable: further directories to which the service writes.
     """
     text = (files("kvdb.deploy") / "units" / name).read_text(encoding="utf-8")
     escaped = check_bin_dir(bin_dir).replace("%", "%%")
@@ -169,14 +247,25 @@ def unit_text(
         rf"{USUAL_BIN_DIR}/(\w+)", lambda m: f"{quote}{escaped}/{m[1]}{quote}", text
     )
     if backups is not None and name == MEMBER_UNIT:
-        # With the hyphen, the member starts even while the directory is missing.
-        writable = f'ReadWritePaths="-{backups.replace("%", "%%")}"'
-        text = text.replace("ProtectSystem=strict", f"ProtectSystem=strict\n{writable}")
-        needed = [*needed, backups]
+        writable = [backups, *writable]
+    lines = ["ProtectSystem=strict", *map(_writable_line, writable)]
+    text = text.replace(lines[0], "\n".join(lines))
     # The sandbox must not hide the installation from the service.
-    directories = [f"{one}/" for one in (bin_dir, *needed)]
+    directories = [f"{one}/" for one in (bin_dir, *needed, *writable)]
     if any(one.startswith(HOME_DIRECTORIES) for one in directories):
         text = text.replace("ProtectHome=yes", "ProtectHome=read-only")
     if any(one.startswith(_TEMPORARY_DIRECTORIES) for one in directories):
         text = text.replace("PrivateTmp=yes", "PrivateTmp=no")
     return text
+
+
+def _writable_line(directory: str) -> str:
+    escaped = directory.replace("%", "%%")
+    if directory.startswith("/run/") and not directory.startswith(HOME_DIRECTORIES):
+        # /run is empty after a boot.  systemd deletes this directory at each stop
+        # unless it is told otherwise, and other programs may have files in it.
+        name = escaped.removeprefix("/run/")
+        if name.startswith("kvdb"):
+            return f'RuntimeDirectory="{name}"\nRuntimeDirectoryPreserve=yes'
+    # With the hyphen, the member starts even while the directory is missing.
+    return f'ReadWritePaths="-{escaped}"'

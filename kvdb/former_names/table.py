@@ -255,6 +255,9 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.deploy.administrator": {
+        "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
+    },
     "kvdb.server.backup_threads": {
         "ThreadedDestination": "kvdb.former_names.backup_threads:ThreadedDestination"
     },

@@ -11,41 +11,11 @@ from attrs import evolve
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import create_cluster
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
-from kvdb.deploy.system import System
 from kvdb.deploy.templates import UNIT_FILES, backup_directory, unit_text
 from kvdb.server.config.options import Options
+from tests.deploy.fake_system import FakeSystem
 from tests.support import ROOT
-
-
-class FakeSystem(System):
-    def __init__(self, root):
-        super().__init__(root)
-        (root / "etc/systemd/system").mkdir(parents=True)
-        self.commands = []
-        self.is_root = self.has_systemd = True
-        self.addresses = ["10.0.0.1"]
-
-    def is_superuser(self):
-        return self.is_root
-
-    def run(self, *command):
-        if not self.has_systemd:
-            raise DeployError("systemctl is not installed")
-        self.commands.append(" ".join(command))
-
-    def user_ids(self, name):
-        exists = any(one.startswith("useradd") for one in self.commands)
-        return (os.getuid(), os.getgid()) if exists else None
-
-    def own_addresses(self, host):
-        return self.addresses
-
-    def install(self, source, replace=False, keep_data=False):
-        now = datetime.now(UTC)
-        installer = Installer(source, self, "/srv/my kvdb/bin", now, print)
-        installer.install(replace, keep_data)
 
 
 @pytest.fixture

@@ -47,7 +47,7 @@ def test_a_moved_member_gets_a_directory_and_does_not_stop_a_rotation(
     [port] = free_ports(1)
     url = f"https://127.0.0.1:{port}"
     assert "TLS" in kvdbctl("member", "update", 1, f"http://127.0.0.1:{port}", status=2)
-    assert "install --keep-data kvdb-127.0.0.1" in kvdbctl("member", "update", 1, url)
+    assert "apply --keep-data" in kvdbctl("member", "update", 1, url)
     [machine] = read_record(tmp_path / "kvdb-cluster/admin/cluster.toml").machines
     config = read_toml(tmp_path / "kvdb-cluster/kvdb-127.0.0.1/kvdb.toml")
     assert machine.peer_url == config["peer-url"] == url
@@ -63,3 +63,12 @@ def test_the_advice_after_a_removal_names_the_profile(kvdbctl):
     assert shlex.join(["kvdbctl", *ADMIN, "member", "replace", "2", url]) in notes
     assert rotate in notes
     assert rotate in kvdbctl("member", "remove", 3)
+
+
+def test_a_machine_logs_in_only_while_it_is_a_member(kvdbctl):
+    [port] = free_ports(1)
+    as_machine = ("--profile", "kvdb-cluster/kvdb-127.0.0.2", "user", "list")
+    kvdbctl("member", "add", f"https://127.0.0.2:{port}")
+    kvdbctl(*as_machine)
+    assert "deleted the removed machine's user" in kvdbctl("member", "remove", 2)
+    kvdbctl(*as_machine, status=5)

@@ -57,6 +57,9 @@ class Machines(Protocol):
     def add(self, new: NewMember) -> Instructions:
         """Write the directory of `new`, and return how to install it."""
 
+    async def update_users(self, session: Session) -> None:
+        """Create the users of new machines, and delete those of removed ones."""
+
 
 async def instructions_for(session: Session, new: NewMember) -> Instructions:
     """Return the instructions for starting `new` on its machine."""
@@ -88,6 +91,8 @@ async def print_instructions(
     elif new.has_chosen_id:
         session.json(result)
     found = machines.add(new) if machines else await instructions_for(session, new)
+    if machines:
+        await machines.update_users(session)
     if not session.as_json:
         for note in found.notes:
             session.note(note)

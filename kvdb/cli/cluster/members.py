@@ -12,7 +12,7 @@ from attrs import asdict
 from kvdb.cli.cluster.join_instructions import MAX_PORT, NewMember, print_instructions
 from kvdb.cli.cluster.member_changes import add_at, refuse_client_url, replace_member
 from kvdb.cli.runtime.console import DONE, FAILED
-from kvdb.cli.runtime.options import Amount, Count, Group, profile_path
+from kvdb.cli.runtime.options import Amount, Count, Group, is_json, profile_path
 from kvdb.cli.runtime.session import Job, Session, ShortJob, reactor_job, short_job
 from kvdb.client.errors import NotFound
 from kvdb.client.model import Member
@@ -77,7 +77,8 @@ def _id_or_url(
 
 def _recorded_machines() -> RecordedMachines | None:
     """Return the record of machines, if the profile is an administrator's from init."""
-    profile = profile_path(click.get_current_context().ensure_object(dict))
+    kept = click.get_current_context().ensure_object(dict)
+    profile = profile_path(kept)
     if profile is None:
         return None
     # These load cryptography, which a command without a profile should not pay for.
@@ -85,7 +86,7 @@ def _recorded_machines() -> RecordedMachines | None:
     from kvdb.deploy.administrator import administrator_path
 
     path = administrator_path(profile)
-    return None if path is None else RecordedMachines(path)
+    return None if path is None else RecordedMachines(path, is_json(kept))
 
 
 _PORT_OPTION: Final = click.option(
@@ -213,6 +214,7 @@ def remove(node: int) -> Job:
         await session.client.remove_member(node)
         if machines:
             session.note(machines.keep([one.url for one in before if one.id != node]))
+            await machines.update_users(session)
         session.result({"id": node}, f"member {node} is removed")
 
     return ShortJob(job)

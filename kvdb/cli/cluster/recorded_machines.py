@@ -11,21 +11,34 @@ from pathlib import Path
 
 import click
 
+from kvdb.cli.access.account_calls import ROOT_NAME, Accounts
 from kvdb.cli.cluster.join_instructions import Instructions, NewMember
 from kvdb.cli.runtime.session import Session
+from kvdb.client.errors import ClientError
+from kvdb.deploy import machine_users
 from kvdb.deploy.administrator import Administrator, open_administrator
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.install import ETC_DIRECTORY
-from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
-from kvdb.deploy.record import parse_peer_address
+from kvdb.deploy.instructions import (
+    install_commands,
+    kvdbctl_command,
+    short_path,
+    uses_apply,
+)
+from kvdb.deploy.record import Machine, parse_peer_address
+from kvdb.deploy.templates import ETC_DIRECTORY
 from kvdb.store.membership.peer_urls import read_url
 
 
 class RecordedMachines:
-    """The machines that the administrator's directory at `path` records."""
+    """
+    The machines that the administrator's directory at `path` records.
 
-    def __init__(self, path: Path) -> None:
+    @param as_json: whether a program reads the instructions.
+    """
+
+    def __init__(self, path: Path, as_json: bool = False) -> None:
         self._path = path
+        self._as_json = as_json
 
     async def check(
         self, session: Session, url: str | None, port: int | None, old: int | str = 0
@@ -53,6 +66,8 @@ class RecordedMachines:
                 )
             admin.check_new_member(url, staying)
             admin.update_ids(urls)
+        for text in admin.notes:
+            session.note(text)
         return urls
 
     def add(self, new: NewMember) -> Instructions:
@@ -65,10 +80,14 @@ class RecordedMachines:
             f"; member {new.id} is added, so repeat the command"
         ) as admin:
             is_reused = admin.has_had_member(parse_peer_address(new.url)[0])
+            before = admin.record.machines
             machine = admin.add_machine(new.id, new.url, [m.url for m in new.others])
-        notes = [f"wrote {short_path(admin.machine_path(machine))}"]
+        notes = [*admin.notes, f"wrote {short_path(admin.machine_path(machine))}"]
         if new.replaces is not None:
-            notes.append(self._remaining_keys())
+            notes.append(self._remaining_keys(admin, before))
+        if uses_apply(admin, self._as_json):
+            notes.append(f"to install and start the member on {machine.host}, run:")
+            return Instructions(notes, [kvdbctl_command(admin.path, "apply")])
         options = ["--replace"] if is_reused else []
         if is_reused:
             notes.append(
@@ -95,6 +114,9 @@ class RecordedMachines:
             f"wrote {short_path(admin.machine_path(machine))}",
             f"once {machine.host} has the member's data, this restarts it there:",
         ]
+        if uses_apply(admin, self._as_json):
+            apply = kvdbctl_command(admin.path, "apply", "--keep-data")
+            return Instructions(notes, [apply])
         return Instructions(notes, install_commands(admin, [machine], "--keep-data"))
 
     def keep(self, urls: list[str]) -> str:
@@ -105,15 +127,48 @@ class RecordedMachines:
         @raise click.ClickException: the record cannot be written.
         """
         with self._opened("; the member is removed nonetheless") as admin:
+            before = admin.record.machines
             admin.keep_machines(urls)
-        return self._remaining_keys()
+        return self._remaining_keys(admin, before)
 
-    def _remaining_keys(self) -> str:
+    async def update_users(self, session: Session) -> None:
+        """
+        Create the users of new machines, and delete those of removed ones.  A failure
+        is only reported, because the membership has changed already.
+        """
+        with self._opened() as admin:
+            record = admin.record
+        if not machine_users.uses_accounts(record):
+            return
+        accounts = Accounts(session)
+        try:
+            users = await accounts.names("user/list", "users")
+            for user in machine_users.retired_users(record, users):
+                await accounts.change("user/delete", name=user)
+                session.note(f"deleted the removed machine's user {user}")
+            for user in machine_users.needed_users(record):
+                if user not in users:
+                    options = {"no_password": True}
+                    await accounts.change("user/add", name=user, options=options)
+                    await accounts.change("user/grant", user=user, role=ROOT_NAME)
+        except ClientError as error:
+            session.note(
+                f"warning: the machines' users are not updated ({error}), so a removed"
+                f" machine may still log in: run {kvdbctl_command(self._path, 'apply')}"
+            )
+
+    def _remaining_keys(self, admin: Administrator, before: list[Machine]) -> str:
+        """Warn of the keys of a removed machine, which is one of `before`."""
+        record = admin.record
+        users = {machine_users.user_of(record, one) for one in before}
+        if machine_users.MACHINE_USER in users:
+            keys = "keys still log in with the role root, as a user that machines share"
+        else:
+            keys = "certificate stays valid for its host"
         rotate = kvdbctl_command(self._path, "cert", "rotate-ca")
         return (
-            "the removed member's keys still log in with the role root: if you retire"
-            f" its machine, erase {ETC_DIRECTORY} and the copied directory there, and"
-            f" if you cannot, run: {rotate}"
+            f"the removed member's {keys}: if you retire its machine, erase"
+            f" {ETC_DIRECTORY} there, and if you cannot, run: {rotate}"
         )
 
     @contextmanager

@@ -1,1 +1,1 @@
-"""The commands that set up machines: `init`, `install` and `cert`."""
+"""The commands that set up machines: `init`, `apply`, `install` and `cert`."""

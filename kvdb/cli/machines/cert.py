@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -37,6 +37,7 @@ from kvdb.deploy.instructions import (
     install_commands,
     kvdbctl_command,
     short_path,
+    uses_apply,
 )
 from kvdb.deploy.probe import NoAnswer, Probe
 from kvdb.deploy.record import Machine
@@ -66,7 +67,8 @@ def cert() -> None:
     """
 
 
-def _administrator() -> AbstractContextManager[Administrator]:
+@contextmanager
+def _administrator() -> Iterator[Administrator]:
     profile = profile_path(click.get_current_context().ensure_object(dict))
     path = administrator_path(profile)
     if path is None:
@@ -74,7 +76,10 @@ def _administrator() -> AbstractContextManager[Administrator]:
             "this command needs the CA's key: name the administrator's directory from"
             ' "kvdbctl init", as in --profile kvdb-cluster/admin'
         )
-    return open_administrator(path, datetime.now(UTC))
+    with open_administrator(path, datetime.now(UTC)) as admin:
+        yield admin
+    for text in admin.notes:
+        note(text)
 
 
 def _expiry(certificate: x509.Certificate | None) -> str | None:
@@ -126,12 +131,16 @@ def renew(days: int | None) -> int:
         expiry = _written_expiry(
             admin, admin.machine_path(machines[0]) / MEMBER_PAIR[0]
         )
-    check = kvdbctl_command(admin.path, "cert", "list")
+    if uses_apply(admin, is_json(False)):
+        commands = [kvdbctl_command(admin.path, "apply")]
+    else:
+        check = kvdbctl_command(admin.path, "cert", "list")
+        commands = [*install_commands(admin, machines), check]
     print_steps(
         [
             f"Wrote certificates that are valid until {expiry}. To install them, which"
             " restarts no member, run:",
-            [*install_commands(admin, machines), check],
+            commands,
         ],
         expires=expiry,
     )
@@ -211,21 +220,23 @@ def _certificate_rows(
 @offline_command
 def rotate_ca(clients_updated: bool, wait: float, force: bool) -> int:
     """
-    Replace the CA without an outage, one step for each call.
+    Replace the CA without an outage.
 
-    Each call checks that all members have finished the last step, writes the files of
-    the next one, and prints the commands that install them.
+    This writes the files of the first of three steps, and "apply" does the rest.
+    Without "apply", each further call checks that all members have finished the last
+    step, and writes the files of the next one.
     """
     with _administrator() as admin:
         step = rotation.current_step(admin)
-        if not force:
+        # "apply" checks the members, which this machine may reach only over ssh.
+        if not force and not (step is Step.NONE and uses_apply(admin, is_json(False))):
             admin.refresh()  # the last call may have been interrupted
             if behind := _await_members(admin, wait):
                 for machine, reason in behind:
                     note(f"step {int(step)} is not finished: {machine.host} {reason}")
                 _print_step(admin, step, [machine for machine, _ in behind])
                 return FAILED
-            if _needs_confirmation(admin, step) and not clients_updated:
+            if rotation.needs_confirmation(admin, step) and not clients_updated:
                 note(f"step {int(step)} is finished once you confirm it for clients")
                 _print_step(admin, step, [])
                 return FAILED
@@ -236,7 +247,7 @@ def rotate_ca(clients_updated: bool, wait: float, force: bool) -> int:
 def _await_members(admin: Administrator, seconds: float) -> list[tuple[Machine, str]]:
     """Return the machines that have not finished the step after `seconds`, and why."""
     deadline = time.monotonic() + seconds
-    probe = Probe(admin.trusted(), admin.now)
+    probe = Probe(admin.trusted(), admin.now, admin.password())
     rotation.check_membership(admin, probe)
     while behind := rotation.unfinished(admin, probe):
         if time.monotonic() >= deadline:
@@ -245,18 +256,16 @@ def _await_members(admin: Administrator, seconds: float) -> list[tuple[Machine, 
     return behind
 
 
-def _needs_confirmation(admin: Administrator, step: Step) -> bool:
-    """Whether the step after `step` shuts out issued clients that have older files."""
-    return bool(admin.record.clients) and step in (Step.TRUST, Step.PRESENT)
-
-
 def _print_step(admin: Administrator, step: Step, machines: list[Machine]) -> None:
     """Print what remains to be done in `step`, for `machines` and for clients."""
+    is_applied = uses_apply(admin, is_json(False))
     if step is Step.NONE:
         restarts = []
         for machine in machines:
             restarts.append(as_root_on(machine, "systemctl", "restart", MEMBER_UNIT))
             restarts.append(kvdbctl_command(admin.path, "health", "--wait", "60"))
+        if is_applied:
+            restarts = [kvdbctl_command(admin.path, "apply", "--restart")]
         text = (
             "The CA is replaced. Connections from before stay open, so if a key was"
             " stolen, restart the members:"
@@ -270,8 +279,9 @@ def _print_step(admin: Administrator, step: Step, machines: list[Machine]) -> No
     if step is not Step.PRESENT:
         trust = short_path(admin.path / CA_FILE)
         parts.append(f"Give {trust} to every client that has its own copy of it.")
-    again = ["cert", "rotate-ca"]
-    if _needs_confirmation(admin, step):
+    again = ["apply"] if is_applied else ["cert", "rotate-ca"]
+    if rotation.needs_confirmation(admin, step):
         again.append("--clients-updated")
-    commands = [*install_commands(admin, machines), kvdbctl_command(admin.path, *again)]
+    commands = [] if is_applied else install_commands(admin, machines)
+    commands.append(kvdbctl_command(admin.path, *again))
     print_steps([*parts, "Then run:", commands], step=int(step), done=False)

@@ -10,12 +10,19 @@ import click
 
 from kvdb.cli.runtime.console import DONE
 from kvdb.cli.runtime.next_steps import print_steps
-from kvdb.cli.runtime.offline_command import json_option, note, offline_command
+from kvdb.cli.runtime.offline_command import is_json, json_option, note, offline_command
 from kvdb.cli.runtime.options import FILE_NAME, Count
 from kvdb.deploy.administrator import create_cluster, new_machine
+from kvdb.deploy.apply.source import own_source
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.hosts import address_of, parse_hosts
-from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
+from kvdb.deploy.instructions import (
+    USUAL_OUTPUT_DIR,
+    install_commands,
+    kvdbctl_command,
+    short_path,
+    uses_apply,
+)
 from kvdb.deploy.record import MAX_VALID_DAYS, Record
 from kvdb.deploy.system import running_bin_dir
 from kvdb.deploy.templates import (
@@ -35,7 +42,7 @@ _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
 @click.command("init", context_settings={"show_default": True})
 @click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
 @click.option(
-    "--output-dir", type=FILE_NAME, default="kvdb-cluster", help="A new directory."
+    "--output-dir", type=FILE_NAME, default=USUAL_OUTPUT_DIR, help="A new directory."
 )
 @click.option("--port", type=_UNPRIVILEGED_PORT, default=12380, help="For clients.")
 @click.option(
@@ -51,8 +58,7 @@ _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
 @click.option(
     "--bin-dir",
     metavar="DIRECTORY",
-    help="Where kvdb and kvdbctl are on the machines.  By default, where they are here,"
-    f" or {USUAL_BIN_DIR} if that is in a home directory.",
+    help='Where you install kvdb on the machines yourself, instead of using "apply".',
 )
 @click.option(
     "--backup-url",
@@ -89,6 +95,7 @@ def init(
     if not output_dir or not str(path).isprintable():
         raise DeployError(f"--output-dir: {output_dir!r} cannot be shown in a command")
     is_in_s3 = backup_url is not None and backup_directory(backup_url) is None
+    source = own_source() if bin_dir is None else ""
     if bin_dir is None:
         bin_dir = running_bin_dir()
         if bin_dir.startswith(HOME_DIRECTORIES):
@@ -103,6 +110,7 @@ def init(
         clients=[],
         machines=machines,
         backup_url=backup_url or "",
+        source=source,
     )
     admin = create_cluster(path, record, datetime.now(UTC))
     if len(machines) % 2 == 0:
@@ -112,20 +120,23 @@ def init(
         )
     if is_in_s3:
         note(
-            "note: each machine needs kvdb's extra s3, and the AWS_* variables for the"
-            f" backup in {ENV_PATH}"
+            f"note: each machine needs the AWS_* variables for the backup in {ENV_PATH}"
+            + ("" if source else ", and kvdb's extra s3")
         )
     first_write = ("--timeout", "30", "put", "/greeting", "hello")
+    ports = f"the TCP ports {peer_port} and {port} open"
+    if uses_apply(admin, is_json(as_json)):
+        needs = f"With ssh and sudo on each machine, and {ports}, run:"
+        commands = [kvdbctl_command(admin.path, "apply")]
+    else:
+        needs = f"With kvdb in {record.bin_dir} on each machine, and {ports}, run:"
+        commands = install_commands(admin, machines)
     print_steps(
         [
             f"Wrote {short_path(path)}. Keep {short_path(admin.path)} safe: it has the"
             " CA's key and root's password.",
-            f"With kvdb in {record.bin_dir} on each machine, and the TCP ports"
-            f" {peer_port} and {port} open, run:",
-            [
-                *install_commands(admin, machines),
-                kvdbctl_command(admin.path, *first_write),
-            ],
+            needs,
+            [*commands, kvdbctl_command(admin.path, *first_write)],
             "Without root or systemd, run this in each machine's directory instead of"
             " installing it: kvdb --config kvdb.toml",
         ],

@@ -1,0 +1,239 @@
+"""`apply`: makes the machines match the administrator's directory."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import click
+
+from kvdb.cli.runtime.console import DONE, FAILED
+from kvdb.cli.runtime.offline_command import (
+    is_json,
+    json_line,
+    line,
+    note,
+    offline_command,
+)
+from kvdb.cli.runtime.options import Amount, profile_path
+from kvdb.deploy.administrator import (
+    ADMIN_NAME,
+    RECORD_FILE,
+    Administrator,
+    administrator_path,
+    open_administrator,
+)
+from kvdb.deploy.apply.connection import Connection
+from kvdb.deploy.apply.rollout import Choices, Plan, Rollout
+from kvdb.deploy.apply.source import is_git_url, own_source
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Action
+from kvdb.deploy.instructions import USUAL_OUTPUT_DIR
+
+_USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
+"""Where the administrator's directory is looked for, if no profile is named."""
+
+
+@click.command("apply")
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--source",
+    metavar="PATH_OR_URL",
+    help="Install kvdb from this wheel, checkout or git URL, from now on.",
+)
+@click.option("--allow-outage", is_flag=True, help="Let a restart cost the majority.")
+@click.option("--restart", is_flag=True, help="Restart all members in any case.")
+@click.option(
+    "--wait",
+    type=Amount(0),
+    default=300.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long a member may take to become healthy.",
+)
+@click.option(
+    "--clients-updated",
+    is_flag=True,
+    help='During a CA rotation: the clients from "cert issue" have their newest files.',
+)
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="If a new machine has another member, stop it and move its data aside.",
+)
+@click.option(
+    "--keep-data",
+    is_flag=True,
+    help="Use data that is already on a new machine, as after a restore.",
+)
+@click.option(
+    "--write-only",
+    is_flag=True,
+    help='Only write the directories of the machines, for your own calls of "install".',
+)
+@offline_command
+def apply(
+    dry_run: bool,
+    yes: bool,
+    source: str | None,
+    allow_outage: bool,
+    restart: bool,
+    wait: float,
+    clients_updated: bool,
+    replace: bool,
+    keep_data: bool,
+    write_only: bool,
+) -> int:
+    """
+    Make the machines match the administrator's directory, over ssh.
+
+    This installs or upgrades kvdb, and installs the options in cluster.toml, the
+    certificates and the systemd units.  It shows the changes and asks, and then
+    restarts one member at a time where needed.  After a failure, run it again.
+    """
+    if replace and keep_data:
+        raise click.UsageError("--replace and --keep-data exclude each other")
+    if write_only and (dry_run or source is not None):
+        raise click.UsageError("--write-only excludes --dry-run and --source")
+    with ExitStack() as stack:
+        admin = stack.enter_context(open_administrator(_find(), datetime.now(UTC)))
+        if write_only:
+            admin.refresh()
+            for text in (*admin.notes, "wrote the directories of the machines"):
+                note(text)
+            return DONE
+        choices = Choices(
+            source=_source(admin, source),
+            wait=wait,
+            replace=replace,
+            keep_data=keep_data,
+            restart=restart,
+            clients_updated=clients_updated,
+        )
+        password = _SudoPassword()
+        remotes = {
+            one.host: stack.enter_context(closing(Connection(one.host, password, note)))
+            for one in admin.record.machines
+        }
+        rollout = Rollout(admin, remotes, choices, note)
+        note(f"checking {', '.join(remotes)}")
+        try:
+            plan = rollout.plan()
+        except DeployError as error:
+            raise DeployError(f"nothing was changed: {error}") from None
+        has_changes = _show(rollout, plan)
+        if dry_run:
+            return DONE
+        if has_changes and not yes and not _confirm("Apply these changes?", "--yes"):
+            return FAILED
+        if plan.outage and not allow_outage:
+            if not _confirm("Interrupt the service?", "--allow-outage"):
+                return FAILED
+            allow_outage = True
+        return _execute(rollout, allow_outage)
+
+
+def _find() -> Path:
+    """Return the administrator's directory: the profile's, or the one from `init`."""
+    kept = click.get_current_context().ensure_object(dict)
+    profile = profile_path(kept)
+    path = administrator_path(profile)
+    # Another cluster must not be changed in place of the one that the user has named.
+    is_named = profile is not None and (
+        kept.get("profile") or "KVDB_PROFILE" in os.environ
+    )
+    if path is None and not is_named:
+        places = (Path(one).absolute() for one in _USUAL_PLACES)
+        path = next((one for one in places if (one / RECORD_FILE).is_file()), None)
+    if path is None:
+        raise DeployError(
+            'name the administrator\'s directory from "kvdbctl init", as in --profile'
+            f" {_USUAL_PLACES[0]}"
+        )
+    return path
+
+
+def _source(admin: Administrator, given: str | None) -> str:
+    if given:
+        return given if is_git_url(given) else str(Path(given).expanduser().absolute())
+    if source := admin.record.source or own_source():
+        return source
+    raise DeployError("name the wheel, checkout or git URL of kvdb with --source")
+
+
+class _SudoPassword:
+    """Asks for sudo's password, and tries the last one on the next machine first."""
+
+    def __init__(self) -> None:
+        self._last: str | None = None
+
+    def __call__(self, host: str, refused: int) -> str:
+        if self._last is None or refused:
+            if not _has_terminal():
+                raise DeployError(f"sudo on {host} needs a password, and so a terminal")
+            prompt = f"Password for sudo on {host}"
+            self._last = str(click.prompt(prompt, hide_input=True, err=True))
+        return self._last
+
+
+def _has_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _confirm(question: str, flag: str) -> bool:
+    if not _has_terminal():
+        note(f"nothing was changed: without a terminal, confirm with {flag}")
+        return False
+    return click.confirm(question, err=True)
+
+
+def _show(rollout: Rollout, plan: Plan) -> bool:
+    """Print the plan, and return whether it changes anything."""
+    targets = rollout.targets
+    for text in plan.notes:
+        note(text)
+    if is_json(False):
+        machines = [
+            {"host": one.host, "action": one.action.value, "changes": one.details}
+            for one in targets
+        ]
+        outage = plan.outage or None
+        json_line({"machines": machines, "cluster": plan.steps, "outage": outage})
+    else:
+        sections = [(f"{one.host}: {one.intention}", one.details) for one in targets]
+        if plan.steps:
+            sections.append(("the cluster:", plan.steps))
+        for heading, details in sections:
+            line(heading)
+            for text in details:
+                line(f"    {text}")
+        if plan.outage:
+            line(f"This causes an outage: {plan.outage}.")
+    return bool(plan.steps) or any(
+        one.details or one.action is not Action.NONE for one in targets
+    )
+
+
+def _execute(rollout: Rollout, allow_outage: bool) -> int:
+    try:
+        remaining = rollout.execute(allow_outage)
+    except BaseException as error:
+        for target in rollout.targets:
+            note(f"{target.host}: {target.state}")
+        note('stopped; "apply" continues from here when you run it again')
+        if not isinstance(error, DeployError):
+            raise
+        note(str(error))
+        return FAILED
+    if is_json(False):
+        json_line({"done": not remaining, "remaining": remaining or None})
+    elif remaining:
+        note(remaining)
+    else:
+        line("All machines are up to date, and their members are healthy.")
+    return DONE

@@ -1,0 +1,319 @@
+"""
+The program that `apply` runs as root on a machine, for the length of one ssh session.
+
+It reads one request in JSON from each line of its input, and calls that method of
+`Agent`.  `connection` sends the text of this module, so nothing needs to be installed.
+
+Rules:
+
+* This module imports only the standard library.
+* A request runs to its end even if the session breaks, and the next session waits.
+* Keys are written only to a temporary directory of root's, for one request.
+* A release has its own directory, whose files never change once it is complete.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import http.client
+import importlib.util
+import json
+import os
+import pwd
+import re
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+RESPONSE_MARK: Final = "kvdb-response "
+"""Begins each response, which sets it apart from what ssh, sudo and shells print."""
+
+LINK_DIRECTORY: Final = "/usr/local/bin"
+
+MEMBER_REQUEST_SECONDS: Final = 10.0
+"""How long a member may take to accept a connection, or to respond."""
+
+MAX_MEMBER_RESPONSE_BYTES: Final = 1 << 20
+"""The most bytes that are read of a member's response."""
+
+MAX_QUOTED_LINES: Final = 8
+"""The most lines of a failed program's output that an error message repeats."""
+
+
+class Failure(Exception):
+    """A request has failed; the message says why."""
+
+
+class Agent:
+    """
+    The requests that a machine serves.
+
+    @param root: the directory in which `etc` and `opt` are.
+    """
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._root = root
+        self._etc = root / "etc/kvdb"
+        self._unit = root / "etc/systemd/system/kvdb.service"
+        self._releases = root / "opt/kvdb/releases"
+        self._links = root / LINK_DIRECTORY.lstrip("/")
+
+    def survey(self, release: str, directory: str) -> dict[str, Any]:
+        """
+        Describe the machine, and change nothing.
+
+        @param directory: the name of the machine's directory from `init`.
+        """
+        programs = self._releases / release / "bin"
+        environment = _text(self._etc / "kvdb.env")
+        return {
+            "config": _text(self._etc / "kvdb.toml"),
+            "marker": _text(self._etc / "machine.toml"),
+            "trusted": _text(self._etc / "ca.crt"),
+            "variables": re.findall(r"^\s*(KVDB_\w+)=", environment, re.MULTILINE),
+            "is_running": self.is_running(),
+            "has_release": (self._releases / release / "complete").exists(),
+            "uses_release": str(programs) in _text(self._unit),
+            "is_linked": (self._links / "kvdbctl").resolve().parent
+            == programs.resolve(),
+            "copied_keys": [str(one) for one in self._copied_keys(directory)],
+        }
+
+    def is_running(self) -> bool:
+        """Whether the member's service is active."""
+        try:
+            self._run("systemctl", "is-active", "--quiet", "kvdb.service")
+        except Failure:
+            if shutil.which("systemctl") is None:
+                raise Failure("systemd is not installed") from None
+            return False
+        return True
+
+    def add_release(
+        self, release: str, files: dict[str, str], requirement: str
+    ) -> None:
+        """
+        Install a release beside the others.
+
+        @param files: its wheel or its sources, in base64 by relative path.
+        @param requirement: the relative path among them that pip gets, with extras.
+        """
+        target = self._releases / release
+        if (target / "complete").exists():
+            return
+        if importlib.util.find_spec("ensurepip") is None:
+            self._install_venv_package()
+        shutil.rmtree(target, ignore_errors=True)
+        try:
+            self._run(sys.executable, "-m", "venv", str(target))
+            with self._unpacked(files) as sources:
+                pip = (str(target / "bin/python"), "-m", "pip", "install", "--no-input")
+                self._run(*pip, "--quiet", f"{sources}/{requirement}")
+            self._run(str(target / "bin/kvdb"), "--version")
+        except Failure:
+            shutil.rmtree(target, ignore_errors=True)
+            raise
+        self._run("sync", "--file-system", str(target))
+        (target / "complete").touch()
+
+    def install(self, release: str, files: dict[str, str], flags: list[str]) -> str:
+        """Run a release's `kvdbctl install` for a directory, and return its output."""
+        with self._unpacked(files) as directory:
+            return self._kvdbctl(release, "install", *flags, str(directory))
+
+    def revert(self, release: str) -> str:
+        """Return the member to the installation from before the last update."""
+        return self._kvdbctl(release, "install", "--revert")
+
+    def tidy(self, release: str, directory: str) -> None:
+        """Put a release on the PATH, and delete unused releases and copies of keys."""
+        self._links.mkdir(parents=True, exist_ok=True)
+        for name in ("kvdb", "kvdbctl"):
+            link, new = self._links / name, self._links / f".{name}.new"
+            if link.exists() and not link.is_symlink():
+                link.rename(link.with_suffix(".old"))
+            new.unlink(missing_ok=True)
+            new.symlink_to(self._releases / release / "bin" / name)
+            new.replace(link)
+        units = self._unit.parent.glob("kvdb*")
+        users = [
+            *units,
+            *self._unit.parent.glob("kvdb*.d/*"),
+            *self._etc.glob("*.json"),
+        ]
+        used = release + "".join(_text(one) for one in users if one.is_file())
+        for path in self._releases.iterdir():
+            if path.name not in used:
+                (path / "complete").unlink(missing_ok=True)
+                shutil.rmtree(path)
+        for path in self._copied_keys(directory):
+            path.unlink()
+
+    def ask(
+        self, host: str, pems: dict[str, str], request: dict[str, Any] | None
+    ) -> dict[str, Any]:
+        """
+        Send a request to this machine's member, and return its status and body.
+
+        @param pems: the CAs as `trusted`, and a certificate with its key as `client`.
+        @param request: the arguments of `HTTPConnection.request`; None to return only
+            the certificate that the member presents, whether or not it is valid.
+        """
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if request is None:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        else:
+            context.load_verify_locations(cadata=pems["trusted"])
+            with self._unpacked({"pem": encoded(pems["client"].encode())}) as directory:
+                context.load_cert_chain(directory / "pem")
+        address, port = self._listener(host)
+        with (
+            socket.create_connection((address, port), MEMBER_REQUEST_SECONDS) as plain,
+            context.wrap_socket(plain, server_hostname=host) as secured,
+            closing(http.client.HTTPConnection(host, port)) as connection,
+        ):
+            if request is None:
+                return {"certificate": encoded(secured.getpeercert(True) or b"")}
+            connection.sock = secured
+            connection.request(**request)
+            response = connection.getresponse()
+            body = response.read(MAX_MEMBER_RESPONSE_BYTES).decode(errors="replace")
+            return {"status": response.status, "body": body}
+
+    def _listener(self, host: str) -> tuple[str, int]:
+        """Return the address and the port at which the member serves clients."""
+        table = tomllib.loads(_text(self._etc / "kvdb.toml"))
+        if not table:
+            raise Failure("no member is installed")
+        options = {name.replace("_", "-"): value for name, value in table.items()}
+        address = options.get("listen-host", options.get("host", host))
+        port = options.get("port", 12380)
+        urls = str(options.get("listen-client-urls"))
+        if found := re.search(r"https://\[?([^\s,;'\]]+?)\]?:(\d+)(?![\w:\]])", urls):
+            address, port = found.groups()
+        wildcards = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1"}
+        return wildcards.get(address, address), int(port)
+
+    def _copied_keys(self, directory: str) -> list[Path]:
+        """Return the keys that `scp` has left in the login user's home directory."""
+        user = os.environ.get("SUDO_USER", "root")
+        home = self._root / pwd.getpwnam(user).pw_dir.lstrip("/")
+        copy = home / directory
+        # The original is beside "admin", and a member may run from a copy with data.
+        if copy.is_symlink() or (home / "admin/cluster.toml").exists():
+            return []
+        keys = [copy / "client.key", copy / "member.key"]
+        return [] if (copy / "data").exists() else [k for k in keys if k.exists()]
+
+    def _install_venv_package(self) -> None:
+        """Install the part of Python that Debian and Ubuntu package separately."""
+        package = "python{}.{}-venv".format(*sys.version_info)
+        command = ("apt-get", "install", "--yes", "--quiet", package)
+        try:
+            self._run(*command)
+        except Failure:
+            # A new machine has no lists of packages, or outdated ones.
+            with suppress(Failure):
+                self._run("apt-get", "update", "--quiet")
+            self._run(*command)
+
+    @contextmanager
+    def _unpacked(self, files: dict[str, str]) -> Iterator[Path]:
+        # /run is in memory, so not even a power failure leaves keys behind.
+        with tempfile.TemporaryDirectory(
+            prefix="kvdb-", dir=self._root / "run"
+        ) as name:
+            for relative, data in files.items():
+                path = Path(name, relative)
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(base64.b64decode(data))
+            yield Path(name)
+
+    def _kvdbctl(self, release: str, *words: str) -> str:
+        return self._run(str(self._releases / release / "bin/kvdbctl"), *words)
+
+    def _run(self, *command: str) -> str:
+        """
+        Run a program to its end, and return its standard output.
+
+        @raise Failure: it is missing or has failed.
+        """
+        try:
+            done = subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                errors="replace",
+                check=False,
+            )
+        except FileNotFoundError:
+            raise Failure(f"{command[0]} is not installed") from None
+        if done.returncode:
+            lines = (done.stderr or done.stdout).strip().splitlines()
+            why = " ".join(lines[-MAX_QUOTED_LINES:]) or f"status {done.returncode}"
+            with suppress(ValueError, KeyError, TypeError):
+                raise Failure(json.loads(why)["error"])  # from kvdbctl --json
+            if why.startswith("kvdbctl: "):
+                raise Failure(why.removeprefix("kvdbctl: "))
+            name = " ".join([Path(command[0]).name, *command[1:3]])
+            raise Failure(f'"{name}" failed: {why}')
+        return done.stdout
+
+
+def encoded(data: bytes) -> str:
+    """Return the contents of a file as requests and responses carry them."""
+    return base64.b64encode(data).decode()
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(encoding="utf-8-sig")
+    except FileNotFoundError:
+        return ""
+
+
+def respond(agent: Agent, line: str) -> str:
+    """Execute the request in `line`, and return the line of its response."""
+    try:
+        request = json.loads(line)
+        response = {"result": getattr(agent, request.pop("call"))(**request)}
+    except (Failure, OSError, ValueError, http.client.HTTPException) as error:
+        response = {"error": str(error) or type(error).__name__}
+    return RESPONSE_MARK + json.dumps(response)
+
+
+def serve(agent: Agent, lock: str = "/run/kvdb-apply.lock") -> None:
+    """Respond to the requests on standard input, once no other session does."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    os.umask(0o022)  # the service's user must be able to read a release
+    os.chdir("/")
+    os.environ["DEBIAN_FRONTEND"] = "noninteractive"
+    os.environ["PATH"] = os.environ.get("PATH", os.defpath) + ":/usr/sbin:/sbin"
+    descriptor = os.open(lock, os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        _send(RESPONSE_MARK + '{"note": "waiting for another apply to end"}')
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    for line in sys.stdin:
+        _send(respond(agent, line))
+
+
+def _send(line: str) -> None:
+    sys.stdout.write(f"\n{line}\n")
+    sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    serve(Agent())

@@ -1,0 +1,108 @@
+"""
+Asks the members through the agents on their machines, because the administrator may
+reach those only over ssh.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from cryptography import x509
+
+from kvdb.deploy.administrator import ADMIN_USER, Administrator
+from kvdb.deploy.apply.connection import Refusal, Remote
+from kvdb.deploy.authority import KeyPair, certificates_pem, issue_client
+from kvdb.deploy.probe import NoAnswer, Probe
+
+
+class Members(Probe):
+    """The members of the cluster of `admin`, whose agents are `remotes`, by host."""
+
+    def __init__(self, admin: Administrator, remotes: Mapping[str, Remote]) -> None:
+        super().__init__(admin.trusted(), admin.now, admin.password())
+        self._admin = admin
+        self._remotes = remotes
+
+    def is_healthy(self, host: str) -> bool:
+        """Whether the member on `host` is in touch with a majority, and up to date."""
+        try:
+            # A full disk may be the very reason for a change of options.
+            self._call(host, "/health?exclude=NOSPACE")
+        except NoAnswer:
+            return False
+        return True
+
+    def why_unhealthy(self, host: str) -> str:
+        """Return the reason why the member on `host` is not healthy."""
+        try:
+            self._call(host, "/health?exclude=NOSPACE")
+        except NoAnswer as error:
+            return str(error)
+        return "it has not become a voter yet"
+
+    def listed(self, hosts: list[str]) -> list[dict[str, Any]]:
+        """Return the members as the first of `hosts` that responds lists them."""
+        for host in hosts:
+            with suppress(NoAnswer):
+                return list(self._call(host, "/_/members")["members"])
+        return []
+
+    def users(self, host: str) -> list[str]:
+        """
+        Return the names of the cluster's users.
+
+        @raise NoAnswer: the member on `host` does not list them.
+        """
+        return list(self._call(host, "/v3/auth/user/list", {}).get("users", []))
+
+    def is_root(self, host: str, user: str) -> bool:
+        """Whether an existing user has the role root."""
+        found = self._call(host, "/v3/auth/user/get", {"name": user})
+        return "root" in found.get("roles", [])
+
+    def add_user(self, host: str, user: str) -> None:
+        """Give `user` the role root, after creating it without a password if needed."""
+        if user not in self.users(host):
+            fields = {"name": user, "options": {"no_password": True}}
+            self._call(host, "/v3/auth/user/add", fields)
+        self._call(host, "/v3/auth/user/grant", {"user": user, "role": "root"})
+
+    def delete_user(self, host: str, user: str) -> None:
+        """Delete `user`, whose certificates then log in no more."""
+        self._call(host, "/v3/auth/user/delete", {"name": user})
+
+    def presented(self, host: str, port: int) -> x509.Certificate:
+        data = self._ask(host, {}, None)["certificate"]
+        return x509.load_der_x509_certificate(base64.b64decode(data))
+
+    def _call(self, host: str, path: str, fields: object = None) -> dict[str, Any]:
+        admin = self._admin
+        body = None if fields is None else json.dumps(fields)
+        data = self._get(host, admin.record.port, path, admin.authority(), body)
+        try:
+            return dict(json.loads(data))
+        except (ValueError, TypeError):
+            raise NoAnswer(f"its response to {path} is not a JSON object") from None
+
+    def _exchange(
+        self, host: str, port: int, authority: KeyPair, request: dict[str, Any]
+    ) -> tuple[int, bytes]:
+        pair = issue_client(authority, ADMIN_USER, self._now, 1)
+        pems = {
+            "trusted": certificates_pem(self._admin.trusted()),
+            "client": pair.certificate_pem + pair.key_pem,
+        }
+        response = self._ask(host, pems, request)
+        return response["status"], response["body"].encode()
+
+    def _ask(self, host: str, pems: object, request: object) -> Any:
+        try:
+            return self._remotes[host].call(
+                "ask", host=host, pems=pems, request=request
+            )
+        except Refusal as error:
+            raise NoAnswer(str(error).removeprefix(f"{host}: ")) from None
