@@ -30,6 +30,7 @@ from kvdb.common.certificates import common_name
 from kvdb.deploy import machine_users, options, templates
 from kvdb.deploy.authority import (
     KeyPair,
+    alternative_names,
     issue_client,
     issue_member,
     new_authority,
@@ -386,8 +387,7 @@ class Administrator:
                 (path / MACHINE_FILE).unlink()
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
-        issue = partial(issue_member, host=machine.host)
-        self._write_pair(path, MEMBER_PAIR, issue, days, renew)
+        self._write_member_pair(path, machine, days, renew)
         self._write_login(path, machine_users.user_of(record, machine), days, renew)
         own = record.client_url(machine)
         _write_profile(path, sorted(record.endpoints, key=lambda url: url != own))
@@ -403,6 +403,15 @@ class Administrator:
         for name, text in texts.items():
             if not (path / name).exists():
                 write_file(path / name, text, PUBLIC_MODE)
+
+    def _write_member_pair(
+        self, path: Path, machine: Machine, days: int, renew: bool
+    ) -> None:
+        further = self.record.certificate_names
+        wanted = alternative_names([machine.host, *further])
+        issue = partial(issue_member, host=machine.host, further_names=further)
+        is_outdated = not _has_names(path / MEMBER_PAIR[0], wanted)
+        self._write_pair(path, MEMBER_PAIR, issue, days, renew or is_outdated)
 
     def _write_client(self, user: str, days: int, renew: bool) -> None:
         path = self.client_path(user)
@@ -435,6 +444,19 @@ class Administrator:
             pair = issue(authority, now=self.now, days=days)
             write_file(certificate, pair.certificate_pem, PUBLIC_MODE)
             write_file(key, pair.key_pem)
+
+
+def _has_names(certificate: Path, names: x509.SubjectAlternativeName) -> bool:
+    """Whether a file holds a certificate that has all of the alternative `names`."""
+    try:
+        extensions = read_certificates(certificate)[0].extensions
+    except (FileNotFoundError, DeployError):
+        return False
+    return any(
+        isinstance(one.value, x509.SubjectAlternativeName)
+        and set(names) <= set(one.value)
+        for one in extensions
+    )
 
 
 def _is_from(authority: KeyPair, certificate: Path, key: Path) -> bool:

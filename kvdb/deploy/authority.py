@@ -3,7 +3,7 @@ A certificate authority (CA), and the certificates that it issues.
 
 Members and clients share one CA, so the certificates themselves keep them apart:
 
-* A member's certificate has the member's host as its alternative name, and has no
+* A member's certificate has the member's host among its alternative names, and has no
   common name.  It therefore never logs in as a user.
 * A client's certificate has the user as its common name, has no alternative name, and
   does not allow `serverAuth`.  It therefore never passes for a member's.
@@ -111,19 +111,34 @@ def new_authority(now: datetime, days: int) -> KeyPair:
     return KeyPair(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue_member(authority: KeyPair, host: str, now: datetime, days: int) -> KeyPair:
+def alternative_names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+    """Return the extension that makes a certificate valid for each of `hosts`."""
+    return x509.SubjectAlternativeName(
+        x509.DNSName(host)
+        if (address := address_of(host)) is None
+        else x509.IPAddress(address)
+        for host in dict.fromkeys(hosts)
+    )
+
+
+def issue_member(
+    authority: KeyPair,
+    host: str,
+    now: datetime,
+    days: int,
+    further_names: Sequence[str] = (),
+) -> KeyPair:
     """
     Create the key and certificate of the member at `host`, for both of its ports.
 
+    @param further_names: other hosts by which clients reach the member.
     @raise DeployError: the CA has expired.
     """
-    address = address_of(host)
-    name = x509.DNSName(host) if address is None else x509.IPAddress(address)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     return _issue(
         authority,
         _subject(NameOID.ORGANIZATIONAL_UNIT_NAME, "members"),
-        [x509.ExtendedKeyUsage(usages), x509.SubjectAlternativeName([name])],
+        [x509.ExtendedKeyUsage(usages), alternative_names([host, *further_names])],
         now,
         days,
     )

@@ -7,7 +7,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -82,6 +82,15 @@ def parse_options(table: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
+def _parse_certificate_names(names: Sequence[str]) -> list[str]:
+    if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
+        raise DeployError("certificate-names must be a list of hosts")
+    try:
+        return [parse_host(name) for name in names]
+    except DeployError as error:
+        raise DeployError(f"certificate-names: {error}") from None
+
+
 @frozen(kw_only=True)
 class Machine:
     """
@@ -118,6 +127,8 @@ class Record:
     @ivar bin_dir: the directory of `kvdb` and `kvdbctl` on the machines.
     @ivar founders: the peer URLs of the first members, in the order of their ids.
     @ivar clients: the users for whom certificates have been issued.
+    @ivar certificate_names: further hosts for which each member's certificate is valid,
+        such as a load balancer's.
     @ivar backup_url: the members' `--backup-url`; empty without continuous backup.
     @ivar source: the wheel, checkout or git URL from which `apply` installs kvdb; empty
         while the operator installs it.
@@ -135,6 +146,9 @@ class Record:
     backup_url: str = field(default="", validator=_IS_TEXT)
     source: str = field(default="", validator=_IS_TEXT)
     options: dict[str, Any] = field(factory=dict, converter=parse_options)
+    certificate_names: list[str] = field(
+        factory=list, converter=_parse_certificate_names
+    )
 
     def client_url(self, machine: Machine) -> str:
         """Return the URL at which clients reach the member on `machine`."""
@@ -196,7 +210,7 @@ def record_text(record: Record) -> str:
 
 
 def _field_lines(values: Mapping[str, object]) -> str:
-    optional = ("backup_url", "source", "user")
+    optional = ("backup_url", "certificate_names", "source", "user")
     return toml_lines({n: v for n, v in values.items() if v or n not in optional})
 
 

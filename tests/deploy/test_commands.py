@@ -80,3 +80,15 @@ def test_the_list_points_out_an_expired_certificate(kvdbctl, admin, monkeypatch)
     monkeypatch.setattr(Probe, "presented", lambda *_: old.certificate)
     _, output, _ = kvdbctl("--profile", str(admin.path), "cert", "list")
     assert output.count('expired, see "cert renew"') == 3
+
+
+@pytest.mark.parametrize("command", ["list", "renew"])
+def test_a_client_that_expires_soon_is_mentioned(kvdbctl, admin, monkeypatch, command):
+    admin.issue("soon", 5, renew=False)
+    admin.issue("late", 300, renew=False)
+    used = issue_member(admin.authority(), "a", admin.now, 300).certificate
+    monkeypatch.setattr(Probe, "presented", lambda *_: used)
+    status, output, errors = kvdbctl("--profile", str(admin.path), "cert", command)
+    assert status == 0
+    assert 'expires soon, see "cert issue soon --renew"' in output + errors
+    assert "issue late" not in output + errors

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -46,6 +46,9 @@ from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR, MEMBER_UNIT
 
 ROTATION_POLL_SECONDS: Final = 1.0
 """Seconds between two checks whether the members have finished a step of a rotation."""
+
+CLIENT_EXPIRY_NOTICE: Final = timedelta(days=30)
+"""How long before a client's certificate expires `list` and `renew` mention it."""
 
 _STEP_TITLES: Final = {
     Step.TRUST: "trust both the old and the new CA",
@@ -96,6 +99,19 @@ def _written_expiry(admin: Administrator, path: Path) -> str | None:
     return expiry
 
 
+def _client_expiry(admin: Administrator, user: str) -> str:
+    """Return a remark if the certificate of `user` needs renewing; else empty text."""
+    path = admin.client_path(user) / CLIENT_PAIR[0]
+    try:
+        left = read_certificates(path)[0].not_valid_after_utc - admin.now
+    except (FileNotFoundError, DeployError):
+        return ""  # a client's files must not hold up the renewal of the members
+    if left > CLIENT_EXPIRY_NOTICE:
+        return ""
+    state = "expired" if left <= timedelta(0) else "expires soon"
+    return f'{state}, see "cert issue {user} --renew"'
+
+
 @cert.command("issue")
 @click.argument("name")
 @_days_option
@@ -126,6 +142,9 @@ def issue(name: str, days: int | None, renew: bool) -> int:
 def renew(days: int | None) -> int:
     """Write new keys and certificates for all machines."""
     with _administrator() as admin:
+        for user in admin.record.clients:
+            if remark := _client_expiry(admin, user):
+                note(f"the certificate of the client {user} is not renewed: {remark}")
         machines = admin.record.machines
         admin.renew(days or admin.record.days)
         expiry = _written_expiry(
@@ -194,7 +213,9 @@ def _certificate_rows(
         yield "member", machine.host, _expiry(used), remark
     for user in admin.record.clients:
         issued = written(admin.client_path(user) / CLIENT_PAIR[0])
-        remark = "" if issued else "its directory has been removed"
+        remark = (
+            _client_expiry(admin, user) if issued else "its directory has been removed"
+        )
         yield "client", user, _expiry(issued), remark
 
 
