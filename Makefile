@@ -24,7 +24,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	etcd-judges bench screenshots release format clean
+	etcd-judges machines bench screenshots release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -154,6 +154,9 @@ leases: $(ALL)  ## Hold 10,000 leases while leaders are killed: make leases MINU
 
 etcd-judges: $(ALL)  ## Run clients and tests of etcd against kvdb: make etcd-judges ONLY=etcdctl.
 	@$(BIN)/python -m tests.judges --only "$(ONLY)"
+
+machines: $(ALL)  ## Install and maintain clusters under real systemd: make machines ONLY=renew.
+	@$(BIN)/python -m tests.machines $(ONLY)
 
 mutants: $(ALL)  ## Insert small bugs and check that the tests find each.
 	@$(BIN)/python -m tests.mutants

@@ -1,0 +1,78 @@
+"""
+Run the steps on Debian machines, and print how many commands each has taken.
+
+    python -m tests.machines [STEP...]
+
+Without arguments, all steps run.  The first step of a cluster starts with new disks;
+any other boots the disks that the last run has left, so it can be repeated alone.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import sys
+import time
+
+from tests.machines.containers import Machines, Unavailable, check_boot, check_host
+from tests.machines.site import Site
+from tests.machines.steps import SCENARIOS
+from tests.machines.supplies import Supplies
+from tests.support import ROOT
+
+DIRECTORY = ROOT / "build/machines"
+
+
+def run(scenario, names, supplies):
+    """Run the steps of `scenario` that are in `names`."""
+    steps = [step for step in scenario.steps if step.__name__ in names]
+    if not steps:
+        return
+    directory = DIRECTORY / scenario.name
+    first = scenario.steps[0]
+    if first in steps:
+        shutil.rmtree(directory, ignore_errors=True)
+    elif not directory.exists():
+        sys.exit(f"{steps[0].__name__} requires the machines of {first.__name__}")
+    print(f"{scenario.name}: commands and journals are in {directory}", flush=True)
+    with Machines(directory, supplies, scenario.released) as machines:
+        try:
+            for step in steps:
+                began = time.monotonic()
+                site = Site(machines)
+                step(site)
+                site.check()
+                print(
+                    f"  {step.__name__:<18} commands: {site.commands}"
+                    f"   acknowledged writes: {site.writes:<6}"
+                    f" seconds: {time.monotonic() - began:.0f}",
+                    flush=True,
+                )
+        finally:
+            machines.save_journals()
+
+
+def main(words):
+    names = [step.__name__ for one in SCENARIOS for step in one.steps]
+    parser = argparse.ArgumentParser(prog="tests.machines", description=__doc__)
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=", ".join(names))
+    chosen = parser.parse_args(words).steps or names
+    if unknown := sorted(set(chosen) - set(names)):
+        parser.error(f"{unknown[0]} is not one of {', '.join(names)}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the machines
+    try:
+        check_host()
+        supplies = Supplies(DIRECTORY)
+        supplies.prepare_root()
+        check_boot(DIRECTORY / "trial", supplies)
+    except Unavailable as error:
+        print(f"skipped: {error}")
+        return
+    supplies.prepare_software()
+    for scenario in SCENARIOS:
+        run(scenario, chosen, supplies)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

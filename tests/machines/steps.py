@@ -1,0 +1,217 @@
+"""
+What the administrator does to a new cluster, and to one that 0.3.0 has installed.
+
+Commands that a step types through `site.type` are counted.  After each step,
+`Site.check` looks for lost writes and options.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+from attrs import frozen
+
+from tests.machines import containers
+from tests.machines.site import ADMIN, AUDIT_LOG
+from tests.machines.supplies import FILES
+from tests.support.processes import until
+
+FOUNDERS = ("db1", "db2", "db3")
+SPARE = "db4"
+APPLY = "kvdbctl apply --yes"
+
+
+def toml(options):
+    return "".join(f"{name} = {json.dumps(value)}\n" for name, value in options.items())
+
+
+def update_own_kvdbctl(site):
+    """Install the working tree's wheel on the administrator's machine."""
+    pip = f"/opt/kvdb/bin/pip install {FILES}/current/*.whl"
+    # The wheel may have the version of the installed one.
+    site.machines.as_root(containers.ADMIN, f"{pip} --force-reinstall --no-deps\n{pip}")
+
+
+def add_writing_user(site):
+    for words in (
+        "cert issue app",
+        "role add app",
+        "role grant app readwrite /app/",
+        "user add app --role app < kvdb-cluster/admin/password",
+    ):
+        site.machines.type(f"{ADMIN} {words}")
+
+
+def assert_nothing_to_apply(site):
+    plan = site.ask("apply --dry-run")
+    assert not plan["cluster"], plan
+    assert all(m["action"] == "none" and not m["changes"] for m in plan["machines"]), (
+        plan
+    )
+
+
+def install(site):
+    """From stock machines to a write that needs TLS and a login."""
+    update_own_kvdbctl(site)
+    site.type(f"kvdbctl init {' '.join(FOUNDERS)}")
+    site.type(APPLY)
+    site.options = {host: {} for host in FOUNDERS}
+    site.machines.type(f"{ADMIN} put /greeting hello")
+    for host in FOUNDERS:
+        assert "leader" in site.machines.type(f"ssh {host} sudo kvdbctl status")
+    add_writing_user(site)
+    with site.under_writes():
+        assert_nothing_to_apply(site)
+
+
+def change_option(site):
+    """Edit `cluster.toml`, and apply it."""
+    options = {"max-value-bytes": 2000, "audit-log": AUDIT_LOG}
+    path = site.machines.home() / "kvdb-cluster/admin/cluster.toml"
+    path.write_text(
+        path.read_text().replace("[options]\n", f"[options]\n{toml(options)}")
+    )
+    site.options = dict.fromkeys(site.options, options)
+    with site.under_writes():
+        leader = site.leader()
+        output = site.type(APPLY)
+    restarted = re.findall(r"^kvdbctl: (\w+): restart", output, re.MULTILINE)
+    assert sorted(restarted) == sorted(site.options), output
+    assert restarted[-1] == leader, output
+
+
+def renew(site):
+    """Renew the members' certificates, without a restart."""
+    before = site.invocations()
+    with site.under_writes():
+        output = site.type(f"{ADMIN} cert renew --days 500")
+        site.type(APPLY)
+    [expiry] = re.findall(r"\d{4}-\d\d-\d\d", output)
+
+    def listed():
+        found = site.ask("cert list")["certificates"]
+        return {
+            (one["expires"], one["note"]) for one in found if one["kind"] == "member"
+        }
+
+    until(lambda: listed() == {(expiry, "in use")}, "the new certificates are in use")
+    assert site.invocations() == before
+
+
+def rotate_ca(site):
+    """Replace the CA, without a restart.  The writer has a certificate from it."""
+    machines, before = site.machines, site.invocations()
+    machines.type("rm -rf before && cp -r kvdb-cluster/client-app before")
+    with site.under_writes() as writer:
+        site.type(f"{ADMIN} cert rotate-ca")
+        # The writer reads its directory for each connection, so it is always updated.
+        # Clients get new files twice, and the administrator confirms each delivery.
+        for _ in range(2):
+            writer.goes_on()
+            output = site.type(f"{APPLY} --clients-updated")
+    assert "All machines are up to date" in output
+    assert site.invocations() == before
+    # It trusts the new CA, so only its own certificate can be the reason.
+    machines.type("cp kvdb-cluster/admin/ca.crt before")
+    machines.type("kvdbctl --profile before --timeout 3 list /app/ --count", status=1)
+
+
+def replace(site):
+    """Lose the leader's machine, and put a stock machine in its place."""
+    with site.under_writes() as writer:
+        lost = site.leader()
+        [spare] = {*FOUNDERS, SPARE} - {*site.options}
+        site.machines.containers[lost].kill()
+        writer.goes_on()
+        site.type(f"{ADMIN} member replace https://{lost}:12379 https://{spare}:12379")
+        site.type(APPLY)
+    # An exception for one machine does not follow the member to another.
+    site.options[spare] = site.options.pop(lost).copy()
+    site.options[spare].pop("log-format", None)
+
+
+def reboot(site):
+    """Reboot the leader's machine; its member must return by itself."""
+    with site.under_writes():
+        host = site.leader()
+        before = site.invocations()
+        # ssh may lose its connection before it gets the status.
+        site.type(f"ssh {host} sudo systemctl reboot || true")
+        site.machines.containers[host].finish_reboot()
+        site.machines.type(f"{ADMIN} health --wait 60")
+        assert_nothing_to_apply(site)
+    assert site.invocations()[host] != before[host]
+
+
+def install_release(site):
+    """Install a cluster as the manual of 0.3.0 says, and edit its options by hand."""
+    machines = site.machines
+    output = site.type(f"kvdbctl init {' '.join(FOUNDERS)} --bin-dir /opt/kvdb/bin")
+    for command in re.findall(r"^ +((?:scp|ssh|kvdbctl) .*)", output, re.MULTILINE):
+        site.type(command)
+    add_writing_user(site)
+    # Once the members require certificates, HTTP clients need one and a password.
+    machines.type(f"{ADMIN} cert issue root")
+    for name, lines in {
+        "admin": {
+            "cert": "../client-root/client.crt",
+            "key": "../client-root/client.key",
+        },
+        "client-app": {"user": "app", "password-file": "../admin/password"},
+    }.items():
+        with (machines.home() / f"kvdb-cluster/{name}/profile.toml").open("a") as file:
+            file.write(toml(lines))
+    shared = {"client-cert-auth": True, "audit-log": AUDIT_LOG, "max-value-bytes": 3000}
+    site.options = dict.fromkeys(FOUNDERS, shared)
+    site.options["db2"] = shared | {"log-format": "json"}
+    with site.under_writes():
+        for host, options in site.options.items():
+            text = shlex.quote(toml(options))
+            machines.as_root(host, f"printf %s {text} >> /etc/kvdb/kvdb.toml")
+            machines.as_root(host, "systemctl restart kvdb")
+            machines.type(f"{ADMIN} health --wait 60")
+
+
+def upgrade(site):
+    """Upgrade that cluster to the working tree's wheel."""
+    with site.under_writes():
+        update_own_kvdbctl(site)
+        site.type(APPLY)
+        assert_nothing_to_apply(site)
+    for host in site.options:
+        pid = "$(systemctl show --value --property=MainPID kvdb)"
+        command = site.machines.as_root(host, f"cat /proc/{pid}/cmdline")
+        assert "/opt/kvdb/releases/" in command, command
+        assert site.machines.as_root(host, "find /home -name '*.key'") == ""
+
+
+def replace_upgraded(site):
+    """The options that were edited by hand also reach a new machine."""
+    replace(site)
+
+
+@frozen
+class Scenario:
+    """
+    Steps that build on each other, on machines of their own.
+
+    @ivar released: the hosts that start with kvdb 0.3.0 in /opt/kvdb.
+    """
+
+    name: str
+    steps: tuple
+    released: tuple = ()
+
+
+SCENARIOS = (
+    Scenario(
+        "new-cluster", (install, change_option, renew, rotate_ca, replace, reboot)
+    ),
+    Scenario(
+        "upgraded-cluster",
+        (install_release, upgrade, replace_upgraded),
+        released=FOUNDERS,
+    ),
+)

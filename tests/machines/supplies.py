@@ -1,0 +1,171 @@
+"""
+Downloads and builds what the machines need, and keeps it for later runs.
+
+    root/        stock Debian from debootstrap, which lacks even python3-venv
+    released/    a layer over it, with kvdb 0.3.0 in /opt/kvdb as its manual prescribes
+    files/       what the machines see in /srv/files, since they have no route out:
+      debian/      an apt repository with python3-venv
+      wheels/      kvdb's dependencies, in place of PyPI
+      released/    the wheel of 0.3.0
+      current/     the wheel of the working tree, which each run builds again
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.support import ROOT
+from tests.support.installation import SCRIPT
+
+RELEASE = "7054c41"
+"""The commit of kvdb 0.3.0."""
+
+SUITE = "bookworm"
+SUITE_PYTHON = "3.11"
+PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,sudo,python3"
+FILES = "/srv/files"
+
+_INSTALL_RELEASE = f"""
+apt-get update
+apt-get install --yes python3-venv
+python3 -m venv /opt/kvdb
+/opt/kvdb/bin/pip install {FILES}/released/*.whl
+"""
+
+
+def run(*words, **options):
+    """Run a program on this machine that must succeed, and return its output."""
+    done = subprocess.run(words, capture_output=True, text=True, check=False, **options)
+    assert done.returncode == 0, f"{words} failed:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+class Supplies:
+    """The supplies in `directory`."""
+
+    def __init__(self, directory):
+        self.root = directory / "root"
+        self.released = directory / "released"
+        self.files = directory / "files"
+
+    def prepare_root(self):
+        """Make what a stock machine needs to boot, unless it exists."""
+        _make_once(self.root, self._bootstrap)
+        self.files.mkdir(exist_ok=True)
+
+    def prepare_software(self):
+        """Make what else is missing, and build the wheel of the working tree."""
+        _make_once(self.files / "debian", self._download_packages)
+        _make_once(self.files / "released", _build_release)
+        self._download_wheels()
+        _make_once(self.released, self._install_release)
+        shutil.rmtree(self.files / "current", ignore_errors=True)
+        _make_once(self.files / "current", _build_working_tree)
+
+    def _bootstrap(self, root):
+        run("debootstrap", "--variant=minbase", f"--include={PACKAGES}", SUITE, root)
+        (root / "etc/machine-id").write_text("")  # each machine chooses its own
+        (root / "etc/resolv.conf").write_text("")
+        (root / FILES.lstrip("/")).mkdir()
+        (root / "etc/apt/sources.list").rename(root / "etc/apt/sources.list.online")
+        (root / "etc/apt/sources.list").write_text(
+            f"deb [trusted=yes] file:{FILES}/debian ./\n"
+        )
+        (root / "etc/pip.conf").write_text(
+            f"[global]\nno-index = true\nfind-links = {FILES}/wheels\n"
+        )
+
+    def _download_packages(self, target):
+        """Download python3-venv with what the root lacks for it, and index them."""
+        with TemporaryDirectory() as lists:
+            apt = (
+                *("apt-get", "-o", f"Dir={self.root}"),
+                *("-o", "Dir::Etc::SourceList=sources.list.online"),
+                *("-o", f"Dir::State::Lists={lists}"),
+                *("-o", f"Dir::Cache::Archives={target}"),
+            )
+            run(*apt, "update")
+            run(*apt, "install", "--yes", "--download-only", "python3-venv")
+        (target / "Packages").write_text(
+            "".join(
+                f"{run('dpkg-deb', '--field', path)}Filename: ./{path.name}\n"
+                f"Size: {path.stat().st_size}\n"
+                f"SHA256: {hashlib.sha256(path.read_bytes()).hexdigest()}\n\n"
+                for path in target.glob("*.deb")
+            )
+        )
+
+    def _download_wheels(self):
+        """Download the dependencies of both releases, if they have changed."""
+        projects = (
+            run("git", "show", f"{RELEASE}:pyproject.toml", cwd=ROOT),
+            (ROOT / "pyproject.toml").read_text(),
+        )
+        wheels = self.files / "wheels"
+        for text in projects:
+            project = tomllib.loads(text)
+            needed = (
+                project["project"]["dependencies"] + project["build-system"]["requires"]
+            )
+            stamp = wheels / hashlib.sha256(repr(needed).encode()).hexdigest()
+            if not stamp.exists():
+                run(
+                    *(sys.executable, "-m", "pip", "download", "--dest", wheels),
+                    *("--only-binary=:all:", "--python-version", SUITE_PYTHON, *needed),
+                )
+                stamp.touch()
+
+    def _install_release(self, layer):
+        with TemporaryDirectory(dir=layer.parent) as name:
+            work, merged = Path(name, "work"), Path(name, "merged")
+            work.mkdir()
+            merged.mkdir()
+            script = (
+                'mount -t overlay overlay -o "$1" "$2"'
+                f' && mount --bind -o ro "$3" "$2{FILES}"'
+                ' && exec chroot "$2" sh -ec "$4"'
+            )
+            run(
+                *("unshare", "--mount", "--net", "sh", "-c", script, "sh"),
+                f"lowerdir={self.root},upperdir={layer},workdir={work}",
+                *(merged, self.files, _INSTALL_RELEASE),
+                env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
+            )
+
+
+def _make_once(target, make):
+    """Let `make` fill a directory, which becomes `target` only when it is complete."""
+    if target.exists():
+        return
+    print(f"making {target}", flush=True)
+    partial = target.with_suffix(".part")
+    if partial.exists():
+        # An interrupted debootstrap may have left /proc or /sys mounted there.
+        run("rm", "-rf", "--one-file-system", partial)
+    partial.mkdir(parents=True)
+    make(partial)
+    partial.rename(target)
+
+
+def _build_release(target):
+    with TemporaryDirectory() as tree:
+        run("git", "archive", "--output", f"{tree}/tree.tar", RELEASE, cwd=ROOT)
+        run("tar", "-xf", "tree.tar", cwd=tree)
+        SCRIPT["build"](Path(tree), target, "--wheel")
+
+
+def _build_working_tree(target):
+    # In place, setuptools would add the modules that an earlier build left in build/.
+    with TemporaryDirectory() as tree:
+        ignored = shutil.ignore_patterns("__pycache__")
+        for name in ("kvdb", "twisted"):
+            shutil.copytree(ROOT / name, Path(tree, name), ignore=ignored)
+        for name in ("pyproject.toml", "README.md", "LICENSE"):
+            shutil.copy(ROOT / name, tree)
+        SCRIPT["build"](Path(tree), target, "--wheel")
