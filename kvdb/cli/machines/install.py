@@ -12,6 +12,7 @@ import click
 from kvdb.cli.runtime.console import DONE
 from kvdb.cli.runtime.offline_command import (
     is_json,
+    json_option,
     line,
     offline_command,
     print_result,
@@ -49,6 +50,7 @@ from kvdb.server.config.options import Options
     is_flag=True,
     help="Without DIRECTORY: return to the installation from before the last --update.",
 )
+@json_option
 @offline_command
 def install(
     directory: str | None,
@@ -58,6 +60,7 @@ def install(
     restart: bool = False,
     dry_run: bool = False,
     revert: bool = False,
+    as_json: bool = False,
 ) -> int:
     """
     Install a machine's DIRECTORY on this machine, and start its member.
@@ -82,7 +85,7 @@ def install(
         _check_options(source / CONFIG_FILE)
     if dry_run:
         action = installer.check(replace, keep_data, update)
-        print_result({"action": action.value}, is_json(False))
+        print_result({"action": action.value}, is_json(as_json))
     else:
         installer.install(replace, keep_data, update, restart)
     return DONE
