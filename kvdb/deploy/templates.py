@@ -113,11 +113,13 @@ def service_path(option: str, value: object) -> str:
     """
     Return the absolute path that the value of `option` means to the service.
 
-    @raise DeployError: a unit cannot name that path.
+    @raise DeployError: a unit would have to name its directory, and cannot.
     """
     text = re.sub(r"^(~|\$HOME)(/|$)", "", str(value))  # the service's home
     path = PurePosixPath(STATE_DIRECTORY, text)
-    if not _is_unit_path(str(path)) or ".." in path.parts:
+    directory = path if option == "data-dir" else path.parent
+    is_own = directory.is_relative_to(STATE_DIRECTORY)  # which the unit does not name
+    if not (is_own or _is_unit_path(str(directory))) or ".." in path.parts:
         raise DeployError(
             f"{option}: a service cannot use {value!r}: use a path without quotes,"
             " backslashes, $ and the part .."

@@ -12,7 +12,12 @@ from kvdb.deploy import rotation
 from kvdb.deploy.administrator import create_cluster
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import read_toml
-from kvdb.deploy.templates import UNIT_FILES, backup_directory, unit_text
+from kvdb.deploy.templates import (
+    UNIT_FILES,
+    backup_directory,
+    unit_text,
+    written_directories,
+)
 from kvdb.server.config.options import Options
 from tests.deploy.fake_system import FakeSystem
 from tests.support import ROOT
@@ -232,3 +237,17 @@ def test_the_backup_url_of_a_new_cluster_reaches_its_members(tmp_path, record):
     for machine in record.machines:
         config = read_toml(admin.machine_path(machine) / "kvdb.toml")
         assert config["backup-url"] == "/mnt/backups"
+
+
+@pytest.mark.parametrize(
+    ("log", "expected"),
+    [
+        ("audit $HOME's.log", []),
+        ("/var/lib/kvdb/it's/audit.log", []),
+        ("/var/log/kvdb/it's.log", ["/var/log/kvdb"]),
+    ],
+)
+def test_only_directories_that_the_unit_names_are_restricted(log, expected):
+    assert written_directories({"audit-log": log}) == expected
+    with pytest.raises(DeployError, match="audit-log: a service cannot use"):
+        written_directories({"audit-log": "/var/log/it's/audit.log"})
