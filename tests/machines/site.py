@@ -45,7 +45,7 @@ class Site:
 
     def ask(self, words):
         """Return the JSON with which `kvdbctl` answers; this does not count."""
-        return json.loads(self.machines.type(f"{ADMIN} {words} --json 2>/dev/null"))
+        return json.loads(self.machines.type(f"{ADMIN} --json {words} 2>/dev/null"))
 
     def leader(self):
         [url] = [
