@@ -92,3 +92,22 @@ def test_a_client_that_expires_soon_is_mentioned(kvdbctl, admin, monkeypatch, co
     assert status == 0
     assert 'expires soon, see "cert issue soon --renew"' in output + errors
     assert "issue late" not in output + errors
+
+
+@pytest.mark.parametrize("command", ["cert renew", "cert rotate-ca"])
+def test_the_next_command_is_apply(kvdbctl, command):
+    apply = "--profile kvdb-cluster/admin apply\n"
+    assert apply in kvdbctl("init", "a")[1]
+    assert apply in kvdbctl("--profile", "kvdb-cluster/admin", *command.split())[1]
+
+
+def test_apply_finds_the_directory_from_init_unless_another_is_named(kvdbctl):
+    kvdbctl("init", "a")
+    assert kvdbctl("apply", "--write-only")[0] == 0
+    other = ("--profile", "kvdb-cluster/kvdb-a")
+    assert "administrator's directory" in kvdbctl(*other, "apply", "--write-only")[2]
+
+
+def test_a_misspelt_option_is_refused_before_an_update(kvdbctl, tmp_path):
+    (tmp_path / "kvdb.toml").write_text("histroy = 7\n")
+    assert "the nearest is history" in kvdbctl("install", "--dry-run", ".")[2]

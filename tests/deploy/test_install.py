@@ -251,3 +251,60 @@ def test_only_directories_that_the_unit_names_are_restricted(log, expected):
     assert written_directories({"audit-log": log}) == expected
     with pytest.raises(DeployError, match="audit-log: a service cannot use"):
         written_directories({"audit-log": "/var/log/it's/audit.log"})
+
+
+def test_the_unit_may_write_where_the_options_say(admin, system, source):
+    system.install(source)
+    options = {
+        "data-dir": "/mnt/my disk",
+        "backup-url": "/var/tmp/backups",
+        "audit-log": "/var/log/audit.log",
+        "listen-metrics-urls": ["unix:///run/kvdb/metrics"],
+    }
+    admin.change(evolve(admin.record, options=options))
+    admin.refresh()
+    system.install(source, update=True)
+    unit = (system.root / "etc/systemd/system/kvdb.service").read_text().splitlines()
+    for path in ("/mnt/my disk", "/var/tmp/backups", "/var/log"):
+        assert f'ReadWritePaths="-{path}"' in unit
+        assert (system.root / path[1:]).is_dir()
+    assert {"PrivateTmp=no", 'RuntimeDirectory="kvdb"'} <= set(unit)
+
+
+def test_an_update_loses_neither_data_nor_an_edited_option(admin, system, source):
+    system.install(source)
+    (system.root / "var/lib/kvdb/data/log").mkdir(parents=True)
+    admin.change(evolve(admin.record, options={"data-dir": "/mnt/kvdb"}))
+    admin.refresh()
+    with pytest.raises(DeployError, match="move that directory"):
+        system.install(source, update=True)
+    with (system.root / "etc/kvdb/kvdb.toml").open("a") as config:
+        config.write("history = 7\n")
+    with pytest.raises(DeployError, match="would be lost: history"):
+        system.install(source, update=True)
+
+
+def test_edits_of_the_units_survive_updates(system, source):
+    def replace(path, old, new):
+        path.write_text(path.read_text().replace(old, new))
+
+    unit = system.root / "etc/systemd/system/kvdb.service"
+    replace(source / "kvdb.service", "=65536", "=99999")
+    replace(source / "kvdb-backup.service", "%S/kvdb-backups", "/var/tmp/nightly")
+    system.install(source)
+    replace(unit, "ProtectClock=yes", "")
+    replace(unit, '"/srv/my kvdb/bin/kvdb" --config', "/old/kvdb --tick 50 --config")
+    for _ in range(2):
+        system.install(source, update=True)
+        text = unit.read_text()
+        assert "=99999" in text and "=65536" not in text and "ProtectClock" not in text
+        assert text.count("ExecStart=") == text.count('my kvdb/bin/kvdb" --tick') == 1
+    assert "PrivateTmp=no" in unit.with_name("kvdb-backup.service").read_text()
+
+
+def test_no_key_stays_in_the_home_of_the_user_who_installs(system, source):
+    copy = shutil.copytree(source, system.login_home() / source.name)
+    for _ in range(2):
+        system.install(copy)
+        assert not list(copy.glob("*.key"))
+    assert (system.root / "etc/kvdb/client.key").exists()

@@ -1,6 +1,6 @@
 """
 From the wheel to a secured cluster in eight commands, and its maintenance under writes.
-The test types the commands that `kvdbctl` prints.
+The test types the commands that `kvdbctl` prints for those who do not use `apply`.
 """
 
 from __future__ import annotations
@@ -100,7 +100,8 @@ def rotate(machines, writer):
 @pytest.mark.timeout(900)  # it installs the wheel, and runs about a hundred commands
 def test_eight_commands_and_maintenance_without_a_lost_write(machines):
     *hosts, spare = machines.hosts
-    init = shlex.join(["kvdbctl", "init", *hosts, *machines.init_options])
+    options = ["--bin-dir", str(machines.programs), *machines.init_options]
+    init = shlex.join(["kvdbctl", "init", *hosts, *options])
     output = machines.type(init)
     assert len([init, *commands_in(output)]) <= 8
     follow(machines, output)

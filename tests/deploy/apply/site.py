@@ -1,0 +1,228 @@
+"""
+Machines that `apply` reaches through a stand-in for ssh.
+
+The command line passes through a real shell, and the real agent and `Installer` work on
+a directory for each machine.  pip, systemd and the members are simulated here: the
+agent sends what it would run or ask over a Unix socket to a thread of the test.
+"""
+
+import json
+import os
+import re
+import socketserver
+import sys
+import threading
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from cryptography import x509
+
+from kvdb.deploy.administrator import Administrator
+from kvdb.deploy.apply import agent
+from kvdb.deploy.apply.connection import Connection
+from kvdb.deploy.apply.rollout import Choices, Rollout
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Installer
+from kvdb.deploy.record import read_toml
+from tests.deploy.fake_system import FakeSystem
+
+# Like sshd, this joins the words after the host, and gives them to a shell.
+SSH = """
+while case $1 in -o) shift;; -*) ;; *) false;; esac; do shift; done
+export MACHINE=$1; shift
+[ -e "$SITE/$MACHINE/down" ] && echo "$MACHINE: No route" >&2 && exit 255
+echo "Welcome to $MACHINE"; exec sh -c "$*"
+"""
+SUDO = """
+until printf %s "$3" >&2; read -r typed || exit 1; [ "$typed" = 'p $w' ]; do :; done
+shift 3; exec "$@"
+"""
+FORWARDING = """
+def forward(*words):
+    with socket.socket(socket.AF_UNIX) as channel:
+        channel.connect(os.environ["SITE_SOCKET"])
+        channel.sendall(json.dumps([os.environ["MACHINE"], *words]).encode() + b"\\n")
+        result, error = json.load(channel.makefile())
+    if error:
+        raise Failure(error)
+    return result
+
+Agent._run = lambda self, *command: forward("execute", *command)
+Agent.ask = lambda self, host, pems, request: forward("respond", pems, request)
+root = Path(os.environ["SITE"], os.environ["MACHINE"])
+serve(Agent(root), str(root / "run/lock"))
+"""
+
+
+class PowerCut(BaseException):
+    """Ends an installation without letting it clean up."""
+
+
+class Machine(FakeSystem):
+    """@ivar running: the release and the options of the member; None if it is down."""
+
+    def __init__(self, site, host):
+        super().__init__(site.path / host)
+        (self.root / "run").mkdir()
+        self.site, self.host = site, host
+        self.etc = self.root / "etc/kvdb"
+        self.unit = self.root / "etc/systemd/system/kvdb.service"
+        self.running = None
+        self.has_started = False
+
+    def run(self, *command):
+        super().run(*command)
+        if command[1] == "is-active" and not self.running:
+            raise DeployError("inactive")
+        if command[1] in ("restart", "stop", "enable"):
+            self.site.step()
+        if command[1] in ("restart", "stop"):
+            self.running = None
+            self.site.fewest = min(self.site.fewest, len(self.site.running()))
+        if command[1] == "restart":
+            self.site.restarts.append(self.host)
+            programs = Path(
+                re.search('ExecStart="?(.*?)"? --', self.unit.read_text())[1]
+            )
+            wheel = programs.with_name("wheel")
+            release = wheel.read_text() if wheel.exists() else "by hand"
+            if release == "cannot start":
+                raise DeployError("the job has failed")
+            if release != "dies":
+                self.running = release, read_toml(self.etc / "kvdb.toml")
+                self.has_started = True
+
+    def execute(self, program, *words):
+        programs = Path(program).parent
+        if program == "systemctl":
+            self.run(program, *words)
+        elif words[:2] == ("-m", "venv"):
+            Path(words[2], "bin").mkdir(parents=True)
+        elif words[:2] == ("-m", "pip"):
+            self.site.step()
+            (programs / "wheel").write_text(Path(words[-1]).read_text())
+        elif words[0] == "install":
+            now = datetime.now(UTC)
+            installer = Installer(Path(words[-1]), self, str(programs), now, print)
+            flags = [f"--{one}" in words for one in ("replace", "keep-data", "update")]
+            if "--dry-run" in words:
+                return json.dumps({"action": installer.check(*flags)})
+            if "--revert" in words:
+                installer.revert()
+            else:
+                installer.install(*flags, "--restart" in words)
+        return ""
+
+    def respond(self, pems, request):
+        site = self.site
+        if not self.running:
+            raise DeployError("connection refused")
+        if request is None:
+            pem = (self.etc / "member.crt").read_text()
+            return {"certificate": "".join(pem.splitlines()[1:-1])}
+        trusted = x509.load_pem_x509_certificates((self.etc / "ca.crt").read_bytes())
+        client = x509.load_pem_x509_certificate(pems["client"].encode())
+        if client.issuer not in [one.subject for one in trusted]:
+            raise DeployError("unknown CA")
+        fields = json.loads(request["body"] or "{}")
+        if request["url"].endswith("/add"):
+            site.users.add(fields["name"])
+        elif request["url"].endswith("/delete"):
+            site.users.remove(fields["name"])
+        members = [
+            {
+                "id": one.joined_as or number,
+                "url": one.peer_url,
+                "role": "leader" if number == 1 else "follower",
+                "started": site.machines[one.host].has_started,
+            }
+            for number, one in enumerate(site.admin().record.machines, 1)
+        ]
+        body = {"members": members, "users": sorted(site.users), "roles": ["root"]}
+        has_majority = 2 * len(site.running()) > len(members)
+        return {"status": 200 if has_majority else 503, "body": json.dumps(body)}
+
+
+class Site:
+    """
+    The machines of the cluster whose administrator's directory is `admin_path`.
+
+    @ivar fewest: the fewest members that have run at once.
+    @ivar steps_left: the number of steps before an interruption; None for none.
+    """
+
+    def __init__(self, path, admin_path, monkeypatch):
+        self.path, self._admin_path = path, admin_path
+        hosts = [one.host for one in self.admin().record.machines]
+        self.machines = {host: Machine(self, host) for host in hosts}
+        self.users, self.restarts, self.fewest = {"root"}, [], len(hosts)
+        self.steps_left = None
+        self._connections = {}
+        tools = path / "tools"
+        tools.mkdir()
+        scripts = {"ssh": SSH, "sudo": SUDO, "id": "echo 1000", "systemctl": "exit 1"}
+        for name, script in scripts.items():
+            (tools / name).write_text(f"#!/bin/sh\n{script}\n")
+            (tools / name).chmod(0o755)
+        (tools / "python3").symlink_to(os.path.realpath(sys.executable))
+        self._sockets = TemporaryDirectory()  # a socket's path must be short
+        address = f"{self._sockets.name}/site"
+        monkeypatch.setenv("PATH", f"{tools}:{os.defpath}")
+        monkeypatch.setenv("SITE", str(path))
+        monkeypatch.setenv("SITE_SOCKET", address)
+        monkeypatch.delenv("SUDO_USER", raising=False)
+        monkeypatch.setattr(os, "fsync", lambda _: None)
+        self._server = socketserver.UnixStreamServer(address, self._serve)
+        self._thread = threading.Thread(target=self._server.serve_forever, args=[0.01])
+        self._thread.start()
+
+    def _serve(self, channel, *_):
+        with channel.makefile() as lines:
+            host, method, *words = json.loads(lines.readline())
+        try:
+            response = getattr(self.machines[host], method)(*words), None
+        except (DeployError, PowerCut) as error:
+            response = None, str(error)
+        channel.sendall(json.dumps(response).encode())
+
+    def close(self):
+        self.disconnect()
+        self._server.shutdown()
+        self._thread.join()
+        self._server.server_close()
+        self._sockets.cleanup()
+
+    def disconnect(self):
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    def step(self, _=None):
+        if self.steps_left is not None:
+            self.steps_left -= 1
+            if self.steps_left < 0:
+                raise PowerCut("interrupted")
+
+    def admin(self):
+        return Administrator(self._admin_path, datetime.now(UTC))
+
+    def running(self):
+        return [one.running for one in self.machines.values() if one.running]
+
+    def rollout(self, release="first", **choices):
+        """A run of `apply` for a wheel whose contents are `release`."""
+        wheel = self.path / "kvdb_raft-1.0-py3-none-any.whl"
+        wheel.write_text(release)
+        program = Path(agent.__file__).read_text().partition("\nif __name__")[0]
+        for host in self.machines.keys() - self._connections.keys():
+            self._connections[host] = Connection(
+                host, lambda _, n: "p $w" if n else "typo", print, program + FORWARDING
+            )
+        choices = Choices(source=str(wheel), wait=0, **choices)
+        return Rollout(self.admin(), self._connections, choices, self.step)
+
+    def apply(self, release="first", allow_outage=False, **choices):
+        self.restarts = []
+        rollout = self.rollout(release, **choices)
+        rollout.plan()
+        return rollout.execute(allow_outage)
