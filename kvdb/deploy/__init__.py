@@ -4,19 +4,23 @@ Creates, installs and maintains the files of a secured cluster on real machines.
 ::
 
     kvdb-cluster/admin/         the CA's key, root's password, the record of machines
-    kvdb-cluster/kvdb-HOST/     copied to HOST, and installed there in /etc/kvdb
+    kvdb-cluster/kvdb-HOST/     installed on HOST, in /etc/kvdb
     kvdb-cluster/client-NAME/   a certificate and a profile for the user NAME
 
 The administrator's directory is the source of the others, which can be written again
 from it at any time.
 
-Begin with `administrator`, and then read `install`.
+Begin with `administrator`, and then read `install` and `apply`.
 
 ::
 
     administrator, record  the administrator's directory, and its list of machines
     authority, rotation    the CA and its certificates, and how it is replaced
     templates, units/      the files for a machine or a client
+    options, unit_edits    keep what was edited by hand in a configuration or a unit
+    stamps                 tell such edits from what was written
+    machine_users          the user as which each machine logs in
+    apply/                 runs `install` on all machines, over ssh
     install, system        installs a machine's directory as a systemd service
     probe                  asks a running member for its certificate and its CAs
     instructions           the commands that an administrator runs next
