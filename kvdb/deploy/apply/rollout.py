@@ -517,6 +517,10 @@ class Rollout:
     def _rotate(self) -> str:
         """Take the remaining steps of a CA rotation, as far as clients allow."""
         admin, is_confirmed = self._admin, self._choices.clients_updated
+        has_installed = any(one.action is not Action.NONE for one in self.targets)
+        if has_installed and rotation.current_step(admin) is Step.PRESENT:
+            # This may repeat an interrupted run, whose confirmation was for step 1.
+            is_confirmed = False
         while (step := rotation.current_step(admin)) is not Step.NONE:
             self._check_all_recorded()
             what = f"step {int(step)} of 3 of the CA's rotation"

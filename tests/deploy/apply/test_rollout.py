@@ -150,11 +150,18 @@ def test_a_renewal_and_a_rotation_restart_nothing(site):
     old = admin.authority().certificate_pem
     rotation.advance(admin)
     assert "client-ann" in site.apply()
+    rotation.advance(admin)  # as by a run with confirmation that was then interrupted
     assert "client-ann" in site.apply(clients_updated=True)
     assert site.apply(clients_updated=True) == ""
     [trusted] = {(one.etc / "ca.crt").read_text() for one in site.machines.values()}
     assert trusted == admin.authority().certificate_pem != old
     assert (rotation.current_step(admin), site.fewest) == (rotation.Step.NONE, 3)
+
+
+def test_one_run_finishes_a_rotation_without_issued_clients(site):
+    rotation.advance(site.admin())
+    assert site.apply() == ""
+    assert rotation.current_step(site.admin()) is rotation.Step.NONE
 
 
 def test_machines_as_0_3_0_left_them_keep_their_edits_through_a_replacement(bare):
