@@ -10,6 +10,8 @@ any other boots the disks that the last run has left, so it can be repeated alon
 from __future__ import annotations
 
 import argparse
+import fcntl
+import os
 import shutil
 import signal
 import sys
@@ -17,11 +19,20 @@ import time
 
 from tests.machines.containers import Machines, Unavailable, check_boot, check_host
 from tests.machines.site import Site
-from tests.machines.steps import SCENARIOS
+from tests.machines.steps import SCENARIOS, resume
 from tests.machines.supplies import Supplies
 from tests.support import ROOT
 
 DIRECTORY = ROOT / "build/machines"
+
+
+def lock():
+    """Keep other runs away from the disks and the supplies until this process ends."""
+    DIRECTORY.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(DIRECTORY, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        sys.exit(f"another run uses {DIRECTORY}")
 
 
 def run(scenario, names, supplies):
@@ -38,6 +49,8 @@ def run(scenario, names, supplies):
     print(f"{scenario.name}: commands and journals are in {directory}", flush=True)
     with Machines(directory, supplies, scenario.released) as machines:
         try:
+            if first not in steps:
+                resume(Site(machines))
             for step in steps:
                 began = time.monotonic()
                 site = Site(machines)
@@ -63,6 +76,7 @@ def main(words):
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the machines
     try:
         check_host()
+        lock()
         supplies = Supplies(DIRECTORY)
         supplies.prepare_root()
         check_boot(DIRECTORY / "trial", supplies)

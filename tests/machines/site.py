@@ -38,10 +38,10 @@ class Site:
             json.loads(self._record.read_text()) if self._record.exists() else ({}, {})
         )
 
-    def type(self, command):
+    def type(self, command, status=0):
         """Run a command that counts towards the step, and return its output."""
         self.commands += 1
-        return self.machines.type(command)
+        return self.machines.type(command, status)
 
     def ask(self, words):
         """Return the JSON with which `kvdbctl` answers; this does not count."""

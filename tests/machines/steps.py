@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import tomllib
 
 from attrs import frozen
 
@@ -32,6 +33,26 @@ def update_own_kvdbctl(site):
     pip = f"/opt/kvdb/bin/pip install {FILES}/current/*.whl"
     # The wheel may have the version of the installed one.
     site.machines.as_root(containers.ADMIN, f"{pip} --force-reinstall --no-deps\n{pip}")
+
+
+def resume(site):
+    """Bring a cluster that an earlier run has left up to the working tree."""
+    site.machines.type(f"{ADMIN} health --wait 60")
+    if "source" in tomllib.loads(record_path(site).read_text()):  # 0.3.0 writes none
+        update_own_kvdbctl(site)
+        site.machines.type(APPLY)
+
+
+def record_path(site):
+    return site.machines.home() / "kvdb-cluster/admin/cluster.toml"
+
+
+def set_options(site, options):
+    """Replace the cluster's options in `cluster.toml`, as an editor would."""
+    path, table = record_path(site), f"[options]\n{toml(options)}"
+    path.write_text(
+        re.sub(r"(?m)^\[options]\n(.+\n)*", lambda _: table, path.read_text())
+    )
 
 
 def add_writing_user(site):
@@ -61,6 +82,8 @@ def install(site):
     site.machines.type(f"{ADMIN} put /greeting hello")
     for host in FOUNDERS:
         assert "leader" in site.machines.type(f"ssh {host} sudo kvdbctl status")
+    site.machines.type("ssh db1 sudo systemctl start kvdb-backup.service")
+    assert ".backup" in site.machines.as_root("db1", "ls /var/lib/kvdb-backups")
     add_writing_user(site)
     with site.under_writes():
         assert_nothing_to_apply(site)
@@ -68,11 +91,10 @@ def install(site):
 
 def change_option(site):
     """Edit `cluster.toml`, and apply it."""
-    options = {"max-value-bytes": 2000, "audit-log": AUDIT_LOG}
-    path = site.machines.home() / "kvdb-cluster/admin/cluster.toml"
-    path.write_text(
-        path.read_text().replace("[options]\n", f"[options]\n{toml(options)}")
-    )
+    # The limit alternates, so that a repetition of this step also changes it.
+    is_low = any(one.get("max-value-bytes") == 2000 for one in site.options.values())
+    options = {"max-value-bytes": 3000 if is_low else 2000, "audit-log": AUDIT_LOG}
+    set_options(site, options)
     site.options = dict.fromkeys(site.options, options)
     with site.under_writes():
         leader = site.leader()
@@ -80,6 +102,23 @@ def change_option(site):
     restarted = re.findall(r"^kvdbctl: (\w+): restart", output, re.MULTILINE)
     assert sorted(restarted) == sorted(site.options), output
     assert restarted[-1] == leader, output
+
+
+def undo_failure(site):
+    """Set an option with which no member starts; the first one must be put back."""
+    options = tomllib.loads(record_path(site).read_text())["options"]
+    before = site.invocations()
+    with site.under_writes():
+        # No machine has this address, which only the member's start can show.
+        set_options(site, options | {"listen-metrics-urls": "http://10.79.0.99:9100"})
+        try:
+            output = site.type(APPLY, status=1)
+        finally:
+            set_options(site, options)
+        assert "The earlier installation runs again" in output
+        site.machines.type(f"{ADMIN} health --wait 60")
+        assert_nothing_to_apply(site)
+    assert len(site.invocations().items() - before.items()) == 1
 
 
 def renew(site):
@@ -115,7 +154,7 @@ def rotate_ca(site):
     assert site.invocations() == before
     # It trusts the new CA, so only its own certificate can be the reason.
     machines.type("cp kvdb-cluster/admin/ca.crt before")
-    machines.type("kvdbctl --profile before --timeout 3 list /app/ --count", status=1)
+    machines.type("! kvdbctl --profile before --timeout 3 list /app/ --count")
 
 
 def replace(site):
@@ -207,7 +246,8 @@ class Scenario:
 
 SCENARIOS = (
     Scenario(
-        "new-cluster", (install, change_option, renew, rotate_ca, replace, reboot)
+        "new-cluster",
+        (install, change_option, undo_failure, renew, rotate_ca, replace, reboot),
     ),
     Scenario(
         "upgraded-cluster",

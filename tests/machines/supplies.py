@@ -13,6 +13,7 @@ Downloads and builds what the machines need, and keeps it for later runs.
 from __future__ import annotations
 
 import hashlib
+import os
 import shutil
 import subprocess
 import sys
@@ -21,7 +22,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support import ROOT
-from tests.support.installation import SCRIPT
 
 RELEASE = "7054c41"
 """The commit of kvdb 0.3.0."""
@@ -157,7 +157,7 @@ def _build_release(target):
     with TemporaryDirectory() as tree:
         run("git", "archive", "--output", f"{tree}/tree.tar", RELEASE, cwd=ROOT)
         run("tar", "-xf", "tree.tar", cwd=tree)
-        SCRIPT["build"](Path(tree), target, "--wheel")
+        _build_wheel(tree, target)
 
 
 def _build_working_tree(target):
@@ -168,4 +168,12 @@ def _build_working_tree(target):
             shutil.copytree(ROOT / name, Path(tree, name), ignore=ignored)
         for name in ("pyproject.toml", "README.md", "LICENSE"):
             shutil.copy(ROOT / name, tree)
-        SCRIPT["build"](Path(tree), target, "--wheel")
+        _build_wheel(tree, target)
+
+
+def _build_wheel(tree, target):
+    # With fixed dates, equal sources give an equal wheel, which `apply` leaves alone.
+    run(
+        *(sys.executable, "-m", "build", "--wheel", "--outdir", target, tree),
+        env=os.environ | {"SOURCE_DATE_EPOCH": "1000000000"},
+    )
