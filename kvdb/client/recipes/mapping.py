@@ -391,7 +391,8 @@ def _decode_all(
     decode: Callable[[bytes], T], raw: dict[str, bytes]
 ) -> tuple[dict[str, T], dict[str, Exception]]:
     """Return the values that `decode` accepts, and its exceptions for the others."""
-    values, errors = {}, {}
+    values: dict[str, T] = {}
+    errors: dict[str, Exception] = {}
     for name, value in raw.items():
         try:
             values[name] = decode(value)
