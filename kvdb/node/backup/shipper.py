@@ -35,7 +35,13 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.backup.link import UPGRADED_CHAIN, first_link, has_witness, new_chain
+from kvdb.backup.link import (
+    UPGRADED_CHAIN,
+    chain_of,
+    first_link,
+    has_witness,
+    new_chain,
+)
 from kvdb.backup.place import Claimant
 from kvdb.backup.retention import Retention
 from kvdb.database import DatabaseError
@@ -46,6 +52,7 @@ from kvdb.node.backup.destination import (
     ChainEnd,
     Claimed,
 )
+from kvdb.node.backup.earlier_destination import as_current_destination
 from kvdb.node.backup.online import Backups, OpenBackup
 from kvdb.node.backup.progress import WITNESS_ENTRIES, BackupProgress
 from kvdb.node.pump import Pump, PumpObserver
@@ -141,7 +148,7 @@ class BackupShipper(PumpObserver):
 
     pump: Pump
     backups: Backups
-    destination: BackupDestination
+    destination: BackupDestination = field(converter=as_current_destination)
     progress: BackupProgress
     is_upgraded: Callable[[], bool] = lambda: False
     # The last entry of the chain that is being written; None until a chain is begun.
@@ -152,6 +159,8 @@ class BackupShipper(PumpObserver):
     # When this member first knew each stored full backup, by its index.
     _known_since: dict[int, float] = field(factory=dict)
     _old_index: int = 0
+    # The last entry of the segment that is being uploaded, or whose upload has failed.
+    _unconfirmed_index: int | None = None
     _was_upgraded: bool = False  # at the last claim
     # The index and revision at which it stopped leading, until they are shipped.
     _owed: tuple[int, int] | None = None
@@ -385,11 +394,14 @@ class BackupShipper(PumpObserver):
         return has_witness(end.link, self._witness(end.index))
 
     def _witness(self, index: int) -> Entry | None:
-        """Return the last entry with data up to `index`; None if the log lacks it."""
+        """
+        Return the last entry with data up to `index`, as the backup stores it; None if
+        the log lacks it.
+        """
         try:
             for at in range(index, max(index - WITNESS_ENTRIES, 0), -1):
                 if (entry := self.pump.log.entries(at, at + 1, 0)[0]).data:
-                    return entry
+                    return without_token_key(entry)
         except (LogCompacted, CorruptLog):
             pass
         return None
@@ -429,15 +441,24 @@ class BackupShipper(PumpObserver):
         cursor = self._cursor
         # `kvdbctl snapshot save` may have added a full backup that is ahead of the
         # segments.  Continuing after it would leave out the entries before it.
+        is_saved_by_hand = end.index == end.full_index and not self._history
+        # A failed upload may have left a truncated segment.  An encrypted one cannot be
+        # checked, so its entries are sent again.
+        may_be_truncated = (
+            bool(self.pump.settings.backup_recipients)
+            and end.index == self._unconfirmed_index
+            and chain_of(end.link) == chain_of(self._link)
+        )
         keeps_cursor = (
             cursor is not None
             and self.pump.log.first_index() - 1 <= cursor < end.index
-            and end.index == end.full_index
-            and not self._history
+            and (is_saved_by_hand or may_be_truncated)
         )
-        if end.index != cursor and not keeps_cursor:
-            self._cursor, self._shipped_content = end.index, None
-        self._link = end.link or self._first_link(UPGRADED_CHAIN, end.index)
+        if end.index != cursor:
+            self._shipped_content = None
+        if not keeps_cursor:
+            self._cursor = end.index
+            self._link = end.link or self._first_link(UPGRADED_CHAIN, end.index)
         self._full_index = end.full_index
         if end.needs_full:
             self._note_gap("an object is missing from the storage")
@@ -478,12 +499,14 @@ class BackupShipper(PumpObserver):
             except (LogCompacted, CorruptLog):
                 self._note_gap(f"the log no longer holds the entries after {cursor}")
                 return
+            self._unconfirmed_index = entries[-1].index
             link = await self.destination.put_segment(
                 entries,
                 revision if entries[-1].index == last else None,
                 time_ms_of(self.pump.time_of_day()),
                 parent,
             )
+            self._unconfirmed_index = None
             self._check_running()
             if (self._cursor, self._link) != (cursor, parent):
                 return  # the chain has ended meanwhile

@@ -5,23 +5,40 @@ import re
 import pytest
 
 from kvdb.backup.catalog import Catalog
+from kvdb.backup.encryption import AGE_MAGIC, Identities
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.histories import Selection, read_histories
 from kvdb.backup.owner import read_layout
 from kvdb.backup.place import Place, VolatileNotes
+from kvdb.backup.storage.encrypted import EncryptedStorage
+from kvdb.backup.storage.interface import StorageError
 from kvdb.node.backup.place_destination import PlaceDestination
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.releases import MAX_VERSION
 from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import restored, state_of
 from tests.node.backup.reporting import Reporting, warns
 from tests.node.cluster import url
+from tests.support.age_keys import new_key
+
+
+@pytest.fixture(params=["plain", "encrypted"])
+def key(request, tmp_path):
+    return new_key(tmp_path / "key") if request.param == "encrypted" else None
 
 
 class BackedUp(Reporting):
-    """A cluster in which each member has its own writer."""
+    """
+    A cluster in which each member has its own writer, and at most the public `key`.
 
-    def __init__(self, size=1, place=None, check_seconds=0.0, **settings):
+    @ivar readable: the place, as someone with the private key reads it.
+    """
+
+    def __init__(self, size=1, place=None, check_seconds=0.0, key=None, **settings):
         self.place, self.check_seconds = place or MemoryStorage(), check_seconds
+        identities = Identities.of(key.environ if key else {})
+        self.readable = EncryptedStorage(self.place, identities)
+        settings["backup_recipients"] = (key.public,) if key else ()
         super().__init__(size, None, **settings)
         self.versions = dict.fromkeys(self.machines, MAX_VERSION)
         self.notes = {node_id: VolatileNotes() for node_id in self.machines}
@@ -29,7 +46,9 @@ class BackedUp(Reporting):
             self.reopen(node_id)
 
     def reopen(self, node_id):
-        place = Place(self.place, self.notes[node_id])
+        recipients = self.settings.backup_recipients
+        storage = EncryptedStorage(self.place, Identities(""), recipients)
+        place = Place(storage, self.notes[node_id])
         return self.restart(node_id, PlaceDestination(place, self.check_seconds))
 
     def back_up(self, key=b"k"):
@@ -40,9 +59,9 @@ class BackedUp(Reporting):
         return state_of(self.leader().store)
 
 
-def clones(check_seconds):
+def clones(check_seconds, key):
     """Two clusters with the same past and the same backup, as their seeds are equal."""
-    original, clone = (BackedUp(check_seconds=check_seconds) for _ in range(2))
+    original, clone = (BackedUp(check_seconds=check_seconds, key=key) for _ in range(2))
     for one in original, clone:
         one.back_up()
     clone.place.objects = original.place.objects
@@ -57,39 +76,39 @@ def offered(place):
     return [restored(Selection(place, "", name)) for name in names]
 
 
-def test_leaders_take_turns_in_one_history():
-    cluster = BackedUp(3, backup_full_interval=4.0)
+def test_leaders_take_turns_in_one_history(key):
+    cluster = BackedUp(3, backup_full_interval=4.0, key=key)
     for node_id in 1, 2, 3, 1:
         cluster.lead(node_id)
         cluster.back_up()
         cluster.back_up()
-        assert restored(cluster.place) == cluster.state()
+        assert restored(cluster.readable) == cluster.state()
     [history] = read_histories(cluster.place)
     [period] = Catalog.read(history.storage).periods()
     assert len(period.fulls) > 1
     assert all(node.status().warnings == [] for node in cluster.nodes())
 
 
-def test_clones_part_and_both_warn():
-    original, clone = clones(0.0)
+def test_clones_part_and_both_warn(key):
+    original, clone = clones(0.0, key)
     for _ in range(2):
         clone.back_up(b"clone")
         original.back_up(b"original")
-    assert sorted(map(repr, offered(original.place))) == sorted(
+    assert sorted(map(repr, offered(original.readable))) == sorted(
         repr(one.state()) for one in (original, clone)
     )
     assert warns(original.leader(), "two writers")
     assert warns(clone.leader(), "two writers")
 
 
-def test_clones_that_have_not_noticed_each_other_are_never_mixed():
-    original, clone = clones(60.0)
+def test_clones_that_have_not_noticed_each_other_are_never_mixed(key):
+    original, clone = clones(60.0, key)
     common = original.state()
     clone.back_up(b"clone")
     original.back_up(b"first")
     original.back_up(b"second")
-    assert offered(original.place) == [original.state(), clone.state()]
-    assert restored(original.place, common[0]) == common
+    assert offered(original.readable) == [original.state(), clone.state()]
+    assert restored(original.readable, common[0]) == common
 
 
 def test_a_segment_costs_about_one_request():
@@ -102,8 +121,8 @@ def test_a_segment_costs_about_one_request():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_loss_stays_visible_until_it_is_acknowledged(restarts):
-    cluster = BackedUp()
+def test_a_loss_stays_visible_until_it_is_acknowledged(restarts, key):
+    cluster = BackedUp(key=key)
     cluster.back_up()
     cluster.place.objects.clear()
     if restarts:
@@ -112,7 +131,7 @@ def test_a_loss_stays_visible_until_it_is_acknowledged(restarts):
     cluster.back_up()
     cluster.reopen(1)
     cluster.back_up()
-    assert restored(cluster.place) == cluster.state()
+    assert restored(cluster.readable) == cluster.state()
     warning = cluster.leader().status().backup.warning
     assert "have vanished" in warning
     cluster.place.delete(re.findall(r"histories/\S+", warning))
@@ -134,8 +153,8 @@ def test_an_upgrade_continues_the_period(monkeypatch):
     [period] = Catalog.read(cluster.place).periods()
     assert len(period.fulls) == 1
     assert period.segments[-1].link
-    assert restored(cluster.place, before[0]) == before
-    assert restored(cluster.place) == cluster.state()
+    assert restored(cluster.readable, before[0]) == before
+    assert restored(cluster.readable) == cluster.state()
 
 
 def test_a_deposed_leader_ships_what_its_successor_may_lack():
@@ -147,7 +166,7 @@ def test_a_deposed_leader_ships_what_its_successor_may_lack():
     cluster.put(former, b"last", b"v")
     cluster.lead(successor)
     cluster.wait(0.5)
-    assert restored(cluster.place) == cluster.state()
+    assert restored(cluster.readable) == cluster.state()
 
 
 def test_a_member_that_has_just_joined_leads_without_a_gap():
@@ -167,3 +186,46 @@ def test_a_member_that_has_just_joined_leads_without_a_gap():
     cluster.wait(22)
     [period] = Catalog.read(history.storage).periods()
     assert (len(period.fulls), period.revision) == (1, leader.store.revision)
+
+
+def test_a_leader_change_after_the_first_login_is_no_fork():
+    cluster = BackedUp(3)
+    cluster.back_up()
+    leader = cluster.leader()
+    command = ChangeAccounts(AccountChange.SET_TOKEN_KEY, secret=b"signing key")
+    cluster.result(leader.write(command))
+    cluster.wait(1.5)
+    cluster.lead(leader.pump.node_id % 3 + 1)
+    cluster.back_up()
+    assert len(read_histories(cluster.place)) == 1
+    assert cluster.leader().status().warnings == []
+
+
+def test_pruning_keeps_the_retention_restorable(key):
+    cluster = BackedUp(backup_full_interval=2.0, backup_retention=4.0, key=key)
+    states = []
+    for _ in range(10):
+        cluster.back_up()
+        states.append(cluster.state())
+    for state in states[-3:]:
+        assert restored(cluster.readable, state[0]) == state
+    with pytest.raises(BadBackup, match="the oldest revision"):
+        restored(cluster.readable, states[0][0])
+    data = [one for name, one in cluster.place.objects.items() if "-r" in name]
+    assert {one.startswith(AGE_MAGIC) for one in data} == {key is not None}
+
+
+def test_a_segment_that_a_crashing_server_has_truncated_is_sent_again(key):
+    cluster = BackedUp(key=key)
+    cluster.back_up()
+    place = cluster.place
+
+    def crash(name, data):
+        del place.put
+        place.put(name, data[:-10])
+        raise StorageError("the connection was lost")
+
+    place.put = crash
+    cluster.back_up(b"truncated")
+    cluster.back_up(b"later")
+    assert restored(cluster.readable) == cluster.state()
