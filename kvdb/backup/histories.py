@@ -25,9 +25,9 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.backup.catalog import Catalog, list_fulls
+from kvdb.backup.catalog import Catalog, list_fulls, read_marker
 from kvdb.backup.file_format import BadBackup
-from kvdb.backup.names import HISTORIES, HISTORY_NAME, Full
+from kvdb.backup.names import HISTORIES, HISTORY_NAME, OLDEST_MARKER, Full
 from kvdb.backup.owner import read_owner
 from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.common.escaping import shell_word
@@ -211,12 +211,33 @@ def choose_history(
             f" list`, and use one of these as the URL: {urls}"
         )
     [chosen] = fitting
+    if time_ms is not None and len(found) > 1:
+        _check_not_pruned(place, chosen, found, time_ms)
     return chosen, branch, [one.name for one in found if one is not chosen]
 
 
 def selector(place: Storage, name: str, branch: str = "") -> str:
     """Return the URL that names a history or a branch of it, quoted for a shell."""
     return shell_word(f"{place.url}#{name}{branch and '.'}{branch}")
+
+
+def _check_not_pruned(
+    place: Storage, chosen: History, found: Iterable[History], time_ms: int
+) -> None:
+    """Refuse a time after the end of `chosen` that another history may have covered."""
+    for other in found:
+        if other.fulls[0].time_ms <= time_ms or other is chosen:
+            continue
+        if read_marker(other.storage, OLDEST_MARKER) is None:
+            continue  # it really began later
+        catalog = Catalog.read(chosen.storage)
+        if catalog.periods(catalog.newest_base())[-1].time_ms < time_ms:
+            raise BadBackup(
+                f"{place.url}: the history {chosen.name} ends before that time, and the"
+                f" history {other.name} was pruned beyond it.  `kvdbctl snapshot list`"
+                " shows what can be restored.  For the last state of the former, use"
+                f" the URL {selector(place, chosen.name)}"
+            )
 
 
 def _has_revision(history: History, revision: int) -> bool:

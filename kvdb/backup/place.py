@@ -15,7 +15,7 @@ No clock, thread or file is used here, so this runs on any `Storage`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, Protocol
 
 from attrs import define, field, frozen
@@ -29,7 +29,6 @@ from kvdb.backup.histories import (
     read_history,
     register,
 )
-from kvdb.backup.names import HISTORIES
 from kvdb.backup.owner import (
     LAYOUT_FORMAT,
     Owner,
@@ -60,6 +59,18 @@ _EXPLANATIONS: Final = {
         " meanwhile.  Stop the other writer"
     ),
 }
+
+
+def describe_notices(url: str, history: str, entries: Collection[str]) -> Iterator[str]:
+    """
+    Yield a warning for each notice of `history` in the place at `url`.
+
+    @param entries: the result of `list_entries` for that place.
+    """
+    for notice in Notice:
+        if (name := notice.object_name(history)) in entries:
+            text = _EXPLANATIONS[notice].format(url=url, history=history)
+            yield f"{text}, then remove {name} there to end this warning"
 
 
 class MemberNotes(Protocol):
@@ -175,11 +186,14 @@ class Place:
         self._entries = list_entries(storage)
         if name and history_names(self._entries) != {name}:
             self._record_seen(name)
+        notices = describe_notices(
+            storage.url, name or f"{owner.cluster_id:016x}", self._entries
+        )
         return Claim(
             history=name,
             position=position,
             is_certain=is_certain,
-            notice=self._notice(name or f"{owner.cluster_id:016x}"),
+            notice=next(notices, ""),
         )
 
     def is_unchanged(self) -> bool:
@@ -277,14 +291,3 @@ class Place:
         others = history_names(self._entries) - {name}
         if not others <= own.seen:
             register(self.storage, name, own.seen | others, own.is_fork)
-
-    def _notice(self, name: str) -> str:
-        url = self.storage.url
-        for notice in Notice:
-            if notice.object_name(name) in self._entries:
-                text = _EXPLANATIONS[notice].format(url=url, history=name)
-                return (
-                    f"{text}, then remove {HISTORIES}/{name}.{notice.value} there to"
-                    " end this warning"
-                )
-        return ""

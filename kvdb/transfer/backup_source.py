@@ -41,6 +41,11 @@ class BackupSource:
         """The revision as of which the keys are read."""
         return self._store.revision
 
+    @property
+    def cluster_id(self) -> int:
+        """The id of the cluster that the keys come from."""
+        return self._store.cluster_id
+
     def is_read_from(self, path: str) -> bool:
         """Whether `path` names the file that was read."""
         if self._file is None or not os.path.exists(path):

@@ -12,7 +12,8 @@ import click
 from attrs import frozen
 
 from kvdb.backup.catalog import Catalog, Period
-from kvdb.backup.histories import named_histories
+from kvdb.backup.histories import list_entries, named_histories
+from kvdb.backup.place import describe_notices
 from kvdb.backup.storage.interface import Storage
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.moments import Moment
@@ -51,8 +52,8 @@ def list_periods(url: str, as_json: bool) -> int:
     Show the histories of a continuous backup, with their periods and gaps.
 
     URL is a directory, file:///PATH or s3://BUCKET/PREFIX.  Only the names of the
-    objects are read.  The exit status is 1 if an object is missing, or if two copies of
-    a cluster have written to one history.
+    objects are read.  The exit status is 1 if an object is missing, if two copies of a
+    cluster have written to the backup, or if earlier backups have vanished.
     """
     with progress_bar("listing", None, of_bytes=False):
         listings = _list_histories(open_continuous(url).storage)
@@ -66,6 +67,7 @@ def list_periods(url: str, as_json: bool) -> int:
                     "gaps": [_gap_fields(*pair) for pair in pairwise(one.periods)],
                     "missing": one.missing,
                     "forks": one.forks,
+                    "notices": one.notices,
                 }
                 for one in listings
             ],
@@ -76,20 +78,23 @@ def list_periods(url: str, as_json: bool) -> int:
             if len(listings) > 1:
                 line(f"history {one.history}")
             _print_periods(one.periods)
-            for text in *(f"{name} is missing" for name in one.missing), *one.forks:
+            missing = [f"{name} is missing" for name in one.missing]
+            for text in missing + one.forks + one.notices:
                 note(text)
-    return FAILED if any(one.missing or one.forks for one in listings) else DONE
+    has_problems = any(one.missing or one.forks or one.notices for one in listings)
+    return FAILED if has_problems else DONE
 
 
 @frozen(slots=True)
 class _Listing:
-    """The objects of one history, and a sentence for each of its forks."""
+    """The objects of one history, and a sentence for each of its forks and notices."""
 
     history: str
     cluster_id: int
     catalog: Catalog
     periods: list[Period]
     forks: list[str]
+    notices: list[str]
 
     @property
     def missing(self) -> list[str]:
@@ -99,12 +104,16 @@ class _Listing:
 
 def _list_histories(place: Storage) -> list[_Listing]:
     histories, branch = named_histories(place)
-    listings = []
+    entries, listings = list_entries(place), []
     for history in histories:
         catalog, cluster_id = open_catalog(history.storage, branch)
         periods = catalog.periods()
         forks = [describe_fork(place, history, f) for p in periods for f in p.forks]
-        listings.append(_Listing(history.name, cluster_id, catalog, periods, forks))
+        name = history.name or f"{cluster_id:016x}"
+        notices = list(describe_notices(place.url, name, entries))
+        listings.append(
+            _Listing(history.name, cluster_id, catalog, periods, forks, notices)
+        )
     return listings
 
 
@@ -171,7 +180,7 @@ def _verify_history(listing: _Listing, is_named: bool, as_json: bool) -> dict[st
         reader = ObjectReader(catalog.storage, listing.cluster_id, progress)
         engines = real_disk().engines(f"{scratch}/store")
         verdict = verify_periods(catalog, periods, reader, engines)
-    problems = verdict.problems + listing.forks
+    problems = verdict.problems + listing.forks + listing.notices
     fields = {
         **({"history": listing.history} if is_named or as_json else {}),
         "cluster_id": f"{listing.cluster_id:016x}",

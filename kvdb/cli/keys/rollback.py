@@ -225,10 +225,17 @@ async def _compare_with_backup(
 
     # An unreachable cluster or a missing permission shows before the long download.
     await current_revision(session.client, prefix)
+    own_id = (await session.client.status()).cluster_id
     progress = reading_progress(session, backup)
     with backup_source(backup, revision, progress=progress, time_ms=time_ms) as source:
         for note in source.notes:
             session.note(note)
+        if (other_id := f"{source.cluster_id:016x}") != own_id:
+            session.note(
+                f"WARNING: the backup is of another cluster ({other_id}) than this one"
+                f" ({own_id}).  Unless this one was restored or recovered from it,"
+                " check --from and the endpoints"
+            )
 
         async def keys() -> AsyncIterator[tuple[SourceKey, int]]:
             for count, one in enumerate(source.keys_with_leases(prefix), 1):

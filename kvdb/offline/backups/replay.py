@@ -9,13 +9,14 @@ are fetched ahead (`fetch_ahead`).
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
 
 from attrs import define, evolve, field
 
 from kvdb.backup.file_format import BadBackup, LaterBackup
 from kvdb.backup.names import Full, Segment
+from kvdb.backup.pieces import PieceFile
 from kvdb.backup.segment import decode_segment
 from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.offline.backups.archive import Contents, read_contents
@@ -27,9 +28,6 @@ from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import join_commands, split_commands
 from kvdb.store.engine.base import Engine, Engines, Pair
 from kvdb.store.store import Store
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
 
 T = TypeVar("T")
 
@@ -71,7 +69,7 @@ class ObjectReader:
         before = self._done
         self._done += full.size
         try:
-            with io.BufferedReader(_Download(self.storage.stream(full.name))) as file:
+            with io.BufferedReader(PieceFile(self.storage.stream(full.name))) as file:
                 contents = read_contents(
                     Source(full.name, file, b"", None),
                     lambda pairs: None if engine is None else write_all(engine, pairs),
@@ -228,22 +226,3 @@ def write_all(engine: Engine, pairs: Sequence[Pair]) -> None:
         batch: dict[bytes, bytes | None] = dict(pairs)
         engine.write(batch)
         keep_pace(engine)
-
-
-class _Download(io.RawIOBase):
-    """Presents the pieces of an object as a file."""
-
-    def __init__(self, pieces: Iterator[bytes]) -> None:
-        self._pieces = filter(None, pieces)
-        self._rest = memoryview(b"")
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        rest = self._rest or memoryview(next(self._pieces, b""))
-        target = memoryview(buffer)
-        count = min(len(target), len(rest))
-        target[:count] = rest[:count]
-        self._rest = rest[count:]
-        return count

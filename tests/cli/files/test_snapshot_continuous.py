@@ -10,9 +10,11 @@ import pytest
 from kvdb.offline.backup_store import open_backup
 
 from kvdb.backup.file_format import BadBackup
+from kvdb.backup.histories import Notice, folder_of, register
 from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.common.recorded_times import exact_utc
 from kvdb.offline.directory import read_store
-from tests.backup.shipped import Shipped, state_of
+from tests.backup.shipped import HOUR_MS, OWNER, Shipped, state_of
 from tests.support.offline_commands import CLUSTER, run, status
 from tests.support.processes import PATIENCE
 from tests.support.s3 import S3Server
@@ -54,6 +56,35 @@ def test_a_missing_object_fails_every_command(tmp_path, cluster):
         assert status(result) == 1
         assert f"{lost.name} is missing" in result.stderr
     assert os.listdir(tmp_path) == ["backup"]
+
+
+@pytest.mark.parametrize("notice", Notice)
+def test_a_notice_fails_list_and_verify_until_it_is_removed(cluster, notice):
+    storage, name = cluster.storage, notice.object_name(f"{OWNER.cluster_id:016x}")
+    storage.put(name, b"\n")
+    for command in "list", "verify":
+        result = run("snapshot", command, storage.url)
+        assert (status(result), f"remove {name}" in result.stderr) == (1, True)
+    storage.delete([name])
+    assert status(run("snapshot", "verify", storage.url)) == 0
+
+
+def test_a_time_that_a_later_history_has_pruned_is_refused(tmp_path, cluster):
+    place, old = cluster.storage, f"{OWNER.cluster_id:016x}"
+    register(place, old, (), is_fork=False)
+    register(place, f"{old}-0001", [old], is_fork=False)
+    later = Shipped(folder_of(place, f"{old}-0001"))
+    later.now_ms = cluster.now_ms + HOUR_MS
+    later.full()
+    later.puts(2)
+    pruned = exact_utc(later.now_ms - 1)
+    later.full()
+    later.writer.prune(later.now_ms)
+    result = restore(place.url, tmp_path / "new", "--time", pruned)
+    assert (status(result), "was pruned" in result.stderr) == (1, True)
+    earlier = exact_utc(cluster.now_ms - 1)
+    result = restore(place.url, tmp_path / "new", "--time", earlier)
+    assert json.loads(result.stdout)["restored_revision"] == 7
 
 
 def test_members_get_the_same_store_from_other_objects(tmp_path, cluster):

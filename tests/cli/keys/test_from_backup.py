@@ -6,7 +6,7 @@ from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.recorded_times import exact_utc
 from kvdb.store.commands import Delete, GrantLease, Put
-from tests.backup.shipped import HOUR_MS, START_MS, Shipped
+from tests.backup.shipped import HOUR_MS, OWNER, START_MS, Shipped
 from tests.support.shell import Shell
 
 AT_REVISION_3 = exact_utc(START_MS + 3 * HOUR_MS + 1)
@@ -71,3 +71,8 @@ def test_a_state_that_the_backup_lacks_changes_nothing(shell, url):
     assert "begins after that time" in shell.error
     assert shell.run("import", "-", "--time", "1s")[0] == 2
     assert contents(shell) == before
+
+
+def test_rollback_says_that_the_backup_is_of_another_cluster(shell, url):
+    assert shell.run("rollback", "/a/", "--from", url, "--dry-run")[0] == 0
+    assert f"is of another cluster ({OWNER.cluster_id:016x})" in shell.error
