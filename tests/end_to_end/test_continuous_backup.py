@@ -1,6 +1,5 @@
 """Continuous backup of real clusters to a real S3 server, and restores from it."""
 
-import os
 import random
 import shutil
 import signal
@@ -14,20 +13,12 @@ from kvdb.offline.backup_store import open_backup
 from kvdb.client import ClientError, sync
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import LocalCluster, local_cluster, until
-from tests.support.s3 import S3Server
+from tests.support.s3 import S3Server, set_aws_variables
 
 pytestmark = pytest.mark.slow
 
 KEYS = [b"/k%02d" % number for number in range(30)]
 MAX_LOST_SECONDS = 10
-
-
-def set_aws_variables(monkeypatch, variables):
-    for name in list(os.environ):
-        if name.startswith("AWS_"):
-            monkeypatch.delenv(name)
-    for name, value in variables.items():
-        monkeypatch.setenv(name, value)
 
 
 @pytest.fixture

@@ -1,16 +1,21 @@
-"""Encrypted backups of a real member, through the commands that read them."""
+"""Encrypted backups of real members, through the commands that read them."""
 
+import json
 import os
+import shutil
 import subprocess
+import time
 
 import pyrage
 import pytest
 
 from kvdb.backup.encryption import IDENTITY_VARIABLE
 from kvdb.backup.file_format import BACKUP_MAGIC
+from kvdb.common.recorded_times import exact_utc
 from tests.support.age_keys import new_key
 from tests.support.kvdbctl import KVDBCTL
-from tests.support.processes import local_cluster, until
+from tests.support.processes import LocalCluster, local_cluster, until
+from tests.support.s3 import S3Server, set_aws_variables
 
 pytestmark = pytest.mark.slow
 
@@ -51,26 +56,65 @@ def test_backup_files(tmp_path, monkeypatch):
     assert b"truncated" in run("snapshot", "verify", file, status=1).stderr
 
 
-def test_a_member_continues_a_backup_that_it_cannot_read(tmp_path, monkeypatch):
-    key, url = new_key(tmp_path / "key"), tmp_path / "backup"
-    options = ["--backup-url", str(url), "--backup-interval", "0.1"]
-    with local_cluster(tmp_path, 1, *options, "--backup-recipient", key.public) as one:
-        member = one.leader()
-        monkeypatch.setenv("KVDB_ENDPOINTS", member.url)
+def write_and_back_up(cluster, key, value):
+    """Write a key, wait until the backup has it, and return its revision."""
+    leader = cluster.leader()
+    assert leader.put(key, value).status == 204
+    revision = leader.status()["revision"]
+    until(lambda: leader.status()["backup"]["revision"] >= revision, "it is stored")
+    assert leader.status()["backup"]["warning"] is None
+    return revision
 
-        def write(value, revision):
-            run("put", "/a", value)
-            until(lambda: member.status()["backup"]["revision"] >= revision, "stored")
 
-        write("hidden first", 2)
-        write("hidden second", 3)
-        member.kill()
-        member.start()
-        member.wait_ready()
-        write("hidden third", 4)
-        assert member.status()["warnings"] == []
-        monkeypatch.setenv(IDENTITY_VARIABLE, str(key.path))
-        run("rollback", "/a", "--from", url, "--revision", 3, "--yes")
-        assert run("get", "/a").stdout.strip() == b"hidden second"
-    assert not any(b"hidden" in p.read_bytes() for p in url.rglob("*") if p.is_file())
-    assert b"not encrypted" not in run("snapshot", "verify", url).stderr
+def test_a_backup_in_s3_outlives_a_mistake_and_all_machines(tmp_path, monkeypatch):
+    key = new_key(tmp_path / "key")
+
+    def read(*words):
+        """Run a command with the private key, which the members never have."""
+        return run(*words, env=os.environ | key.environ)
+
+    with S3Server(tmp_path) as s3:
+        set_aws_variables(monkeypatch, s3.environ)
+        url = s3.url()
+        options = ["--backup-url", url, "--backup-interval", "0.1"]
+        options += ["--backup-recipient", key.public]
+        with local_cluster(tmp_path, 3, *options) as cluster:
+            first = cluster.leader()
+            write_and_back_up(cluster, "app/a", b"hidden a")
+            first.kill()
+            write_and_back_up(cluster, "app/b", b"hidden b")
+            before = exact_utc(int(time.time() * 1000))
+            monkeypatch.setenv("KVDB_ENDPOINTS", cluster.leader().url)
+            run("delete", "/app/", "--prefix")
+            run("compact", write_and_back_up(cluster, "other", b"hidden"))
+            assert cluster.leader().get("app/a") is None
+
+            done = read("rollback", "/app/", "--from", url, "--time", before, "--yes")
+            assert b"2 written back" in done.stdout
+            assert b"WARNING" not in done.stderr
+            assert b"--recipient" in run("snapshot", "save", url, status=2).stderr
+            write_and_back_up(cluster, "app/c", b"hidden c")
+        shutil.rmtree(tmp_path / "data")
+
+        cluster, data = LocalCluster(tmp_path, options), tmp_path / "data/kvdb-1"
+        cluster.prepare(1)
+        member = cluster.nodes[1]
+        place = "--id", 1, "--cluster", member.peer_url
+        read("snapshot", "restore", url, *place, "--data-dir", data)
+        try:
+            cluster.start()
+            assert member.get("app/a") == b"hidden a"
+            write_and_back_up(cluster, "app/d", b"hidden d")
+            member.kill()
+            survivor = data.rename(tmp_path / "survivor")
+            run("recover", "--data-dir", survivor, "--to", data, *place, "--yes")
+            cluster.start()
+            write_and_back_up(cluster, "app/e", b"hidden e")
+        finally:
+            cluster.end()
+        newest = read("export", "/app/", "--from", url).stdout
+        assert all(b"hidden %c" % letter in newest for letter in b"abcde")
+        verified = json.loads(read("snapshot", "verify", url, "--json").stdout)
+        assert [len(one["restorable"]) for one in verified["histories"]] == [1, 1, 1]
+    stored = [one.read_bytes() for one in s3.bucket.rglob("*") if one.is_file()]
+    assert not any(b"hidden" in one for one in stored)

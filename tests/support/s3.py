@@ -13,6 +13,15 @@ KEY_ID = "dummy-key-id"
 SECRET = "dummy-secret-key"
 
 
+def set_aws_variables(monkeypatch, variables):
+    """Replace all AWS_* variables, so that no real account or endpoint is used."""
+    for name in list(os.environ):
+        if name.startswith("AWS_"):
+            monkeypatch.delenv(name)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+
+
 class S3Server:
     """
     Serves one bucket from a directory under `place`, for the time of a `with` block.
