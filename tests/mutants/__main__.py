@@ -50,8 +50,11 @@ def apply(mutant: Mutant, tree: Path) -> None:
 def copy_tree(to: Path) -> None:
     """Copy the product and its tests."""
     for name in ("kvdb", "tests", "twisted", "scripts"):
+        # Compiling the product would take longer than most mutants' tests.  Python
+        # compiles the mutated file again, because its time has changed.
+        left_out = (".*",) if name == "kvdb" else ("__pycache__", ".*")
         shutil.copytree(
-            ROOT / name, to / name, ignore=shutil.ignore_patterns("__pycache__", ".*")
+            ROOT / name, to / name, ignore=shutil.ignore_patterns(*left_out)
         )
     for name in ("pyproject.toml", "README.md", "Procfile", "Makefile"):
         shutil.copy(ROOT / name, to / name)
