@@ -15,7 +15,7 @@ Rules:
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Final
 
@@ -120,12 +120,14 @@ def rebuilt(
     revision: int | None = None,
     time_ms: int | None = None,
     start: Start = in_thread,
+    time_of_day: Callable[[], float] = time.time,
 ) -> Iterator[Rebuilt]:
     """
     Rebuild, in the empty `engines`, the state at `revision` or at `time_ms`, or else
     the newest state.
 
     @param start: starts the download of a segment ahead of its use.
+    @param time_of_day: returns the current time, in seconds since 1970.
     @raise BadBackup: that state cannot be restored; the message says what can.
     @raise StorageError: the storage cannot be read.
     """
@@ -135,7 +137,8 @@ def rebuilt(
     storage = history.storage
     catalog, cluster_id = open_catalog(storage, branch)
     reader = ObjectReader(storage, cluster_id, progress, start)
-    index = None if time_ms is None else _index_at(catalog, reader, time_ms)
+    now_ms = int(time_of_day() * 1000)
+    index = None if time_ms is None else _index_at(catalog, reader, time_ms, now_ms)
     bases = [
         full
         for full in catalog.fulls
@@ -274,16 +277,26 @@ def _why_not(store: Store, periods: Sequence[Period], damage: Sequence[str]) -> 
     )
 
 
-def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int) -> int:
+def _in_time_order(fulls: Sequence[Full], now_ms: int) -> Iterator[Full]:
+    """Yield the full backups whose times are neither in the future nor out of order."""
+    highest = 0
+    for full in fulls:
+        if highest <= full.time_ms <= now_ms:
+            highest = full.time_ms
+            yield full
+
+
+def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int, now_ms: int) -> int:
     """Return the index of the last entry of the state at `time_ms`."""
     early = [one for one in catalog.fulls if one.time_ms <= time_ms - CLOCK_SKEW_MS]
-    # The newest of them may only seem early, if it was taken while a clock was behind.
-    start = early[-2] if len(early) > 1 else catalog.fulls[0]
-    url, now_ms = catalog.storage.url, int(time.time() * 1000)
+    # Some may only seem early, if they were taken while a clock was behind.  That shows
+    # as a time that is out of order, except perhaps in the newest.
+    ordered = [f for f in _in_time_order(catalog.fulls, now_ms) if f in early]
+    start = ordered[-2] if len(ordered) > 1 else catalog.fulls[0]
     # Likewise, a full backup may only seem late.
     after = early[-1] if early else start
     late = [
         f for f in catalog.fulls if f > after and f.time_ms > time_ms + CLOCK_SKEW_MS
     ]
     periods = catalog.periods(start, late[1] if len(late) > 1 else None)
-    return index_at(url, periods, reader.read_segment, time_ms, now_ms)
+    return index_at(catalog.storage.url, periods, reader.read_segment, time_ms, now_ms)
