@@ -43,6 +43,7 @@ from kvdb.common.escaping import shell_word
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Origins
+from kvdb.node.backup.destination import BackupDestination
 from kvdb.node.node import Node
 from kvdb.peer.addresses import parse_peer_url, tcp_dial, url_of
 from kvdb.peer.former_urls import FormerURLs
@@ -141,8 +142,12 @@ def _new_directory_advice(settings: Settings) -> str:
 class NodeService(Service):
     """
     The service that runs a member's `Node` and its connections to the other members.
+
+    @ivar backup_destination: if set before the start, it replaces the storage at
+        `--backup-url`.
     """
 
+    backup_destination: BackupDestination | None = None
     node: Node | None = None
     peers: Peers | None = None
     peer_url: str | None = None
@@ -230,7 +235,8 @@ class NodeService(Service):
             forget_moves=file.remove,
             access_digest=security.access_digest,
             initial_users=security.initial_users,
-            backup_destination=open_destination(
+            backup_destination=self.backup_destination
+            or open_destination(
                 reactor,
                 self._settings.node.backup_url,
                 self._settings.node.backup_recipients,

@@ -23,11 +23,13 @@ from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Role
+from kvdb.simulation.backup_storage import SimulatedStorage
 from kvdb.simulation.checks.chronicle import Chronicle, Moment
 from kvdb.simulation.checks.history import Kind, Operation, OperationHistory, Result
 from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.checks.model import Request
 from kvdb.simulation.checks.observer import Observer, Tap
+from kvdb.simulation.checks.restores import Restores
 from kvdb.simulation.filesystem import Crashed
 from kvdb.simulation.machine import (
     BIT_FLIPPED,
@@ -163,6 +165,7 @@ class Cluster:
     @ivar destroyed: members whose data are lost, to be replaced.
     @ivar mended: whether the phase with faults is over.
     @ivar at_rest: what is done after the checks of a run.
+    @ivar offspring: the clones and restored clusters that share its backup's URL.
     @ivar broken: the first violation.
     @ivar trace: called with each line of the trace.
     @ivar traces_logs: whether the trace includes the nodes' logs.
@@ -188,6 +191,8 @@ class Cluster:
     mended: bool = False
     at_rest: list[Callable[[], None]] = field(factory=list)
     broken: Violation | None = None
+    offspring: list[Cluster] = field(factory=list, init=False)
+    restores: Restores = field(init=False)
     network: SimulatedNetwork = field(init=False)
     observer: Observer = field(init=False)
     operator: Operator = field(init=False)
@@ -205,6 +210,13 @@ class Cluster:
             self._change_is_pending,
             self.chronicle,
             self.leases.outages,
+        )
+        self.restores = Restores(
+            SimulatedStorage(self.random("backup storage")),
+            self.timeline,
+            self.counts,
+            self.history,
+            [self.chronicle],
         )
         self.keyspace = Keyspace(workload=plan.workload)
         self.operator = Operator(self)
@@ -363,6 +375,7 @@ class Cluster:
             random=random,
             observe=self._observe,
             ended=self._ended,
+            backup_storage=self.restores.storage,
         )
         machine.memory.flush_polls = self.plan.flush_polls
         machine.memory.current.flush_polls = self.plan.flush_polls

@@ -21,6 +21,7 @@ from kvdb.database import Unavailable
 from kvdb.node.health.disk_health import SPARE_SEGMENTS
 from kvdb.offline.restore import write_pairs
 from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.restores import MAX_KEYS
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.machine import (
     CORRUPT_STORE,
@@ -49,9 +50,6 @@ PATIENCE: Final = 20.0
 
 COPY_HOST: Final = "10.9.0.1"
 RESTORED_CLUSTER: Final = 0xBAC
-
-MAX_KEYS: Final = 1 << 20
-"""A limit for reading all keys of a store, higher than any simulated run writes."""
 
 
 def _require(cluster: Cluster, condition: Callable[[], bool], what: str) -> None:
@@ -84,15 +82,12 @@ def _backup(cluster: Cluster, random: Random) -> bool:
 
 
 def _restore(old: Cluster, pieces: Iterator[bytes], revision: int, size: int) -> None:
-    expected: dict[bytes, Record | None] = {}
-    for one in range(revision + 1):
-        expected.update(old.chronicle.changes(one))
-    records = {key: record for key, record in expected.items() if record is not None}
+    records = old.chronicle.records(revision)
     workload = Workload(clients=0, watchers=0)
     new = Cluster(evolve(old.plan, size=size, workload=workload), old.trace)
     data = b"".join(pieces)
     for machine in new.machines.values():
-        _restore_member(machine, data)
+        restore_member(machine, data)
         machine.observe = lambda _: None  # the observer knows only empty beginnings
         new.start(machine)
     nodes = [machine.node for machine in new.machines.values() if machine.node]
@@ -112,7 +107,8 @@ def _restore(old: Cluster, pieces: Iterator[bytes], revision: int, size: int) ->
     old.counts["backups restored"] += 1
 
 
-def _restore_member(machine: Machine, data: bytes) -> None:
+def restore_member(machine: Machine, data: bytes) -> None:
+    """Fill the empty disk of `machine` from the backup file `data`."""
     backup, snapshot = BackupReader(), SnapshotReader()
     for chunk in backup.feed(data):
         write_pairs(machine.memory.open(), snapshot.decode(chunk))

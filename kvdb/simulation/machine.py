@@ -19,12 +19,15 @@ from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IProtocolFactory
 
+from kvdb.backup.place import VolatileNotes
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES
+from kvdb.node.backup.destination import BackupDestination
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.server.config.settings import Settings
 from kvdb.server.service import Kvdb
+from kvdb.simulation.backup_storage import SimulatedStorage
 from kvdb.simulation.engine import TimedEngines
 from kvdb.simulation.filesystem import Crashed, SimulatedFileSystem
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
@@ -113,6 +116,8 @@ class Machine:
     @ivar boots: how often it lost power.
     @ivar clock_error: offset of the wall clock, in seconds.
     @ivar read_seconds: how long each read of the storage engine blocks the member.
+    @ivar backup_storage: the storage at the member's backup URL, if it has one.
+    @ivar backup_notes: what the member remembers about backups across its restarts.
     """
 
     node_id: int
@@ -133,6 +138,8 @@ class Machine:
     boots: int = 0
     clock_error: float = 0.0
     read_seconds: float = 0.0
+    backup_storage: SimulatedStorage | None = None
+    backup_notes: VolatileNotes = field(factory=VolatileNotes)
     excuses: dict[str, float] = field(factory=dict)
     was_excused: bool = False
     _starting: bool = False
@@ -286,6 +293,7 @@ class Machine:
         self._stopping = False
         self.reactor.power_on()
         self.service = Kvdb(self.settings(), self)
+        self.service.node_service.backup_destination = self._backup_destination()
         self._starting = True
         try:
             self.service.startService()
@@ -295,6 +303,11 @@ class Machine:
             self.observe(self)
         finally:
             self._starting = False
+
+    def _backup_destination(self) -> BackupDestination | None:
+        if self.backup_storage is None or not self.node_settings.backup_url:
+            return None
+        return self.backup_storage.destination(self.reactor, self.backup_notes)
 
     def terminate(self) -> None:
         """Ask the process to stop, as SIGTERM does."""

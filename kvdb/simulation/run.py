@@ -17,6 +17,7 @@ from typing import Final
 from attrs import define, evolve, frozen
 
 from kvdb.node.leases.lease_expiry import END_RETRY_SECONDS
+from kvdb.simulation.backups import watch_backup
 from kvdb.simulation.checks import linearizability, serializability, stale_reads
 from kvdb.simulation.checks.history import Kind, Operation, Result
 from kvdb.simulation.checks.linearizability import Violation
@@ -128,6 +129,8 @@ def _run(cluster: Cluster, case: Case) -> None:
         client.start()
     for watcher in cluster.watchers:
         watcher.start()
+    if case.plan.node.backup_url:
+        watch_backup(cluster)
     arm(cluster, case.faults)
     cluster.run(case.seconds)
     for client in cluster.all_clients:

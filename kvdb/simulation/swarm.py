@@ -15,6 +15,8 @@ from typing import Final
 from attrs import evolve
 
 from kvdb.node.settings import NodeSettings
+from kvdb.simulation.backup_storage import URL
+from kvdb.simulation.backups import BACKUP_FAULTS
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
@@ -42,9 +44,49 @@ ONSET_SECONDS: Final = 4.0
 """When a hardship begins that is not there from the start; a leader is elected by then.
 """
 
+FIRST_BACKUP_SEED: Final = 35
+"""This seed and every tenth after it have a continuous backup."""
+
+BACKUP_THEMES: Final = (
+    (),
+    ("cluster cloned",),
+    ("wrong clock",),
+    ("cluster restored",),
+    ("object lost", "storage vanishes"),
+    ("storage fails", "slow storage"),
+)
+"""The faults that the runs with a backup have for certain; seeds take them in turn."""
+
+BESIDE_BACKUPS: Final = (
+    "busy leader isolated",
+    "kill",
+    "member added",
+    "partition",
+    "pause",
+    "power loss",
+    "power loss everywhere",
+    "terminate",
+    "transfer of leadership",
+)
+"""The `KINDS` of faults in runs with a backup: those that change who uploads."""
+
+BACKUP_SHARE: Final = 1 / 2
+"""The duration of a run with a backup, as a share of that of other runs."""
+
 REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
     *(f"fault: {kind}" for kind in HARDSHIPS),
+    *(f"fault: {kind}" for kind in BACKUP_FAULTS),
+    "backups that continued",
+    "backups with several histories or branches",
+    "restores at a revision: done",
+    "restores at a revision: refused",
+    "restores at a time: ambiguous",
+    "restores at a time: done",
+    "restores at a time: refused",
+    "revisions that had to be restorable",
+    "times that had to be restorable",
+    "vanished backups reported",
     "connections to a twin",
     "leaders elected during a hardship",
     "renewals confirmed by a lagging member",
@@ -110,6 +152,8 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
     if turn and digit == HARDSHIP_DIGIT:
         kinds = list(HARDSHIPS)
         return draw_hardship(seed, kinds[(turn - 1) % len(kinds)], seconds)
+    if seed >= FIRST_BACKUP_SEED and digit == FIRST_BACKUP_SEED % 10:
+        return draw_backup(seed, seconds)
     random = Random(f"{seed} case")
     kinds = sorted(KINDS)
     chosen = [kind for kind in kinds if random.random() < 0.4]
@@ -212,6 +256,43 @@ def draw_hardship(seed: int, kind: str, seconds: float = SECONDS) -> Case:
     # Only elections with slow syncs need the whole time.
     share = 1.0 if kind == "slow syncs" else HARDSHIP_SHARE
     return Case(plan=plan, faults=[fault], seconds=share * seconds)
+
+
+def draw_backup(seed: int, seconds: float = SECONDS) -> Case:
+    """Draw a case with a continuous backup.  One without a theme has no fault."""
+    random = Random(f"{seed} backup")
+    lap, turn = divmod((seed - FIRST_BACKUP_SEED) // 10, len(BACKUP_THEMES))
+    # Sizes take turns too: no majority corrects the wrong clock of a single member.
+    theme, size = BACKUP_THEMES[turn], 3 if lap % 2 else 1
+    node = NodeSettings(
+        segment_bytes=64 << 10,
+        backup_url=URL,
+        backup_interval=random.choice([0.3, 1.0]),
+        backup_full_interval=random.choice([2.0, 6.0]),
+        backup_retention=random.choice([8.0, 1000.0]),
+    )
+    workload = Workload(
+        clients=2,
+        pause=0.6,
+        big_values=0.0,
+        transaction_clients=random.choice([0, 1]),
+        lease_clients=random.choice([0, 0, 1]),
+    )
+    plan = Plan(seed=seed, size=size, node=node, workload=workload)
+    seconds *= BACKUP_SHARE
+    last = FIRST_FAULT + seconds * 0.7
+    kinds = ["restores tried"] * 2
+    if theme:
+        for kind in BACKUP_FAULTS:
+            if kind in theme or random.random() < 0.2:
+                is_repeated = kind in ("wrong clock", "storage fails", "object lost")
+                kinds += [kind] * (3 if is_repeated else 1)
+        kinds += random.choices(BESIDE_BACKUPS, k=random.choice([0, 2, 5]))
+    faults = [
+        Fault(random.uniform(FIRST_FAULT, last), kind, random.getrandbits(32))
+        for kind in kinds
+    ]
+    return Case(plan=plan, faults=sorted(faults, key=lambda f: f.at), seconds=seconds)
 
 
 def _degrade(plan: Plan, faults: list[Fault], last: float) -> tuple[Plan, list[Fault]]:

@@ -1315,6 +1315,27 @@ MUTANTS: Final = (
     ),
     # Backups.
     Mutant(
+        "a restore guesses at an ambiguous time",
+        "offline/backups/time_choice.py",
+        "        if low != high:\n",
+        "        if False:\n",
+        seed=55,
+    ),
+    Mutant(
+        "a leader continues the chain of its clone",
+        "node/backup/shipper.py",
+        "is_own = found.end is None or await self._is_own(found.end)",
+        "is_own = True",
+        seed=165,
+    ),
+    Mutant(
+        "a backup that has vanished is begun again in silence",
+        "backup/place.py",
+        "elif claimant.has_backed_up or self.notes.has_backed_up(storage.url):",
+        "elif False:",
+        seed=75,
+    ),
+    Mutant(
         "a restored cluster continues the revisions of the old one",
         "offline/restore.py",
         "            revision = moved_on(store.revision, cluster.revision_step)\n",

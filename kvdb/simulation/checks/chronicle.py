@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from kvdb.common.key_range import KeyRange
 from kvdb.store.codecs.command_codec import CommandType
@@ -60,10 +60,14 @@ class Chronicle:
 
     @ivar moment: returns the current moment.
     @ivar compacted: the highest revision to which a member has compacted.
+    @ivar start: the revision at which the cluster began.
+    @ivar first: the keys that it had then, if it was restored.
     """
 
     moment: Callable[[], Moment] = lambda: NO_MOMENT
     compacted: int = 0
+    start: int = field(default=FIRST_REVISION, kw_only=True)
+    first: Mapping[bytes, Record] = field(factory=dict, kw_only=True)
     _compactions: list[tuple[float, int]] = field(factory=list)
     _changes: list[Sequence[KeyChange]] = field(factory=list)
     _moments: list[Moment] = field(factory=list)
@@ -71,7 +75,7 @@ class Chronicle:
     @property
     def revision(self) -> int:
         """The newest revision that any member has applied."""
-        return FIRST_REVISION + len(self._changes)
+        return self.start + len(self._changes)
 
     def note(self, changes: Sequence[KeyChange]) -> None:
         """Add the changes of the next revision."""
@@ -100,12 +104,28 @@ class Chronicle:
 
     def changes(self, revision: int) -> Sequence[KeyChange]:
         """The changes of a revision; none for one that does not exist."""
-        number = revision - FIRST_REVISION - 1
+        number = revision - self.start - 1
         return self._changes[number] if 0 <= number < len(self._changes) else ()
+
+    def records(self, revision: int) -> dict[bytes, Record]:
+        """All keys at a revision, with their records."""
+        found: dict[bytes, Record | None] = dict(self.first)
+        for changes in self._changes[: revision - self.start]:
+            found.update(changes)
+        return {key: record for key, record in found.items() if record is not None}
+
+    def copy(self) -> Chronicle:
+        """A chronicle with the same past, for a clone of the cluster."""
+        return evolve(
+            self,
+            compactions=[*self._compactions],
+            changes=[*self._changes],
+            moments=[*self._moments],
+        )
 
     def applied(self, revision: int) -> Moment:
         """When a revision was first applied."""
-        return self._moments[revision - FIRST_REVISION - 1]
+        return self._moments[revision - self.start - 1]
 
     def compacted_at(self, now: float) -> int:
         """
