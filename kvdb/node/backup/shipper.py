@@ -280,7 +280,9 @@ class BackupShipper(PumpObserver):
             else:
                 log.failure("continuous backup fails ({step})", failure, step=step)
         if self.pump.leading:
-            self.progress.error = next(iter(self._errors.values()), "")
+            # The other steps wait while segments fail, so their errors may be outdated.
+            first = next(iter(self._errors.values()), "")
+            self.progress.error = self._errors.get("segments", first)
 
     # Segments.
 
