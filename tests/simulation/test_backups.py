@@ -28,9 +28,18 @@ def test_restores_are_right_under_every_fault():
 
 
 def test_a_seed_reproduces_its_run():
-    first, second = (run(draw_case(45, 16.0)) for _ in range(2))
+    first, second = (run(draw_case(165)) for _ in range(2))
     assert first.counts["fault: cluster cloned"] == 1
     assert (first.hash, first.counts) == (second.hash, second.counts)
+
+
+@pytest.mark.no_cover
+def test_a_cluster_whose_place_was_taken_says_so():
+    """With this seed, pruning has failed before, when the storage vanished."""
+    report = run(draw_case(735))
+    assert report.violation is None
+    assert report.counts["fault: cluster restored"] == 1
+    assert report.counts["backups that continued"] == 1
 
 
 def test_refusing_every_time_is_a_violation(monkeypatch):
