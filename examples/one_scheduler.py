@@ -21,8 +21,8 @@ from collections.abc import Callable
 from functools import cache
 from threading import Event, Lock, Thread
 
-from apscheduler.schedulers.background import BackgroundScheduler
-from gunicorn.workers.base import Worker
+from apscheduler.schedulers.background import BackgroundScheduler  # type: ignore
+from gunicorn.workers.base import Worker  # type: ignore
 
 import kvdb
 from kvdb.client.sync import Client, Leadership

@@ -174,6 +174,14 @@ groups:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Replace the expiring certificate, which may be the member's own or that of a CA. Members reload the files without a restart."
 
+      - alert: KvdbClocksDiffer
+        expr: abs(kvdb_peer_clock_offset_seconds) > 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the clock of {{ $labels.instance }} differs from another member's by {{ $value | humanizeDuration }}"
+          description: "Synchronize the machines' clocks. Until then, a rollback or a restore to a time may be refused."
+
       - alert: KvdbReleasesDiffer
         expr: count by (job) (count by (job, version) (kvdb_build_info)) > 1
         for: 6h

@@ -92,7 +92,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.slow)
         # Most slow tests have their lines run by other processes, so counting would
         # only delay them.
-        is_counted = item.path.relative_to(here).parts[0] in SLOW_IN_PROCESS
+        is_counted = any(item.path.is_relative_to(here / p) for p in SLOW_IN_PROCESS)
         if item.get_closest_marker("slow") and not is_counted:
             item.add_marker(pytest.mark.no_cover)
         # Other tests cover the same lines, with one example instead of dozens.

@@ -6,6 +6,7 @@ schema cannot express.
 
 import os
 import re
+from itertools import count
 from urllib.parse import unquote_to_bytes
 
 import schemathesis
@@ -18,6 +19,8 @@ from kvdb.rest.parsing import is_reserved
 
 PEER_URLS = os.environ["TEST_PEER_URLS"].split()
 """Ports that the test holds on the loopback interface."""
+
+NEW_IDS = count(1000)
 
 WAITING_CALLS = {
     path
@@ -51,11 +54,24 @@ def with_own_urls(value):
     return value
 
 
+def vary_the_new_member(case):
+    """
+    Give every second request to add member 1 an unused id.  The generator favours the
+    smallest id, which is taken, so whether any member was added would be chance.
+    """
+    body = case.body
+    if isinstance(body, dict) and type(body.get("id")) is int and body["id"] == 1:
+        if (node := next(NEW_IDS)) % 2 == 0:
+            case.body = {**body, "id": node}
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
     # An assignment makes schemathesis decide anew whether the request is valid.
     if (body := with_own_urls(case.body)) != case.body:
         case.body = body
+    if (case.method.upper(), case.path) == ("POST", "/_/members"):
+        vary_the_new_member(case)
     kwargs["allow_redirects"] = False
     call = case.path_parameters.get("call")
     if isinstance(call, str) and call.replace("%2F", "/") in WAITING_CALLS:

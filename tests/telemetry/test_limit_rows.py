@@ -93,6 +93,7 @@ NOT_COUNTED = {
     "store.engine.rocks.WRITE_BUFFERS": "writes wait, and may time out",
     "node.writes.forwarded_proposals.MAX_FORWARDED_BYTES": "a peer's message is lost",
     "wal.moves.MAX_MOVES_BYTES": "the member does not start",
+    "backup.encryption.MAX_RECIPIENTS": "the member does not start",
     "tls.reload.MAX_FILE_BYTES": "it limits an operator's file, not a client",
 }
 """Why a row that matches `REFUSES` has no name, by one of its constants."""
