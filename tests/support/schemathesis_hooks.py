@@ -60,9 +60,9 @@ def vary_the_new_member(case):
     smallest id, which is taken, so whether any member was added would be chance.
     """
     body = case.body
-    if isinstance(body, dict) and type(body.get("id")) is int and body["id"] == 1:
-        if (node := next(NEW_IDS)) % 2 == 0:
-            case.body = {**body, "id": node}
+    is_taken = isinstance(body, dict) and repr(body.get("id")) == "1"
+    if is_taken and (node := next(NEW_IDS)) % 2 == 0:
+        case.body = {**body, "id": node}
 
 
 @schemathesis.hook

@@ -92,6 +92,7 @@ NOT_COUNTED = {
     "node.settings.NodeSettings.max_log_bytes": "writes wait, and may time out",
     "store.engine.rocks.WRITE_BUFFERS": "writes wait, and may time out",
     "node.writes.forwarded_proposals.MAX_FORWARDED_BYTES": "a peer's message is lost",
+    "backup.encryption.MAX_AGE_TEXT_BYTES": "only kvdbctl decrypts",
     "wal.moves.MAX_MOVES_BYTES": "the member does not start",
     "backup.encryption.MAX_RECIPIENTS": "the member does not start",
     "tls.reload.MAX_FILE_BYTES": "it limits an operator's file, not a client",
