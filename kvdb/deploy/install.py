@@ -541,6 +541,8 @@ class Installer:
         try:
             run("systemctl", "restart", MEMBER_UNIT)
         except DeployError as error:
+            if reason := self._last_status():
+                raise DeployError(f"the member does not start: {reason}") from None
             raise DeployError(
                 f'{error}. "journalctl -u kvdb" shows why; the user {SERVICE_USER} must'
                 f" be able to run {self._bin_dir}/kvdb"
@@ -548,6 +550,14 @@ class Installer:
         self._report(
             f"The member runs as {MEMBER_UNIT}, with its files in {self._etc}."
         )
+
+    def _last_status(self) -> str:
+        """Return what the member last told systemd, such as the reason for its exit."""
+        query = ("show", "--value", "--property=StatusText", MEMBER_UNIT)
+        try:
+            return self._system.run("systemctl", *query).strip().rstrip(".")
+        except DeployError:
+            return ""
 
     def _is_running(self) -> bool:
         try:

@@ -37,9 +37,9 @@ class System:
         """Whether this process runs as root."""
         return os.geteuid() == 0
 
-    def run(self, *command: str) -> None:
+    def run(self, *command: str) -> str:
         """
-        Run a program to its end.
+        Run a program to its end, and return its standard output.
 
         @raise DeployError: it is missing or has failed.
         """
@@ -57,6 +57,7 @@ class System:
         if done.returncode:
             why = done.stderr.strip().rstrip(".") or f"status {done.returncode}"
             raise DeployError(f'"{shlex.join(command)}" failed: {why}')
+        return done.stdout
 
     def login_home(self) -> Path | None:
         """Return the home directory of the user who has called sudo, if one has."""

@@ -81,6 +81,8 @@ from kvdb.server.systemd import (
     STOPPING,
     StatusNotifier,
     is_managed,
+    notify,
+    status_line,
     watchdog_seconds,
 )
 from kvdb.store.engine.base import EngineError
@@ -652,6 +654,7 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
     try:
         settings = check(settings, _owner(options))
     except StartupError as error:
+        notify(status_line(str(error)))
         raise SystemExit(f"kvdb: {error}") from None
     process_log = logs.set_up(
         options.parent,

@@ -23,6 +23,7 @@ class FakeSystem(System):
         if not self.has_systemd:
             raise DeployError("systemctl is not installed")
         self.commands.append(" ".join(command))
+        return ""
 
     def user_ids(self, name):
         exists = any(one.startswith("useradd") for one in self.commands)

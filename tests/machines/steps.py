@@ -115,6 +115,7 @@ def undo_failure(site):
             output = site.type(APPLY, status=1)
         finally:
             set_options(site, options)
+        assert "cannot assign requested address" in output
         assert "The earlier installation runs again" in output
         site.machines.type(f"{ADMIN} health --wait 60")
         assert_nothing_to_apply(site)

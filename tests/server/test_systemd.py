@@ -13,7 +13,9 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.server.config.options import Options
 from kvdb.server.host import RealHost
+from kvdb.server.service import makeService
 from kvdb.server.systemd import (
     ALIVE,
     READY,
@@ -51,6 +53,17 @@ def test_socket_path() -> None:
         assert told.recv(100) == b"READY=1"
         assert notify(STOPPING, {"NOTIFY_SOCKET": path})
         assert told.recv(100) == b"STOPPING=1"
+
+
+def test_the_reason_for_a_refused_start_is_the_status(tmp_path, monkeypatch) -> None:
+    (tmp_path / "file").touch()
+    options = Options()
+    options.parseOptions([f"--data-dir={tmp_path}/file"])
+    with a_path() as path, listening(path) as told:
+        monkeypatch.setenv("NOTIFY_SOCKET", path)
+        with pytest.raises(SystemExit) as refusal:
+            makeService(options, Clock())
+        assert lines(told) == {str(refusal.value).replace("kvdb: ", "STATUS=", 1)}
 
 
 def test_abstract_socket() -> None:

@@ -32,7 +32,7 @@ from attrs import define, evolve, field, frozen
 from kvdb.deploy import machine_users, options, rotation, templates
 from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE, Administrator
 from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
-from kvdb.deploy.apply.connection import Remote
+from kvdb.deploy.apply.connection import Refusal, Remote
 from kvdb.deploy.apply.members import Members
 from kvdb.deploy.apply.source import Release, read_release
 from kvdb.deploy.errors import DeployError
@@ -411,7 +411,11 @@ class Rollout:
         self._report(f"{target.host}: {target.intention}")
         target.state = "its change was begun, but not completed"
         flags = ["--restart"] if target.action is Action.RESTART else []
-        self._run_install(self._admin, target, *flags)
+        try:
+            self._run_install(self._admin, target, *flags)
+        except Refusal:
+            target.state = "its change has failed, as the error says"
+            raise
         target.state = "changed"
 
     def _restart_all(self, allow_outage: bool) -> None:

@@ -92,6 +92,7 @@ class Machine(FakeSystem):
             if release != "dies":
                 self.running = release, read_toml(self.etc / "kvdb.toml")
                 self.has_started = True
+        return "the port is taken\n" if command[1] == "show" else ""
 
     def execute(self, program, *words):
         programs = Path(program).parent

@@ -123,6 +123,14 @@ def test_a_release_that_does_not_run_is_taken_back(site, release):
     assert site.fewest == 2
 
 
+def test_a_failed_start_is_reported_with_the_reason_of_the_member(site):
+    rollout = site.rollout("cannot start")
+    rollout.plan()
+    with pytest.raises(DeployError, match="does not start: the port is taken"):
+        rollout.execute(allow_outage=False)
+    assert "has failed" in rollout.targets[1].state
+
+
 def test_a_member_that_is_down_starts_before_others_restart(site):
     site.machines[HOSTS[2]].running = None
     site.apply("second")
