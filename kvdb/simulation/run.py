@@ -254,7 +254,9 @@ def _let_leases_end(
                 leases[key] = record.lease
             elif lease in ends:
                 ended = chronicle.applied(revision).now
-                if ended > max(since, ends[lease]) + late:
+                # A delayed renewal may have been applied after `ends` was found.
+                renewed = cluster.observer.renewed_until(leader, lease)
+                if ended > max(since, ends[lease], renewed) + late:
                     raise Violation(f"lease {lease} ended late, at {ended:.3f}")
     left_over = [key for key, lease in leases.items() if lease]
     if left_over:

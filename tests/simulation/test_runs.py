@@ -76,6 +76,14 @@ def test_a_write_that_a_removed_member_gives_up_has_an_unknown_outcome() -> None
     assert report.counts["fault: members removed together"] > 0
 
 
+@pytest.mark.no_cover
+def test_a_lease_is_not_late_by_a_renewal_that_arrives_at_rest() -> None:
+    """With this seed, a renewal is applied a second after the faults are repaired."""
+    report = run(draw_case(2964, 36.0))
+    assert report.violation is None
+    assert report.counts["leases that ended at rest"] > 0
+
+
 def test_no_violations_in_short_runs() -> None:
     for seed in range(100, 124):
         report = run(draw_case(seed, 6.0))

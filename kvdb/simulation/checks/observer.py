@@ -82,6 +82,8 @@ class _Seen:
     @ivar votes: the candidates it voted for, by term.
     @ivar leases: for each lease the index of its last renewal, and since when the
         member has known of it, by its clock.
+    @ivar renewed_until: for each lease, also after its end, the virtual time until
+        which the last renewal that this member applied keeps it.
     """
 
     life: int = 0
@@ -98,6 +100,7 @@ class _Seen:
     mark: tuple[Any, ...] = ()
     votes: dict[int, int] = field(factory=dict)
     leases: dict[int, tuple[int, float]] = field(factory=dict)
+    renewed_until: dict[int, float] = field(factory=dict)
 
     @property
     def last(self) -> int:
@@ -502,6 +505,17 @@ class Observer:
             else (lease.renewed_index, now)
             for lease in leases.values()
         }
+        for lease in leases.values():
+            if seen.leases[lease.id] is not known.get(lease.id):
+                seconds = lease.ttl + GRACE_SECONDS
+                seen.renewed_until[lease.id] = machine.timeline.now + seconds
+
+    def renewed_until(self, machine: Machine, lease_id: int) -> float:
+        """
+        The virtual time until which the last renewal that `machine` has applied keeps a
+        lease, which may have ended since.
+        """
+        return self._seen[machine.node_id].renewed_until.get(lease_id, 0.0)
 
     def lease_ends(self, machine: Machine) -> dict[int, float]:
         """
