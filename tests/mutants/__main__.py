@@ -49,7 +49,8 @@ def apply(mutant: Mutant, tree: Path) -> None:
 
 def copy_tree(to: Path) -> None:
     """Copy the product and its tests."""
-    for name in ("kvdb", "tests", "twisted", "scripts"):
+    # A test that reads the manual would fail without it, and seem to find any mutant.
+    for name in ("kvdb", "tests", "twisted", "scripts", "docs", "examples"):
         # Compiling the product would take longer than most mutants' tests.  Python
         # compiles the mutated file again, because its time has changed.
         left_out = (".*",) if name == "kvdb" else ("__pycache__", ".*")
