@@ -127,7 +127,7 @@ first sentence of its help.
 SNAPSHOT_COMMANDS: Final = {
     "list": (
         "files.snapshot_continuous:list_periods",
-        "Show the periods that a continuous backup can restore, and its gaps.",
+        "Show the histories of a continuous backup, with their periods and gaps.",
     ),
     "restore": (
         "files.snapshot_restore:restore",

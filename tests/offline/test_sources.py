@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from kvdb.client.testing import FakeCluster
-from tests.cli.files.test_offline_commands import run, status
 from tests.offline.etcd_servers import Etcd
+from tests.support.offline_commands import run, status
 from tests.support.shell import Shell
 
 

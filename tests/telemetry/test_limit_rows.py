@@ -20,6 +20,7 @@ CLIENT_SIDE = (
     "bolt.reader.",
     "cli.",
     "client.",
+    "deploy.",
     "offline.",
     "transfer.",
     "common.saved_text.",
