@@ -79,6 +79,10 @@ class Action(StrEnum):
     RESTART = "restart"
 
 
+class _StillStarting(DeployError):
+    """The member has neither become ready nor failed, and systemd goes on waiting."""
+
+
 @frozen
 class _Plan:
     """
@@ -101,6 +105,7 @@ class Installer:
 
     @param bin_dir: the directory of the programs that the units run.
     @param report: called with a sentence about each thing that was done.
+    @param wait: the seconds to wait for the member's start; None for no limit.
     """
 
     def __init__(
@@ -110,12 +115,14 @@ class Installer:
         bin_dir: str,
         now: datetime,
         report: Callable[[str], None],
+        wait: float | None = None,
     ) -> None:
         self._source = source
         self._system = system
         self._bin_dir = bin_dir
         self._now = now
         self._report = report
+        self._wait = wait
         self._etc = self._on_disk(ETC_DIRECTORY)
 
     def check(
@@ -165,6 +172,13 @@ class Installer:
         except DeployError as error:
             if not can_revert:
                 raise
+            if isinstance(error, _StillStarting):
+                # A long replay of the log looks like a hang, so the operator decides.
+                program = shlex.quote(f"{self._bin_dir}/kvdbctl")
+                raise DeployError(
+                    f"{error}. If it hangs, this returns its machine to the earlier"
+                    f" installation: sudo {program} install --revert"
+                ) from None
             try:
                 self.revert()
             except DeployError as second:
@@ -539,7 +553,18 @@ class Installer:
             self._report("The member is reloading its certificates.")
             return
         try:
-            run("systemctl", "restart", MEMBER_UNIT)
+            if self._wait is None:
+                run("systemctl", "restart", MEMBER_UNIT)
+            else:
+                # systemctl needs a moment to submit its job, which then outlives it.
+                seconds = max(self._wait, 1.0)
+                self._system.run_within(seconds, "systemctl", "restart", MEMBER_UNIT)
+        except TimeoutError:
+            raise _StillStarting(
+                f"the member is still starting after {self._wait:g} seconds (--wait),"
+                ' and was not stopped: see "journalctl -u kvdb", and repeat this'
+                " command once it runs"
+            ) from None
         except DeployError as error:
             if reason := self._last_status():
                 raise DeployError(f"the member does not start: {reason}") from None

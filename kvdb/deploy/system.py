@@ -43,6 +43,16 @@ class System:
 
         @raise DeployError: it is missing or has failed.
         """
+        return self.run_within(None, *command)
+
+    def run_within(self, seconds: float | None, *command: str) -> str:
+        """
+        Run a program as `run` does, but for at most `seconds`; None for no limit.
+
+        @raise TimeoutError: the time has run out, and the program was killed.
+        """
+        if seconds is not None and seconds * 1000 >= 1 << 31:
+            seconds = None  # poll(2) cannot wait that long, which is 24 days
         try:
             done = subprocess.run(
                 command,
@@ -51,7 +61,10 @@ class System:
                 text=True,
                 errors="replace",
                 check=False,
+                timeout=seconds,
             )
+        except subprocess.TimeoutExpired:
+            raise TimeoutError from None
         except FileNotFoundError:
             raise DeployError(f"{command[0]} is not installed") from None
         if done.returncode:

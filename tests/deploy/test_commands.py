@@ -101,6 +101,13 @@ def test_the_next_command_is_apply(kvdbctl, command):
     assert apply in kvdbctl("--profile", "kvdb-cluster/admin", *command.split())[1]
 
 
+def test_apply_accepts_json_after_its_name(kvdbctl):
+    kvdbctl("init", "a")
+    status, _, errors = kvdbctl("apply", "--write-only", "--json")
+    assert status == 0
+    assert "wrote the directories" in str(json.loads(errors))
+
+
 def test_apply_finds_the_directory_from_init_unless_another_is_named(kvdbctl):
     kvdbctl("init", "a")
     assert kvdbctl("apply", "--write-only")[0] == 0

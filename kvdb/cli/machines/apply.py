@@ -15,6 +15,7 @@ from kvdb.cli.runtime.console import DONE, FAILED
 from kvdb.cli.runtime.offline_command import (
     is_json,
     json_line,
+    json_option,
     line,
     note,
     offline_command,
@@ -54,7 +55,7 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     default=300.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long a member may take to become healthy.",
+    help="How long a member may take to start, and then to become healthy.",
 )
 @click.option(
     "--clients-updated",
@@ -76,6 +77,7 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     is_flag=True,
     help='Only write the directories of the machines, for your own calls of "install".',
 )
+@json_option
 @offline_command
 def apply(
     dry_run: bool,
@@ -88,6 +90,7 @@ def apply(
     replace: bool,
     keep_data: bool,
     write_only: bool,
+    as_json: bool,
 ) -> int:
     """
     Make the machines match the administrator's directory, over ssh.

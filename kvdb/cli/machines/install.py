@@ -17,7 +17,7 @@ from kvdb.cli.runtime.offline_command import (
     offline_command,
     print_result,
 )
-from kvdb.cli.runtime.options import FILE_NAME
+from kvdb.cli.runtime.options import FILE_NAME, Amount
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Installer
 from kvdb.deploy.system import System, running_bin_dir
@@ -50,6 +50,12 @@ from kvdb.server.config.options import Options
     is_flag=True,
     help="Without DIRECTORY: return to the installation from before the last --update.",
 )
+@click.option(
+    "--wait",
+    type=Amount(0),
+    metavar="SECONDS",
+    help="Fail if the member takes longer to start, but leave it starting.",
+)
 @json_option
 @offline_command
 def install(
@@ -61,6 +67,7 @@ def install(
     dry_run: bool = False,
     revert: bool = False,
     as_json: bool = False,
+    wait: float | None = None,
 ) -> int:
     """
     Install a machine's DIRECTORY on this machine, and start its member.
@@ -77,7 +84,7 @@ def install(
     source = Path(directory or "")
     report = (lambda _: None) if dry_run else line
     now = datetime.now(UTC)
-    installer = Installer(source, System(), running_bin_dir(), now, report)
+    installer = Installer(source, System(), running_bin_dir(), now, report, wait)
     if revert:
         installer.revert()
         return DONE

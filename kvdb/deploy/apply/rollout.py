@@ -65,7 +65,7 @@ class Choices:
     What the operator has asked for, beyond the administrator's directory.
 
     @ivar source: the wheel, checkout or git URL to install.
-    @ivar wait: the seconds that a member may take to become healthy.
+    @ivar wait: the seconds that a member may take to start, and then to become healthy.
     @ivar replace, keep_data: as for `kvdbctl install`, on machines that are new.
     @ivar restart: whether to restart all members even if nothing requires it.
     @ivar clients_updated: whether clients have the files of the rotation's last step.
@@ -86,6 +86,7 @@ class Target:
 
     @ivar survey: the result of `Agent.survey`.
     @ivar flags: the flags of `kvdbctl install` on it.
+    @ivar is_mere_restart: whether it restarts only because the operator has asked.
     @ivar details: the changes, for the operator.
     @ivar state: how far this run has got with it, for the operator.
     """
@@ -95,6 +96,7 @@ class Target:
     survey: dict[str, Any] = field(factory=dict)
     flags: list[str] = field(factory=lambda: ["--update"])
     action: Action = Action.NONE
+    is_mere_restart: bool = False
     details: list[str] = field(factory=list)
     state: str = "not changed"
 
@@ -336,6 +338,7 @@ class Rollout:
         output = self._run_install(admin, target, "--dry-run", "--json")
         target.action = Action(json.loads(output)["action"])
         if self._choices.restart and target.action is not Action.START:
+            target.is_mere_restart = target.action is not Action.RESTART
             target.action = Action.RESTART
 
     def _plan_cluster(self, draft: Administrator, healthy: list[str]) -> list[str]:
@@ -411,6 +414,7 @@ class Rollout:
         self._report(f"{target.host}: {target.intention}")
         target.state = "its change was begun, but not completed"
         flags = ["--restart"] if target.action is Action.RESTART else []
+        flags.append(f"--wait={self._choices.wait}")
         try:
             self._run_install(self._admin, target, *flags)
         except Refusal:
@@ -461,11 +465,13 @@ class Rollout:
 
     def _await_health(self, target: Target) -> None:
         """
-        Wait until a member is a healthy voter.  If it dies after this run has restarted
+        Wait until a member is a healthy voter.  If it dies after this run has updated
         it, return its machine to the earlier installation.
         """
         members, host = self._members, target.host
         is_updated = target.action is Action.RESTART and target.state == "changed"
+        # After a mere restart, going back would undo the change of an earlier run.
+        is_updated = is_updated and not target.is_mere_restart
 
         def is_healthy() -> bool:
             if members.is_healthy(host):

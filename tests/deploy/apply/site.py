@@ -69,7 +69,7 @@ class Machine(FakeSystem):
         self.etc = self.root / "etc/kvdb"
         self.unit = self.root / "etc/systemd/system/kvdb.service"
         self.running = None
-        self.has_started = False
+        self.has_started = self.is_hung = False
 
     def run(self, *command):
         super().run(*command)
@@ -89,10 +89,17 @@ class Machine(FakeSystem):
             release = wheel.read_text() if wheel.exists() else "by hand"
             if release == "cannot start":
                 raise DeployError("the job has failed")
-            if release != "dies":
+            self.is_hung = release == "hangs"
+            if release not in ("dies", "hangs"):
                 self.running = release, read_toml(self.etc / "kvdb.toml")
                 self.has_started = True
         return "the port is taken\n" if command[1] == "show" else ""
+
+    def run_within(self, seconds, *command):
+        self.run(*command)
+        if self.is_hung:
+            assert seconds is not None, "the restart would never end"
+            raise TimeoutError
 
     def execute(self, program, *words):
         programs = Path(program).parent
@@ -105,7 +112,9 @@ class Machine(FakeSystem):
             (programs / "wheel").write_text(Path(words[-1]).read_text())
         elif words[0] == "install":
             now = datetime.now(UTC)
-            installer = Installer(Path(words[-1]), self, str(programs), now, print)
+            waits = [float(w[7:]) for w in words if w.startswith("--wait=")]
+            source = Path(words[-1])
+            installer = Installer(source, self, str(programs), now, print, *waits)
             flags = [f"--{one}" in words for one in ("replace", "keep-data", "update")]
             if "--dry-run" in words:
                 return json.dumps({"action": installer.check(*flags)})
@@ -183,7 +192,7 @@ class Site:
             host, method, *words = json.loads(lines.readline())
         try:
             response = getattr(self.machines[host], method)(*words), None
-        except (DeployError, PowerCut) as error:
+        except (DeployError, PowerCut, AssertionError) as error:
             response = None, str(error)
         channel.sendall(json.dumps(response).encode())
 

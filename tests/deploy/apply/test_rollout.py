@@ -123,6 +123,29 @@ def test_a_release_that_does_not_run_is_taken_back(site, release):
     assert site.fewest == 2
 
 
+def test_a_start_that_outlasts_the_wait_stops_the_run_but_not_the_member(site):
+    with pytest.raises(DeployError, match=r"still starting.*install --revert"):
+        site.apply("hangs")
+    assert site.restarts == [HOSTS[1]]
+    site.apply("first")
+    assert [release for release, _ in site.running()] == ["first"] * 3
+    assert site.fewest == 2
+
+
+def test_a_death_after_a_mere_restart_undoes_no_earlier_change(site):
+    set_options(site, client_cert_auth=True)
+    site.apply()
+    machine = site.machines[HOSTS[1]]
+    [wheel] = machine.root.glob("opt/kvdb/releases/*/bin/wheel")
+    wheel.write_text("dies")
+    with pytest.raises(DeployError) as caught:
+        site.apply(restart=True)
+    assert "client-cert-auth = true" in (machine.etc / "kvdb.toml").read_text().split(
+        "\n"
+    )
+    assert "not healthy" in str(caught.value)
+
+
 def test_a_failed_start_is_reported_with_the_reason_of_the_member(site):
     rollout = site.rollout("cannot start")
     rollout.plan()
