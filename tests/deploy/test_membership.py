@@ -62,6 +62,7 @@ def test_the_advice_after_a_removal_names_the_profile(kvdbctl):
     notes = kvdbctl("member", "replace", 2, url)
     assert shlex.join(["kvdbctl", *ADMIN, "member", "replace", "2", url]) in notes
     assert rotate in notes
+    assert shlex.join([*ADMIN, "auth", "rotate-key"]) in notes
     assert rotate in kvdbctl("member", "remove", 3)
 
 

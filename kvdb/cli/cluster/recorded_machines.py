@@ -166,10 +166,14 @@ class RecordedMachines:
         else:
             keys = "certificate stays valid for its host"
         rotate = kvdbctl_command(self._path, "cert", "rotate-ca")
-        return (
+        advice = (
             f"the removed member's {keys}: if you retire its machine, erase"
             f" {ETC_DIRECTORY} there, and if you cannot, run: {rotate}"
         )
+        if not machine_users.uses_accounts(record):
+            return advice
+        rotate_key = kvdbctl_command(self._path, "auth", "rotate-key")
+        return f"{advice}; its data is enough to forge tokens, so run: {rotate_key}"
 
     @contextmanager
     def _opened(self, consequence: str = "") -> Iterator[Administrator]:
