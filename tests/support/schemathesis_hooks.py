@@ -20,7 +20,7 @@ from kvdb.rest.parsing import is_reserved
 PEER_URLS = os.environ["TEST_PEER_URLS"].split()
 """Ports that the test holds on the loopback interface."""
 
-NEW_IDS = count(1000)
+KEY_NUMBERS = count()
 
 WAITING_CALLS = {
     path
@@ -54,15 +54,13 @@ def with_own_urls(value):
     return value
 
 
-def vary_the_new_member(case):
+def use_a_new_idempotency_key(case):
     """
-    Give every second request to add member 1 an unused id.  The generator favours the
-    smallest id, which is taken, so whether any member was added would be chance.
+    Replace a valid idempotency key with an unused one.  The generator repeats a few
+    keys, and a request that reuses one is refused, so no member would ever be added.
     """
-    body = case.body
-    is_taken = isinstance(body, dict) and repr(body.get("id")) == "1"
-    if is_taken and (node := next(NEW_IDS)) % 2 == 0:
-        case.body = {**body, "id": node}
+    if re.fullmatch(r"[0-9A-Za-z]{1,20}", str(case.headers.get("Idempotency-Key", ""))):
+        case.headers["Idempotency-Key"] = f"unused{next(KEY_NUMBERS)}"
 
 
 @schemathesis.hook
@@ -71,7 +69,7 @@ def before_call(context, case, kwargs):
     if (body := with_own_urls(case.body)) != case.body:
         case.body = body
     if (case.method.upper(), case.path) == ("POST", "/_/members"):
-        vary_the_new_member(case)
+        use_a_new_idempotency_key(case)
     kwargs["allow_redirects"] = False
     call = case.path_parameters.get("call")
     if isinstance(call, str) and call.replace("%2F", "/") in WAITING_CALLS:
