@@ -111,7 +111,7 @@ MUTANTS: Final = (
         "            last_term == own_term and last_index >= self.last_index()\n"
         "        )\n",
         "        return last_index >= self.last_index() or last_term > own_term + 9\n",
-        tests="tests/raft",
+        tests="tests/raft/test_vote_restriction.py",
     ),
     Mutant(
         "votes are granted without comparing logs",
@@ -473,7 +473,7 @@ MUTANTS: Final = (
         "        asked = list(self._asked.values())\n"
         "        group = asked[-1].readers if asked else self._gathering\n"
         "        group.append((now + self.timeout, caller))\n",
-        tests="tests/node",
+        tests="tests/node/test_reads.py tests/node/test_cluster.py",
     ),
     Mutant(
         "reads are stale by default",
@@ -509,21 +509,21 @@ MUTANTS: Final = (
         "node/writes/proposals.py",
         "            one.data = renew()\n",
         "            one.data = one.data or renew()\n",
-        tests="tests/node",
+        tests="tests/node/writes/test_proposals.py tests/node/members",
     ),
     Mutant(
         "the new entry format is used while an earlier release is running",
         "node/members/membership.py",
         "            judged = self._judged(match) if is_known else None\n",
         "            judged = self._judged(match)\n",
-        tests="tests/node",
+        tests="tests/node/members",
     ),
     Mutant(
         "a member that was not connected yet counts as upgraded",
         "node/members/capabilities.py",
         "        others = [node for node in self.store.members if node != self.node_id]\n",
         "        others = [node for node in self.store.members if node in versions]\n",
-        tests="tests/node",
+        tests="tests/node/members/test_capabilities.py",
     ),
     Mutant(
         "a change is checked before it is queued, and never again",
@@ -579,14 +579,14 @@ MUTANTS: Final = (
         "store/store.py",
         "            conf_state = switch(evolve(v2, changes=no_ops))\n",
         "            conf_state = switch(v2)\n",
-        tests="tests/node tests/store",
+        tests="tests/store/membership tests/node/members",
     ),
     Mutant(
         "a removed member does not stop",
         "node/members/membership.py",
         "        self._note_removal()\n        self._end_if_removed()\n",
         "        self._note_removal()\n",
-        tests="tests/node",
+        tests="tests/node/members/test_membership.py tests/node/test_cluster.py",
     ),
     Mutant(
         "a removed member is admitted",
@@ -615,7 +615,7 @@ MUTANTS: Final = (
         "node/storage/log_writer.py",
         "        self._hard_state = self.log.hard_state\n",
         "        self._hard_state = HardState()\n",
-        tests="tests/node",
+        tests="tests/node/storage/test_log_writer.py tests/node/test_cluster.py",
     ),
     Mutant(
         "a vote is not written",
@@ -721,7 +721,7 @@ MUTANTS: Final = (
         "node/storage/compaction.py",
         "self._flushing = False\n        self._cut_behind(durable)",
         "self._flushing = False\n        self._cut_behind(store.applied_index)",
-        tests="tests/node",
+        tests="tests/node/storage tests/node/test_cluster.py",
     ),
     Mutant(
         "times before 1970 are encoded unchanged",
@@ -902,14 +902,14 @@ MUTANTS: Final = (
         "node/pump.py",
         "            if self.leading and message.term == self.raw_node.raft.term:\n",
         "            if self.leading:\n",
-        tests="tests/node",
+        tests="tests/node/test_cluster.py",
     ),
     Mutant(
         "proposals are considered lost after a snapshot",
         "node/storage/snapshots.py",
         "        self.pump.proposals.forget_outcomes()\n",
         "",
-        tests="tests/node",
+        tests="tests/node/test_cluster.py",
     ),
     Mutant(
         "a follower forwards its whole queue",
@@ -1133,7 +1133,7 @@ MUTANTS: Final = (
         "        for to, message in late.items():\n"
         "            self.transport.send(to, [message])\n",
         "",
-        tests="tests/node",
+        tests="tests/node/test_outbox.py",
     ),
     Mutant(
         "a batch is delayed forever",
@@ -1239,8 +1239,8 @@ MUTANTS: Final = (
     Mutant(
         "access: a token is valid after a change of the secret",
         "access/guard.py",
-        '        signed = f"{user.hashed}\\n{name}".encode()\n',
-        '        signed = f"\\n{name}".encode()\n',
+        '        signed = f"{user.hashed}\\n".encode() + claim\n',
+        '        signed = b"\\n" + claim\n',
         tests="tests/access",
     ),
     Mutant(
