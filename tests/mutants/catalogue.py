@@ -51,7 +51,7 @@ MUTANTS: Final = (
         "raft/election.py",
         "        or (raft.vote == NO_NODE and raft.leader == NO_NODE)\n",
         "        or raft.leader == NO_NODE\n",
-        seed=3,
+        seed=5,
     ),
     Mutant(
         "a vote is not recorded",
@@ -663,7 +663,7 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=3,
+        seed=2,
     ),
     Mutant(
         "the log keeps overwritten entries",
@@ -707,14 +707,14 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost:\n",
-        seed=12,
+        seed=46,
     ),
     Mutant(
         "the checksum of an entry is not verified",
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=12,
+        seed=22,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -888,14 +888,14 @@ MUTANTS: Final = (
         "node/writes/proposals.py",
         "            if _QUEUED < waiting.term < term:\n",
         "            if _QUEUED < waiting.term <= term:\n",
-        seed=5,
+        seed=3,
     ),
     Mutant(
         "an unknown outcome is reported as a refusal",
         "node/writes/proposals.py",
         "        if waiting.term != _QUEUED:\n            return OutcomeUnknown(\n",
         "        if waiting.term == _UNKNOWN:\n            return OutcomeUnknown(\n",
-        seed=3,
+        seed=12,
     ),
     Mutant(
         "a proposal is accepted by the leader of another term",
@@ -1081,7 +1081,7 @@ MUTANTS: Final = (
         "http/responses.py",
         "    (OutcomeUnknown, 504),\n",
         "    (OutcomeUnknown, 503),\n",
-        seed=3,
+        seed=12,
     ),
     # Performance.
     Mutant(
