@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -23,7 +24,7 @@ from cryptography import x509
 from kvdb.client import TLS, NotTrusted, Unavailable, Value, aio, sync
 from kvdb.client.network.calls import MAX_REQUESTS
 from tests.support.identities import LONG_AGO, identity
-from tests.support.processes import PATIENCE
+from tests.support.processes import PATIENCE, until
 
 PATIENT = {"timeout": PATIENCE, "attempt_timeout": PATIENCE}
 
@@ -169,9 +170,16 @@ def test_a_task_with_a_short_limit_leaves_a_hung_member(server, hung):
 
 
 def test_an_interrupted_call_closes_its_connection_and_leaves_the_member(server, hung):
+    def is_waiting():
+        frame = sys._current_frames()[threading.main_thread().ident]
+        names = [one.f_code.co_name for one, _ in traceback.walk_stack(frame)]
+        return "_attempt" in names and names[names.index("_attempt") - 1] == "wait"
+
     def interrupt():
         with hung.accept()[0] as connection:
             connection.recv(1000)
+            # An interrupt while the request is being sent says nothing of the member.
+            until(is_waiting, "the call waits for its response")
             signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR2)
             return connection.recv(1000)
 
