@@ -118,11 +118,15 @@ if os.fork() == 0:
     with member:
         sys.exit()
 os.wait()
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+signal.signal(signal.SIGINT, lambda *_: None)
 if os.fork() == 0:
     time.sleep(1000)
+# Any thread may receive the signal, also before this one waits for it.
+interrupted, notify = os.pipe()
+os.set_blocking(notify, False)
+signal.set_wakeup_fd(notify)
 print("member", member.pid, flush=True)
-signal.sigwait([signal.SIGINT])
+os.read(interrupted, 1)
 urllib.request.urlopen(member.url + "/_/ready")
 print("cleaned up", member.pid, flush=True)
 time.sleep(1000)
