@@ -11,7 +11,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import FrameType, SimpleNamespace
 from typing import Any
 
@@ -20,6 +20,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.etcd.messages import (
     Compare,
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
     PutRequest,
     RangeRequest,
     RequestOp,
@@ -27,6 +30,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.transports.framing import frame
 from kvdb.node.node import Node
+from kvdb.raft.messages import Message, MessageType
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.simulation.filesystem import SimulatedFile
@@ -136,6 +140,43 @@ def grpc_txn(number: int) -> Call:
     return "KV/Txn", TxnRequest(compare=[exists], success=[put], failure=[get])
 
 
+def grpc_lock(_: int) -> Call:
+    """Takes a lock as etcd's clients do: adds a key, and reads the oldest key."""
+    key = b"/lock/7"
+    is_new = Compare(key=key, target=Compare.CREATE, create_revision=0)
+    put = RequestOp(request_put=PutRequest(key=key, lease=7))
+    get = RequestOp(request_range=RangeRequest(key=key))
+    oldest = RangeRequest(
+        key=b"/lock/",
+        range_end=b"/lock0",
+        limit=1,
+        sort_order=RangeRequest.ASCEND,
+        sort_target=RangeRequest.CREATE,
+    )
+    owner = RequestOp(request_range=oldest)
+    request = TxnRequest(compare=[is_new], success=[put, owner], failure=[get, owner])
+    return "KV/Txn", request
+
+
+def grpc_several_puts(_: int) -> Call:
+    is_absent = Compare(key=b"/absent", target=Compare.VERSION, version=0)
+    puts = [RequestOp(request_put=grpc_put(number)[1]) for number in range(3)]
+    return "KV/Txn", TxnRequest(compare=[is_absent], success=puts)
+
+
+LONE_WRITES: dict[str, Callable[[int], Call]] = {
+    "put": grpc_put,
+    "update": grpc_txn,
+    "several puts": grpc_several_puts,
+    "grant": lambda _: ("Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=60)),
+    "lock": grpc_lock,
+    "unlock": lambda _: ("KV/DeleteRange", DeleteRangeRequest(key=b"/lock/7")),
+    "put with a lease": lambda _: ("KV/Put", PutRequest(key=b"/service", lease=7)),
+    "revoke": lambda _: ("Lease/LeaseRevoke", LeaseRevokeRequest(ID=7)),
+}
+"""The writes of a program that has one call in flight, in an order that succeeds."""
+
+
 class Work(SynchronousTestCase):
     """Of three members together."""
 
@@ -193,6 +234,36 @@ class Work(SynchronousTestCase):
 
     def test_single_transaction(self) -> None:
         self.assertLess(self.calls(1, grpc_txn, self.grpc), 1540)
+
+    def test_single_lock(self) -> None:
+        self.grpc.ask(1, LONE_WRITES["grant"])
+        self.assertLess(self.calls(1, grpc_lock, self.grpc), 2280)
+        self.assertLess(self.calls(1, LONE_WRITES["unlock"], self.grpc), 2000)
+
+    def test_a_lone_write_takes_one_round_between_the_members(self) -> None:
+        sent: Counter[str] = Counter()
+        real_send = cluster_module.Wire.send
+
+        def send(wire: Any, to: int, messages: Sequence[Message]) -> None:
+            for message in messages:
+                is_beat = message.type in (
+                    MessageType.HEARTBEAT,
+                    MessageType.HEARTBEAT_RESP,
+                )
+                # A heartbeat with a context belongs to a read barrier.
+                if message.context or not is_beat:
+                    sent[message.type.name] += 1
+            real_send(wire, to, messages)
+
+        self.patch(cluster_module.Wire, "send", send)
+        for node in self.cluster.nodes():
+            client = GrpcClient(self.cluster, node)
+            forwards = 0 if node is self.cluster.leader() else 1
+            for name, request in LONE_WRITES.items():
+                sent.clear()
+                client.ask(1, request)
+                # For each follower: the entry, its response, and the commit index.
+                self.assertEqual(sent, Counter(APP=4, APP_RESP=2, PROP=forwards), name)
 
     def test_each_key_of_a_page(self) -> None:
         def page(keys: int) -> float:
