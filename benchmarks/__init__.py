@@ -12,15 +12,16 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 ======================  =========================================================
 `systems`              the systems measured: clusters, and baselines
 `load`, `latency`     descriptions of loads; histograms of latencies
-`wrk`, `goload`       clients: closed loops over HTTP; gRPC, and open loops
+`wrk`, `goload`       clients: bare HTTP requests in closed loops; all other loads
 `fill`, `attempts`    preloading keys; single writes, to measure availability
 `rounds`               one measurement; rounds, medians and ratios
 `throughput`           the suites puts, reads and mix
 `open_loop`            the suite open
-`comparison`           the suites tls, small-pages, leader and renewals
+`comparison`           the suites tls, small-pages, http and renewals
 `counts`               the suite counts
+`http_costs`           the suite http-costs
 `python_client`        the suite client
-`certificates`         the certificates of the suite tls
+`certificates`, `accounts`   TLS and access control for the clusters
 `availability`, `footprint`, `recovery`   the suites failover, memory and costs
 `watch`                the suite watch
 `scale`                the suite scale
@@ -32,7 +33,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 Rules:
 
 * All processes listen on 127.0.0.1 only.
-* The processes of only one system run at a time, and a measurement with any error is
+* Only one system is under load at a time, and a measurement with any error is
   invalid and reported as such.  The suite slow is the exception to both: its load is
   light, and it counts the errors.
 * Every process started is ended by its id, whatever happens.

@@ -21,13 +21,14 @@ from attrs import asdict, evolve
 from rich.console import Console
 
 from benchmarks import plot, report
-from benchmarks.comparison import leader, renewals, small_pages, tls
+from benchmarks.comparison import http, renewals, small_pages, tls
 from benchmarks.costs import costs, failover
 from benchmarks.counts import counts
 from benchmarks.footprint import memory
 from benchmarks.goals import goals
 from benchmarks.goload import Goload
 from benchmarks.grpc import grpc
+from benchmarks.http_costs import http_costs
 from benchmarks.load import MAX_KEYS, Skew
 from benchmarks.long_ranges import long_ranges
 from benchmarks.machine import machine, warnings
@@ -52,9 +53,10 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "grpc": grpc,
     "tls": tls,
     "small-pages": small_pages,
-    "leader": leader,
+    "http": http,
     "renewals": renewals,
     "counts": counts,
+    "http-costs": http_costs,
     "client": python_client,
     "failover": failover,
     "memory": memory,
@@ -66,10 +68,18 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
 }
 
 _GOALS: Final[dict[str, object]] = {
-    "suites": ("tls", "small-pages", "renewals", "counts", "client", "memory", "slow"),
+    "suites": (
+        "tls",
+        "small-pages",
+        "counts",
+        "http-costs",
+        "client",
+        "memory",
+        "slow",
+    ),
     "systems": ("kvdb-grpc", "etcd-grpc"),
     "rounds": 5,
-    "seconds": 1,
+    "seconds": 2,
     "warm_up_seconds": 0,
     "keys": 2000,
 }
@@ -79,8 +89,8 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
     "performance": {
         **_GOALS,
         "suites": (
-            *("tls", "small-pages", "leader", "renewals", "counts", "client"),
-            *("failover", "memory", "slow"),
+            *("tls", "small-pages", "http", "renewals", "counts", "http-costs"),
+            *("client", "failover", "memory", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,
@@ -93,6 +103,7 @@ QUICK: Final[dict[str, object]] = {
     "rounds": 1,
     "seconds": 1,
     "warm_up_seconds": 0,
+    "preloads": 1,
     "connections": (1, 32),
     "value_bytes": (64,),
     "keys": 1000,
@@ -145,6 +156,12 @@ def _environment(text: str) -> Path:
     return Path(text)
 
 
+def _suites(text: str) -> tuple[str, ...]:
+    # The suite http has replaced the suite leader, which scripts may still name.
+    names = ("http" if name == "leader" else name for name in text.split(","))
+    return _names(SUITES)(",".join(names))
+
+
 def _names(known: tuple[str, ...]) -> Callable[[str], tuple[str, ...]]:
     def read(text: str) -> tuple[str, ...]:
         named = text.split(",")
@@ -165,7 +182,7 @@ def parse(arguments: list[str] | None) -> Settings:
     )
     add = parser.add_argument
     add("--systems", type=_names(tuple(SYSTEMS)))
-    add("--suites", type=_names(SUITES))
+    add("--suites", type=_suites)
     add(
         "--preset",
         choices=PRESETS,
@@ -183,6 +200,7 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--rounds", type=_number)
     add("--seconds", type=_number, help="of each measurement")
     add("--warm-up-seconds", type=_whole)
+    add("--preloads", type=_number, help="writes of each key before a comparison")
     add("--connections", type=_numbers, help="such as 1,8,32")
     add("--value-bytes", type=_numbers, help="such as 64,1024")
     add("--keys", type=_number)

@@ -5,8 +5,8 @@ The suites that compare kvdb's rates with etcd's for docs/operating/performance.
   members, values of 2 KB, and seven shapes of request.
 * B{small-pages} reads the pages of the suite tls with small values, where the cost per
   key matters more than the cost per byte.
-* B{leader} is kvdb's best case: its own HTTP API, small values and no TLS, with all
-  requests sent to the leader.  etcd is measured over gRPC, its faster API.
+* B{http} sends the puts and gets of the suite tls as kvdb's Python client does, with a
+  token.  etcd gets them over gRPC, its faster API, with a token too.
 * B{renewals} renews leases on the leader as fast as it responds.
 """
 
@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
+
+from attrs import evolve
 
 from benchmarks.grpc import FEW_CONNECTIONS, PAGE_KEYS, STREAMS
 from benchmarks.load import Kind, Load
@@ -30,7 +32,6 @@ SMALL_VALUE_BYTES: Final = 64
 TLS_KEYS: Final = 5000
 TLS_CALLERS: Final = (1, 32)
 UPDATE_WATCHERS: Final = 3
-LEADER_CONNECTIONS: Final = 128
 
 TLS_REQUESTS: Final = {
     Kind.PUT: "put",
@@ -82,23 +83,20 @@ def _tls_points(
         yield Point(f"{name}, {who}", load)
 
 
-def leader(run: Run) -> None:
-    """Run the suite leader: kvdb's HTTP API against etcd's gRPC, on the leader."""
-    points = []
-    for kind in (Kind.PUT, Kind.GET):
-        load = _small_load(run.settings, kind, LEADER_CONNECTIONS)
-        label = f"{kind.value}, {load.connections} conn., {size_text(load.value_bytes)}"
-        points.append(Point(label, load))
-    run.rounds_on_one_cluster("leader", points, (Kvdb.name, EtcdGrpc.name))
+def http(run: Run) -> None:
+    """Run the suite http: kvdb's HTTP API against etcd's gRPC, with TLS and tokens."""
+    points = [
+        evolve(point, load=evolve(point.load, logs_in=True))
+        for kind in (Kind.PUT, Kind.GET)
+        for point in _tls_points(run.settings, kind, kind.value, TLS_VALUE_BYTES)
+    ]
+    run.rounds_on_one_cluster("http", points, (Kvdb.name, EtcdGrpc.name), tls=True)
 
 
 def renewals(run: Run) -> None:
     """Run the suite renewals: streams of lease renewals to the leader."""
-    load = _small_load(run.settings, Kind.RENEW, STREAMS)
+    settings = run.settings
+    size = settings.value_bytes[0]
+    load = Load(Kind.RENEW, STREAMS, size, settings.keys, settings.skew, settings.seed)
     point = Point(f"lease renewals, {STREAMS} streams", load)
     run.rounds_on_one_cluster("renewals", [point], OVER_GRPC)
-
-
-def _small_load(settings: Settings, kind: Kind, connections: int) -> Load:
-    size = settings.value_bytes[0]
-    return Load(kind, connections, size, settings.keys, settings.skew, settings.seed)

@@ -11,7 +11,7 @@ import ssl
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar, Final
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 ASK_SECONDS: Final = 2.0
 """Timeout of a single request."""
@@ -24,14 +24,15 @@ class Request:
     method: str
     path: str
     body: bytes = b""
+    headers: dict[str, str] = field(factory=dict)
 
     def encode(self, address: str) -> bytes:
         """The request as bytes, for the server at `address`."""
-        head = (
-            f"{self.method} {self.path} HTTP/1.1\r\nHost: {address}\r\n"
-            f"Content-Length: {len(self.body)}\r\n\r\n"
-        )
-        return head.encode() + self.body
+        headers = {"Host": address, **self.headers}
+        if self.method in ("PUT", "POST"):
+            headers["Content-Length"] = str(len(self.body))
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        return f"{self.method} {self.path} HTTP/1.1\r\n{lines}\r\n".encode() + self.body
 
 
 @frozen(slots=True)
@@ -69,7 +70,9 @@ def ask(
         else http.client.HTTPSConnection(address, timeout=seconds, context=tls)
     )
     try:
-        connection.request(request.method, request.path, request.body or None)
+        connection.request(
+            request.method, request.path, request.body or None, request.headers
+        )
         answer = connection.getresponse()
         return Answer(answer.status, answer.read())
     except (OSError, http.client.HTTPException):

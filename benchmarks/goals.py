@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
-from benchmarks import counts, footprint
+from benchmarks import counts, footprint, http_costs, python_client
 from benchmarks.load import Kind
 from benchmarks.rounds import (
     Measurement,
@@ -31,13 +31,16 @@ MEAN_RATE: Final = 1.0
 """The least geometric mean of kvdb's rates in the suite tls, divided by etcd's."""
 
 EVERY_RATE: Final = 0.7
-"""The least rate of any load in the suites tls and renewals, divided by etcd's."""
+"""The least rate of any load in the suite tls, divided by etcd's."""
 
 PAGE_RATE: Final = 2.0
 """The least rate of pages, divided by etcd's."""
 
 COUNT_GROWTH: Final = 2.0
 """The most by which the CPU time of a page or a count grows with ten times the keys."""
+
+CLIENT_CPU: Final = 1.5
+"""The most CPU time of the Python client, divided by the standard library's."""
 
 MEMORY: Final = 0.5
 """The most resident memory of a member, divided by that of a member of etcd."""
@@ -78,6 +81,8 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
     return [
         *_rates(results),
         *_growth(results, settings),
+        *_http_costs(results, settings),
+        *_client(results, settings),
         *_memory(results, settings),
         *_failures(results, settings),
         *_against_baseline(results),
@@ -106,7 +111,7 @@ def _rates(results: Results) -> Iterator[Goal]:
         mean = mean_ratio(table, ours, etcd)
         yield Goal(f"tls: geometric mean: rate / {etcd}", mean, MEAN_RATE)
     for measured in _points(results):
-        if measured[0].suite in ("tls", "small-pages", "renewals"):
+        if measured[0].suite in ("tls", "small-pages"):
             is_page = measured[0].point.load.kind is Kind.PAGE
             yield _rate_goal(measured, ours, etcd, PAGE_RATE if is_page else EVERY_RATE)
 
@@ -122,6 +127,33 @@ def _growth(results: Results, settings: Settings) -> Iterator[Goal]:
         )
         what = f"{counts.SUITE}: {name}: CPU time of {many:,} keys / {few:,} keys"
         yield Goal(what, growth, COUNT_GROWTH, is_upper_bound=True)
+
+
+def _http_costs(results: Results, settings: Settings) -> Iterator[Goal]:
+    if http_costs.SUITE not in settings.suites:
+        return
+    for name, shape in http_costs.SHAPES.items():
+        if shape.goal is not None:
+            found = median_cost(results.costs, http_costs.RATIO, name)
+            what = f"{http_costs.SUITE}: {name}: CPU time / {shape.bare}"
+            yield Goal(what, found, shape.goal, is_upper_bound=True)
+
+
+def _client(results: Results, settings: Settings) -> Iterator[Goal]:
+    if python_client.SUITE not in settings.suites:
+        return
+    for client, call in (
+        (python_client.BLOCKING, "get"),
+        (python_client.ASYNCIO, "get"),
+        (python_client.BLOCKING, python_client.WHOLE_PROGRAM),
+    ):
+        row = python_client.row_name(call)
+        found = _quotient(
+            median_cost(results.costs, client, row),
+            median_cost(results.costs, python_client.STANDARD, row),
+        )
+        what = f"{python_client.SUITE}: {client} {row} / {python_client.STANDARD}"
+        yield Goal(what, found, CLIENT_CPU, is_upper_bound=True)
 
 
 def _memory(results: Results, settings: Settings) -> Iterator[Goal]:

@@ -1,5 +1,6 @@
 """
-The Go client in `goload/`: all loads over gRPC, and open loops over HTTP.
+The Go client in `goload/`: all loads over gRPC, and the HTTP loads that wrk lacks.
+To kvdb's HTTP API it sends the same requests as kvdb's Python client.
 
 It is built locally, without network access, and requires Go; gRPC also requires the
 sources of etcd's client (Debian's `golang-etcd-server-dev`).
@@ -15,9 +16,11 @@ from typing import Final
 
 from attrs import define, field
 
+from benchmarks import accounts
 from benchmarks.latency import Histogram
 from benchmarks.load import Figures, Load
 from benchmarks.process import Failed, run_to_end
+from kvdb import __version__
 
 SOURCE: Final = Path(__file__).with_name("goload")
 LIBRARIES: Final = Path("/usr/share/gocode")
@@ -94,7 +97,7 @@ class Goload:
 
         @param seconds: for how long; 0 for one request of each caller.
         @param dialect: the name of a `Dialect`, or None for gRPC.
-        @param ca_file: the CA of the members for gRPC over TLS; None without TLS.
+        @param ca_file: the CA of the members; None without TLS.
         @raise Failed: the client failed.
         """
         command = self.command(address, load, seconds, dialect=dialect)
@@ -120,6 +123,9 @@ class Goload:
             command += ["-transport", "grpc"]
         else:
             command += ["-transport", "http", "-dialect", dialect]
+            command += ["-user-agent", f"kvdb-client/{__version__}"]
+        if load.logs_in:
+            command += ["-user", accounts.USER, "-password", accounts.PASSWORD]
         command += ["-kind", load.kind.value, "-skew", load.skew.value]
         command += ["-connections", str(load.connections), "-seconds", str(seconds)]
         command += ["-value-bytes", str(load.value_bytes), "-keys", str(keys)]

@@ -112,10 +112,12 @@ class Load:
     @ivar keys: the number of keys.
     @ivar rate: requests per second of an open loop; None for a closed loop.
     @ivar callers: how many share the connections, with one request at a time each; 0
-        for one per connection.
+        for one per connection.  HTTP/1.1 cannot share a connection, so the Go client
+        then opens one for each caller.
     @ivar prefix: begins all keys.
     @ivar watchers: the number of watchers that receive every write of `Kind.UPDATE`.
-    @ivar all_members: whether gRPC requests go to all members in turn, not to one.
+    @ivar all_members: whether requests go to all members in turn, not to one.
+    @ivar logs_in: whether requests carry the token of the user in `accounts`.
     @ivar starts: the range of a page or a count starts at a random one of this many
         first keys.  With 0, a page starts at any key and a count at the first key.
     """
@@ -133,12 +135,12 @@ class Load:
     watchers: int = 0
     all_members: bool = False
     starts: int = 0
+    logs_in: bool = False
 
     @property
     def requires_grpc(self) -> bool:
-        """Whether HTTP clients do not support it."""
-        shared = self.callers > self.connections
-        return self.kind.requires_grpc or shared or self.all_members
+        """Whether wrk does not support it."""
+        return self.kind.requires_grpc or self.callers > self.connections
 
     @property
     def filled_keys(self) -> int:

@@ -32,6 +32,13 @@ TIMED_CALLS: Final = 100
 STANDARD: Final = "standard library"
 """The name in the report of `http.client` and `urllib`."""
 
+BLOCKING: Final = "blocking"
+ASYNCIO: Final = "asyncio"
+"""The names in the report of kvdb's clients."""
+
+WHOLE_PROGRAM: Final = "program with one get"
+"""The name in the report of a run of one of `PROGRAMS`."""
+
 KEY: Final = "/key"
 VALUE: Final = "v" * 100
 TXN: Final = {
@@ -52,10 +59,15 @@ CALLS: Final[dict[str, tuple[Callable[[Any], Any], tuple[str, str, str | None]]]
 PROGRAMS: Final = {
     STANDARD: "from urllib.request import ProxyHandler, build_opener\n"
     "build_opener(ProxyHandler({{}})).open('{url}{key}').read()",
-    "blocking": "from kvdb.client.sync import Client\n"
+    BLOCKING: "from kvdb.client.sync import Client\n"
     "with Client('{url}') as client: client.get('{key}')",
 }
 """The programs that read one key."""
+
+
+def row_name(call: str) -> str:
+    """The name in the report of the CPU time of `call`."""
+    return f"{call}: CPU time"
 
 
 def python_client(run: Run) -> None:
@@ -67,12 +79,10 @@ def python_client(run: Run) -> None:
                 assert isinstance(system, Kvdb), system
                 for number in range(1, run.settings.rounds + 1):
                     for what, kind, unit, value in _round(system):
-                        cost = Cost(
-                            SUITE, f"{what}: CPU time", kind, unit, number, value
-                        )
+                        cost = Cost(SUITE, row_name(what), kind, unit, number, value)
                         run.results.costs.append(cost)
         except (Failed, ClientError, OSError) as error:
-            failed = Cost(SUITE, "all calls", "blocking", "µs", 1, None, str(error))
+            failed = Cost(SUITE, "all calls", BLOCKING, "µs", 1, None, str(error))
             run.results.costs.append(failed)
 
 
@@ -91,13 +101,13 @@ def _round(system: Kvdb) -> Iterator[tuple[str, str, str, float]]:
         for name, (call, request) in CALLS.items():
             what = name if tls is None else f"{name} with TLS"
             yield what, STANDARD, "µs", _timed(partial(_ask, connection, *request))
-            yield what, "blocking", "µs", _timed(partial(call, client))
+            yield what, BLOCKING, "µs", _timed(partial(call, client))
             timed = _timed_in_task(aio.Client(url, tls=tls), call)
-            yield what, "asyncio", "µs", asyncio.run(timed)
+            yield what, ASYNCIO, "µs", asyncio.run(timed)
     if tls is None:
         for kind, program in PROGRAMS.items():
             cost = _program_milliseconds(program.format(url=url, key=KEY))
-            yield "program with one get", kind, "ms", cost
+            yield WHOLE_PROGRAM, kind, "ms", cost
 
 
 def _ask(connection: HTTPConnection, method: str, path: str, body: str | None) -> None:

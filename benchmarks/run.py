@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 
 from attrs import define, field
 
@@ -148,10 +149,12 @@ class Run:
         tls: bool = False,
     ) -> None:
         """
-        Measure all points in rounds, with one new cluster for each system and round.
+        Measure all points in rounds, with one cluster of each system for all of them.
 
-        This takes about half as long as `rounds`, which starts a cluster for every
-        point.  The keys of the first point are preloaded, and all points must use them.
+        The clusters run side by side, and take turns under load.  Before the first
+        measurement, the keys of the first point are written `Settings.preloads` times,
+        access control is turned on if that point logs in, and its load runs for a
+        second.  All points must use those keys.
 
         @param names: the systems to measure, if they are available, and with them their
             baselines.
@@ -162,33 +165,42 @@ class Run:
             self.skip(suite, f"neither {' nor '.join(names)} is measured")
             return
         rounds = self.settings.rounds
-        with self.progress.part(suite, rounds * len(kinds) * len(points)) as tell:
-            for number in range(1, rounds + 1):
-                for kind in kinds:
-                    self._measure_all(suite, kind, points, number, tls)
-                    tell(len(points))
+        with contextlib.ExitStack() as stack:
+            clusters = []
+            for kind in kinds:
+                try:
+                    cluster = self._used_cluster(kind, points[0], tls)
+                    clusters.append(stack.enter_context(cluster))
+                except Failed as error:
+                    for point in points:
+                        self._record(
+                            Measurement(suite, kind.name, point, 1, None, str(error))
+                        )
+            with self.progress.part(suite, rounds * len(points)) as tell:
+                for point, number in product(points, range(1, rounds + 1)):
+                    # A store's background work may go on into the next measurement, so
+                    # no system always follows the same one.
+                    for cluster in clusters if number % 2 else reversed(clusters):
+                        self._record(self.measure(suite, cluster, point, number))
+                    tell(1)
 
-    def _measure_all(
-        self,
-        suite: str,
-        kind: type[System],
-        points: Sequence[Point],
-        number: int,
-        tls: bool,
-    ) -> None:
-        """Measure points on one cluster; a failure invalidates the remaining ones."""
-        first, remaining = points[0], list(points)
-        try:
-            with self.serving(kind, first.size, tls=tls) as system:
-                self.fill(system, range(first.load.filled_keys), first.load.value_bytes)
-                while remaining:
-                    self._record(self.measure(suite, system, remaining[0], number))
-                    del remaining[0]
-        except Failed as error:
-            for point in remaining:
-                self._record(
-                    Measurement(suite, kind.name, point, number, None, str(error))
-                )
+    @contextlib.contextmanager
+    def _used_cluster(
+        self, kind: type[System], first: Point, tls: bool
+    ) -> Iterator[HttpCluster]:
+        """Start a cluster, and prepare it as `rounds_on_one_cluster` describes."""
+        load = first.load
+        with self.serving(kind, first.size, tls=tls) as cluster:
+            assert isinstance(cluster, HttpCluster), kind
+            total = self.settings.preloads * load.filled_keys
+            with self.progress.part(f"{kind.name}: preloading keys", total) as tell:
+                for _ in range(self.settings.preloads):
+                    cluster.fill(range(load.filled_keys), load.value_bytes, tell)
+            if load.logs_in:
+                cluster.require_login(load)
+            # The first requests are slow: members check a password once, for example.
+            cluster.run(load, 1)
+            yield cluster
 
     def _record(self, measured: Measurement) -> None:
         self.results.measurements.append(measured)
@@ -213,7 +225,9 @@ class Run:
         follower = self.settings.follower and point.size > 1
         if self.settings.warm_up_seconds:
             warm = self.settings.warm_up_seconds
-            system.run(point.load, warm, follower=follower)
+            warm_up = measure(suite, system, point, number, warm, follower=follower)
+            if warm_up.failure is not None:
+                return warm_up
         seconds = self.settings.seconds
         return measure(suite, system, point, number, seconds, follower=follower)
 

@@ -14,7 +14,7 @@ from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
     *("puts", "reads", "mix", "open", "grpc"),
-    *("tls", "small-pages", "leader", "renewals", "counts", "client"),
+    *("tls", "small-pages", "http", "renewals", "counts", "http-costs", "client"),
     *("failover", "memory", "costs", "watch", "scale", "long-ranges", "slow"),
 )
 """In the order in which they run."""
@@ -25,6 +25,9 @@ class Settings:
     """
     @ivar seconds: the duration of each measurement.
     @ivar warm_up_seconds: the duration of the warm-up before each measurement.
+    @ivar preloads: how often every key is written before the suites tls, small-pages,
+        http and renewals measure.  A new cluster would flatter kvdb, which loses more
+        of its rate than etcd once it has taken a hundred megabytes of writes.
     @ivar value_bytes: sizes of values; the first is measured with all numbers of
         connections.
     @ivar repetitions: how often each way to stop a leader is measured.
@@ -47,6 +50,7 @@ class Settings:
     rounds: int = 3
     seconds: int = 5
     warm_up_seconds: int = 1
+    preloads: int = 16
     connections: tuple[int, ...] = (1, 8, 32, 128, 512)
     value_bytes: tuple[int, ...] = (64, 1024, 65536)
     keys: int = 10_000

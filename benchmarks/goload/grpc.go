@@ -11,7 +11,6 @@ import (
 	"go.etcd.io/etcd/clientv3"
 	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.etcd.io/etcd/etcdserver/etcdserverpb"
-	"go.etcd.io/etcd/pkg/transport"
 )
 
 const (
@@ -45,15 +44,14 @@ type leaseStream struct {
 
 // Creates a client that sends its requests to the given members in turn.
 func newClient(s *settings, members []string) (*clientv3.Client, error) {
-	config := clientv3.Config{Endpoints: members, DialTimeout: dialTime}
-	if s.caFile != "" {
-		var err error
-		config.TLS, err = transport.TLSInfo{TrustedCAFile: s.caFile}.ClientConfig()
-		if err != nil {
-			return nil, err
-		}
+	secure, err := s.tlsConfig()
+	if err != nil {
+		return nil, err
 	}
-	return clientv3.New(config)
+	return clientv3.New(clientv3.Config{
+		Endpoints: members, DialTimeout: dialTime, TLS: secure,
+		Username: s.user, Password: s.password,
+	})
 }
 
 // Creates a caller with its own client, and so its own TCP connection to each member.

@@ -2,63 +2,103 @@ package main
 
 import (
 	"bufio"
+	"crypto/rand"
+	"crypto/tls"
 	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"strconv"
+	"strings"
 	"time"
 )
 
-// Timeout of a request.
-const answerTime = 10 * time.Second
+const (
+	// Timeout of a request.
+	answerTime = 10 * time.Second
+	// Random bytes in an idempotency key.
+	idempotencyBytes = 16
+)
+
+// A caller that has a connection to each member, and uses them in turn.  Its requests to kvdb are
+// those of kvdb's Python client, which tests/benchmarks/test_goload.py checks.
+type httpCaller struct {
+	connections []httpConnection
+	next        int
+	etcd        bool
+	// The header lines that all requests have, besides Host.
+	headers string
+	values  *values
+	buffer  []byte
+}
 
 type httpConnection struct {
 	net.Conn
 	reader *bufio.Reader
-	etcd   bool
 	host   string
-	values *values
-	buffer []byte
 }
 
 func dialHTTP(s *settings, v *values) (caller, error) {
-	one, err := net.DialTimeout("tcp", s.address, answerTime)
+	secure, err := s.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	return &httpConnection{
-		one, bufio.NewReader(one), s.dialect == "etcd", s.address, v, nil,
-	}, nil
+	c := &httpCaller{etcd: s.dialect == "etcd", values: v}
+	if !c.etcd {
+		c.headers = fmt.Sprintf("Accept-Encoding: gzip\r\nUser-Agent: %s\r\n", s.userAgent)
+		if s.user != "" {
+			c.headers += fmt.Sprintf("Authorization: Bearer %s.%s\r\n", s.user, s.password)
+		}
+	}
+	dialer := &net.Dialer{Timeout: answerTime}
+	for _, host := range strings.Split(s.address, ",") {
+		var one net.Conn
+		if secure == nil {
+			one, err = dialer.Dial("tcp", host)
+		} else {
+			one, err = tls.DialWithDialer(dialer, "tcp", host, secure)
+		}
+		if err != nil {
+			return nil, err
+		}
+		c.connections = append(c.connections, httpConnection{one, bufio.NewReader(one), host})
+	}
+	return c, nil
 }
 
-func (c *httpConnection) close() {
-	_ = c.Conn.Close() // there are no pending requests
+func (c *httpCaller) close() {
+	for _, one := range c.connections {
+		_ = one.Close() // there are no pending requests
+	}
 }
 
-func (c *httpConnection) prepare(*settings) error {
+func (c *httpCaller) prepare(*settings) error {
 	return nil
 }
 
-func (c *httpConnection) share() caller {
+func (c *httpCaller) share() caller {
 	panic("a connection of HTTP/1 has one caller")
 }
 
-func (c *httpConnection) other(s *settings, _ *source) error {
+func (c *httpCaller) other(s *settings, _ *source) error {
 	return fmt.Errorf("%s requires gRPC", s.kind)
 }
 
-func (c *httpConnection) put(key int) error {
+func (c *httpCaller) put(key int) error {
 	if c.etcd {
 		return c.post("/v3/kv/put", fmt.Sprintf(`{"key":"%s","value":"%s"}`,
 			base64.StdEncoding.EncodeToString([]byte(keyName(key))),
 			base64.StdEncoding.EncodeToString(c.values.of(key))))
 	}
-	return c.ask("PUT", "/"+keyName(key), c.values.of(key))
+	var token [idempotencyBytes]byte
+	if _, err := rand.Read(token[:]); err != nil {
+		return err
+	}
+	header := fmt.Sprintf("Idempotency-Key: \"%x\"\r\n", token)
+	return c.ask("PUT", "/"+keyName(key), header, c.values.of(key))
 }
 
-func (c *httpConnection) get(key int, stale bool) error {
+func (c *httpCaller) get(key int, stale bool) error {
 	if c.etcd {
 		more := ""
 		if stale {
@@ -71,34 +111,32 @@ func (c *httpConnection) get(key int, stale bool) error {
 	if stale {
 		path += "?consistency=stale"
 	}
-	return c.ask("GET", path, nil)
+	return c.ask("GET", path, "", nil)
 }
 
-func (c *httpConnection) post(path, body string) error {
-	return c.ask("POST", path, []byte(body))
+func (c *httpCaller) post(path, body string) error {
+	return c.ask("POST", path, "", []byte(body))
 }
 
-func (c *httpConnection) ask(method, path string, body []byte) error {
-	out := c.buffer[:0]
-	out = append(out, method...)
-	out = append(out, ' ')
-	out = append(out, path...)
-	out = append(out, " HTTP/1.1\r\nHost: "...)
-	out = append(out, c.host...)
+// Sends a request to the next member, with the header lines in moreHeaders besides the usual ones.
+func (c *httpCaller) ask(method, path, moreHeaders string, body []byte) error {
+	one := c.connections[c.next]
+	c.next = (c.next + 1) % len(c.connections)
+	out := fmt.Appendf(c.buffer[:0], "%s %s HTTP/1.1\r\nHost: %s\r\n%s%s",
+		method, path, one.host, c.headers, moreHeaders)
 	if method != "GET" {
-		out = append(out, "\r\nContent-Length: "...)
-		out = strconv.AppendInt(out, int64(len(body)), 10)
+		out = fmt.Appendf(out, "Content-Length: %d\r\n", len(body))
 	}
-	out = append(out, "\r\n\r\n"...)
+	out = append(out, "\r\n"...)
 	out = append(out, body...)
 	c.buffer = out
-	if err := c.SetDeadline(time.Now().Add(answerTime)); err != nil {
+	if err := one.SetDeadline(time.Now().Add(answerTime)); err != nil {
 		return err
 	}
-	if _, err := c.Write(out); err != nil {
+	if _, err := one.Write(out); err != nil {
 		return fmt.Errorf("errors writing")
 	}
-	answer, err := http.ReadResponse(c.reader, nil)
+	answer, err := http.ReadResponse(one.reader, nil)
 	if err != nil {
 		return fmt.Errorf("errors reading")
 	}

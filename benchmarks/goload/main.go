@@ -10,6 +10,8 @@
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -40,11 +42,25 @@ type caller interface {
 
 type settings struct {
 	transport, dialect, address, kind, skew string
-	caFile                                  string
+	caFile, user, password, userAgent       string
 	connections, callers, seconds, watchers int
 	valueBytes, keys, span, starts, rate    int
 	seed                                    int64
 	untilEOF                                bool
+}
+
+// Returns the settings of TLS connections, or nil without TLS.
+func (s *settings) tlsConfig() (*tls.Config, error) {
+	if s.caFile == "" {
+		return nil, nil
+	}
+	certificates, err := os.ReadFile(s.caFile)
+	if err != nil {
+		return nil, err
+	}
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(certificates)
+	return &tls.Config{RootCAs: trusted}, nil
 }
 
 type figures struct {
@@ -207,7 +223,7 @@ func connect(s *settings) ([]caller, error) {
 		dial = dialGRPC
 	}
 	for len(callers) < s.callers {
-		if len(callers) >= s.connections {
+		if len(callers) >= s.connections && s.transport == "grpc" {
 			callers = append(callers, callers[len(callers)-s.connections].share())
 			continue
 		}
@@ -265,13 +281,16 @@ func main() {
 	s := &settings{}
 	flag.StringVar(&s.transport, "transport", "http", "http or grpc")
 	flag.StringVar(&s.dialect, "dialect", "kvdb", "over HTTP: kvdb or etcd")
-	flag.StringVar(&s.address, "address", "", "host:port; over gRPC, several with commas")
-	flag.StringVar(&s.caFile, "ca-file", "", "over gRPC: use TLS, and trust the CA in this file")
+	flag.StringVar(&s.address, "address", "", "host:port, or several with commas to ask in turn")
+	flag.StringVar(&s.caFile, "ca-file", "", "use TLS, and trust the CA in this file")
+	flag.StringVar(&s.user, "user", "", "over gRPC or kvdb's HTTP API: send this user's token")
+	flag.StringVar(&s.password, "password", "", "of -user")
+	flag.StringVar(&s.userAgent, "user-agent", "", "over kvdb's HTTP API: the header User-Agent")
 	flag.StringVar(&s.kind, "kind", "put", "put, get, stale, mix (a tenth puts) or half; over gRPC also"+
 		" txn, update, three-puts, range, page, count, delete, fill, lock, register, renew and watch")
 	flag.StringVar(&s.skew, "skew", "uniform", "uniform or zipfian")
 	flag.IntVar(&s.connections, "connections", 1, "how many")
-	flag.IntVar(&s.callers, "callers", 0, "how many, over gRPC; 0 for one per connection")
+	flag.IntVar(&s.callers, "callers", 0, "how many; 0 for one per connection; over HTTP, each has its own")
 	flag.IntVar(&s.seconds, "seconds", 1, "for how long; 0 for one request per caller")
 	flag.BoolVar(&s.untilEOF, "until-eof", false, "end at the end of the standard input")
 	flag.StringVar(&prefix, "prefix", prefix, "of all keys")
@@ -286,7 +305,7 @@ func main() {
 	if s.callers == 0 {
 		s.callers = s.connections
 	}
-	if s.callers < s.connections || s.callers > s.connections && s.transport != "grpc" {
+	if s.callers < s.connections {
 		fmt.Fprintln(os.Stderr, "invalid number of callers")
 		os.Exit(2)
 	}

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final
 from attrs import define, evolve, field
 
 from benchmarks import wrk
+from benchmarks.accounts import enable_accounts
 from benchmarks.certificates import Certificates
 from benchmarks.dialect import Answer, Dialect, Request, ask
 from benchmarks.fill import fill
@@ -37,7 +38,7 @@ class System(ABC):
     @cvar name: its name on the command line and in tables.
     @ivar directory: its directory, with all its data.
     @ivar size: the number of members.
-    @ivar certificates: None without TLS, which only a `GrpcCluster` supports.
+    @ivar certificates: None without TLS, which only the Go client supports.
     """
 
     name: ClassVar[str]
@@ -247,15 +248,54 @@ class HttpCluster(System):
         return others[0]
 
     def fill(self, keys: range, value_bytes: int, tell: Tell) -> None:
-        fill(self.leader().address, self.dialect, keys, value_bytes, tell)
+        if self.certificates is None:
+            fill(self.leader().address, self.dialect, keys, value_bytes, tell)
+        else:
+            self.fill_over_grpc(keys, value_bytes, tell)  # `fill` has no TLS
+
+    def fill_over_grpc(self, keys: range, value_bytes: int, tell: Tell) -> None:
+        """Write keys as `fill` does, in transactions of the Go client."""
+        assert keys.start == 0, "the Go client writes from the first key on"
+        load = self.own(Load(Kind.FILL, 1, value_bytes, len(keys)))
+        problem = self.run_goload(load, 0, dialect=None).problem
+        if problem is not None:
+            raise Failed(f"filling {self.name}: {problem}")
+        tell(len(keys))
+
+    def own(self, load: Load) -> Load:
+        """The load, with keys as they are in the store."""
+        return evolve(load, prefix=self.dialect.root + load.prefix)
+
+    def require_login(self, load: Load) -> None:
+        """
+        Turn on access control, with a user who may read and write the keys of `load`.
+
+        @raise Failed: the accounts could not be created.
+        """
+        leader = self.leader()
+        enable_accounts(leader.address, leader.tls, self.own(load).prefix)
 
     def run(self, load: Load, seconds: int, *, follower: bool = False) -> Figures:
+        if load.rate is not None or load.all_members:
+            return self.run_goload(load, seconds, self.dialect.name, follower=follower)
         member = self.follower() if follower else self.leader()
-        if load.rate is not None:
-            return self.goload.run(
-                member.address, load, seconds, dialect=self.dialect.name
-            )
         return wrk.run(member.address, self.dialect.name, load, seconds)
+
+    def run_goload(
+        self, load: Load, seconds: int, dialect: str | None, *, follower: bool = False
+    ) -> Figures:
+        """Run a load with the Go client; see `Goload.run`."""
+        if load.all_members:
+            members = self.members
+        else:
+            members = [self.follower() if follower else self.leader()]
+        return self.goload.run(
+            ",".join(member.address for member in members),
+            load,
+            seconds,
+            dialect=dialect,
+            ca_file=self.certificates.ca_file if self.certificates else None,
+        )
 
     def processes(self) -> dict[str, Process]:
         return {f"member {m.number}": m.process for m in self.members}
@@ -277,25 +317,7 @@ class GrpcCluster(HttpCluster):
         return None
 
     def run(self, load: Load, seconds: int, *, follower: bool = False) -> Figures:
-        if load.all_members:
-            members = self.members
-        else:
-            members = [self.follower() if follower else self.leader()]
-        return self.goload.run(
-            ",".join(member.address for member in members),
-            self.own(load),
-            seconds,
-            dialect=None,
-            ca_file=self.certificates.ca_file if self.certificates else None,
-        )
+        return self.run_goload(self.own(load), seconds, None, follower=follower)
 
     def fill(self, keys: range, value_bytes: int, tell: Tell) -> None:
-        assert keys.start == 0, "the Go client writes from the first key on"
-        problem = self.run(Load(Kind.FILL, 1, value_bytes, len(keys)), 0).problem
-        if problem is not None:
-            raise Failed(f"filling {self.name}: {problem}")
-        tell(len(keys))
-
-    def own(self, load: Load) -> Load:
-        """The load, with keys as they are in the store."""
-        return evolve(load, prefix=self.dialect.root + load.prefix)
+        self.fill_over_grpc(keys, value_bytes, tell)

@@ -9,12 +9,14 @@ from tests.support import ROOT
 from tests.support.processes import PATIENCE
 
 
-def benchmarks(*arguments: str) -> subprocess.CompletedProcess[str]:
+def benchmarks(
+    *arguments: str, seconds: float = PATIENCE
+) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "benchmarks", *arguments],
         cwd=ROOT,
         capture_output=True,
         text=True,
         check=False,
-        timeout=PATIENCE,
+        timeout=seconds,
     )

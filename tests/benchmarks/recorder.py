@@ -26,11 +26,14 @@ class Recorder(socketserver.StreamRequestHandler):
                 length = LENGTH.search(head)
                 body = self.rfile.read(int(length[1])) if length else b""
                 server.asked.append((line.decode().rpartition(" ")[0], body))
+                if server.heads is not None:
+                    server.heads.append(line + head)
                 self.wfile.write(server.answer)
 
 
 class Server(socketserver.ThreadingTCPServer):
     asked: list[tuple[str, bytes]]
+    heads: list[bytes] | None
     answer: bytes
     allow_reuse_address = True
     daemon_threads = True
@@ -39,12 +42,16 @@ class Server(socketserver.ThreadingTCPServer):
 
 @contextlib.contextmanager
 def recording(
-    answer: bytes = WRITTEN,
+    answer: bytes = WRITTEN, heads: list[bytes] | None = None
 ) -> Iterator[tuple[str, list[tuple[str, bytes]]]]:
-    """The server's address, and the recorded request lines and bodies."""
+    """
+    The server's address, and the recorded request lines and bodies.
+
+    @param heads: receives the request line and the headers of each request.
+    """
     asked: list[tuple[str, bytes]] = []
     with Server(("127.0.0.1", 0), Recorder) as server:
-        server.asked, server.answer = asked, answer
+        server.asked, server.answer, server.heads = asked, answer, heads
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"127.0.0.1:{server.server_address[1]}", asked

@@ -6,6 +6,7 @@ import json
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -55,11 +56,26 @@ def test_every_load_with_a_goal_is_valid_on_kvdb(tmp_path: Path) -> None:
     ).returncode
     assert status == 0  # any failed request or missing event makes it 1
     results = json.loads((tmp_path / "results.json").read_text())
-    assert len({one["point"]["label"] for one in results["measurements"]}) == 17
-    assert len(results["goals"]) == 23
-    # Only the growth of the CPU time can be judged without etcd.
+    assert len({one["point"]["label"] for one in results["measurements"]}) == 16
+    assert len(results["goals"]) == 34
+    # Only the goals for CPU time can be judged without etcd.
     judged = [goal["what"] for goal in results["goals"] if goal["measured"]]
-    assert [what.partition(":")[0] for what in judged] == ["counts", "counts"]
+    suites = Counter(what.partition(":")[0] for what in judged)
+    assert suites == {"counts": 2, "http-costs": 9, "client": 3}
+
+
+@pytest.mark.slow
+def test_the_load_with_tls_and_a_token_is_valid_on_kvdb(tmp_path: Path) -> None:
+    if not (shutil.which("go") and shutil.which("wrk") and ETCD_CLIENT.is_dir()):
+        pytest.skip("Go, wrk or etcd's client for Go is not installed")
+    done = benchmarks(
+        *("--quick", "--suites", "http", "--systems", "kvdb"),
+        *("--output", str(tmp_path)),
+        seconds=BUILD_SECONDS + PATIENCE,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert len(results["measurements"]) == 4
 
 
 def test_errors_are_one_line(tmp_path: Path) -> None:

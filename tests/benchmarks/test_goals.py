@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from benchmarks import counts, footprint, report
+from benchmarks import counts, footprint, http_costs, report
 from benchmarks.__main__ import parse
 from benchmarks.goals import goals
 from benchmarks.goload import Goload
@@ -46,7 +46,6 @@ def test_pages_have_a_higher_goal_than_other_loads():
         ("tls: put: rate / etcd-grpc", 0.7, "met"),
         ("tls: page: rate / etcd-grpc", 1.9, "missed"),
         ("small-pages: page: rate / etcd-grpc", 2.0, "met"),
-        ("renewals: renew: rate / etcd-grpc", 0.69, "missed"),
     ]
 
 
@@ -61,32 +60,52 @@ def test_cpu_time_and_memory_have_upper_bounds():
         ("etcd-grpc", memory, 600.0),
     ]
     costs = [Cost("", what, system, "", 1, value) for system, what, value in values]
-    found = [row[1:] for row in verdicts(Results(costs=costs))][:3]
+    rows = verdicts(Results(costs=costs), "--suites", "counts,memory")
+    found = [row[1:] for row in rows]
     assert found == [(2.0, "met"), (10.0, "missed"), (0.25, "met")]
+
+
+def test_http_requests_and_the_client_have_upper_bounds():
+    values = [
+        (http_costs.RATIO, "conditional put", 2.5),
+        (http_costs.RATIO, "transaction with one condition and one put", 2.5),
+        (http_costs.RATIO, "lease renewal", 9.0),
+        ("standard library", "get: CPU time", 100.0),
+        ("blocking", "get: CPU time", 150.0),
+        ("asyncio", "get: CPU time", 160.0),
+    ]
+    costs = [Cost("", what, system, "", 1, value) for system, what, value in values]
+    rows = verdicts(Results(costs=costs), "--suites", "http-costs,client")
+    found = [row[1:] for row in rows if row[1] is not None]
+    assert found == [(2.5, "missed"), (2.5, "met"), (1.5, "met"), (1.6, "missed")]
+
+
+def test_the_former_suite_leader_runs_its_successor():
+    assert parse(["--suites", "tls,leader"]).suites == ("tls", "http")
 
 
 def test_no_goal_is_met_without_both_figures():
     results = Results(rates("tls", Kind.PUT, {"kvdb-grpc": 100}))
-    assert [row[1:] for row in verdicts(results)] == [(None, "not measured")] * 12
+    assert [row[1:] for row in verdicts(results)] == [(None, "not measured")] * 24
 
 
 def test_closed_loops_are_compared_with_the_baseline():
     results = Results(
-        rates("leader", Kind.PUT, {"kvdb": 90, "baseline": 100, "etcd-grpc": 10})
+        rates("http", Kind.PUT, {"kvdb": 90, "baseline": 100, "etcd-grpc": 10})
         + rates("open", Kind.PUT, {"kvdb": 50, "baseline": 50}, open_rate=50)
     )
-    assert verdicts(results, "--suites", "open,leader") == [
-        ("leader: put: rate / baseline", 0.9, "missed")
+    assert verdicts(results, "--suites", "open,http") == [
+        ("http: put: rate / baseline", 0.9, "missed")
     ]
 
 
 def test_the_report_ends_with_the_goals(tmp_path):
-    results = Results(rates("renewals", Kind.RENEW, {"kvdb-grpc": 1, "etcd-grpc": 2}))
-    judged = goals(results, parse(["--suites", "renewals"]))
+    results = Results(rates("small-pages", Kind.PAGE, {"kvdb-grpc": 1, "etcd-grpc": 2}))
+    judged = goals(results, parse(["--suites", "small-pages"]))
     report.write(results, judged, {}, {}, tmp_path)
     text = (tmp_path / "results.md").read_text()
     assert "### goals: 0 of 1 met" in text
-    assert text.endswith("| 0.5 | at least 0.7 | missed |\n")
+    assert text.endswith("| 0.5 | at least 2.0 | missed |\n")
     (goal,) = json.loads((tmp_path / "results.json").read_text())["goals"]
     assert (goal["measured"], goal["verdict"]) == (0.5, "missed")
 

@@ -69,7 +69,7 @@ def test_invalid_measurements_are_ignored() -> None:
 
 def test_options_override_a_preset() -> None:
     settings = parse(["--preset", "performance", "--quick", "--seconds", "4"])
-    assert {"tls", "leader", "failover"} < set(settings.suites) < set(SUITES)
+    assert {"tls", "http", "failover"} < set(settings.suites) < set(SUITES)
     assert (settings.rounds, settings.seconds) == (1, 4)
 
 
