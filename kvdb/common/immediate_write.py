@@ -27,10 +27,10 @@ def send_now(connection: tcp.Connection, data: bytes) -> bytes:
         return data
     if connection._aborting:
         return data  # the end of a response would make it look whole
-    sent: Any = connection.writeSomeData(data)
-    if not isinstance(sent, int):
-        return data  # the connection is lost; the reactor will notice
-    return data[sent:]
+    try:
+        return data[connection.socket.send(data) :]
+    except OSError:
+        return data  # the socket is full, or the reactor will notice that it is lost
 
 
 def write(transport: Any, data: bytes) -> None:

@@ -4,7 +4,8 @@ The reactor of a member that has its process to itself.
 It is Twisted's epoll reactor with less work around each event, which matters because a
 lone request wakes each member several times.  Two things differ:
 
-* Events are handled without a context for Twisted's legacy log, which kvdb never uses.
+* Events are handled without a context for Twisted's legacy log, which kvdb never uses,
+  and mere input without the checks that other events need.
 * A call that is already due when the reactor first sees it, such as one made with
   `callLater(0)`, runs without passing through the heap of timers.
 
@@ -36,11 +37,24 @@ class MemberReactor(EPollReactor):
         selectables = self._selectables
         for descriptor, event in self._poller.poll(timeout, len(selectables)):
             # An earlier event of this iteration may have closed the descriptor.
-            if descriptor in selectables:
+            selectable = selectables.get(descriptor)
+            if selectable is None:
+                continue
+            try:
+                if event != self._POLL_IN:
+                    self._doReadOrWrite(selectable, descriptor, event)
+                    continue
+                # Nearly every event is only input, which needs none of its other
+                # checks.
                 try:
-                    self._doReadOrWrite(selectables[descriptor], descriptor, event)
-                except BaseException:
-                    log.failure("while closing a connection")
+                    why = selectable.doRead()
+                except BaseException as error:
+                    log.failure("while reading from a connection")
+                    why = error
+                if why:
+                    self._disconnectSelectable(selectable, why, True)
+            except BaseException:
+                log.failure("while closing a connection")
 
     def runUntilCurrent(self) -> None:
         """Run the calls from other threads, and the delayed calls that are due."""
