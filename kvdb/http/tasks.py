@@ -1,0 +1,166 @@
+"""
+Runs the generators of request handlers, as `inlineCallbacks` does, but without
+Deferreds.
+
+A handler under `inlineCallbacks` costs more CPU time than all the rest of a read.
+Under a `Task`, a generator may yield:
+
+* a function that takes a `Completion`, such as `Database.read_for`.  The task calls it
+  with itself, and continues with the result or the error that it is given;
+* a Deferred, for which the task waits;
+* any other value, which it gets back at once.
+
+One generator calls another with `yield from`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import update_wrapper
+from typing import Any, Generic, ParamSpec, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from kvdb.http.turns import Steps
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_Outcome = tuple[Any, BaseException | None]
+
+
+class Task(Generic[T]):
+    """
+    A running generator, and the `Completion` of whatever it waits for.  A subclass
+    receives the generator's result or its exception.
+
+    @ivar steps: the generator, which starts with the first `callback(None)`.
+    """
+
+    __slots__ = ("_deferred", "_immediate", "_is_cancelled", "_is_running", "steps")
+
+    steps: Steps[T]
+
+    def __init__(self) -> None:
+        self._deferred: Deferred[Any] | None = None  # the last one that it waited for
+        self._immediate: _Outcome | None = None  # arrived while `_is_running`
+        self._is_cancelled = self._is_running = False
+
+    def succeeded(self, result: T) -> None:
+        """Receive the generator's result."""
+        raise NotImplementedError
+
+    def failed(self, error: BaseException) -> None:
+        """Receive the generator's exception."""
+        raise NotImplementedError
+
+    def callback(self, result: Any, error: BaseException | None = None, /) -> None:
+        """Continue the generator with `result`, or raise `error` in it."""
+        if self._is_running:
+            # The wait has ended before it returned.  The loop below continues, because
+            # recursion would make the stack grow with each such wait.
+            self._immediate = result, error
+            return
+        self._is_running = True
+        while True:
+            try:
+                if error is None:
+                    awaited = self.steps.send(result)
+                else:
+                    awaited = self.steps.throw(error)
+            except StopIteration as end:
+                result = end.value
+                break
+            except Exception as escaped:
+                self.failed(escaped)
+                return
+            try:
+                if self._is_cancelled:
+                    _abandon(awaited)
+                    raise CancelledError
+                if callable(awaited):
+                    awaited(self)
+                elif isinstance(awaited, Deferred):
+                    self._deferred = awaited
+                    awaited.addCallbacks(self.callback, self._deferred_failed)
+                else:
+                    result, error = awaited, None
+                    continue
+            except Exception as raised:
+                error = raised
+                continue
+            if self._immediate is None:
+                self._is_running = False
+                return
+            (result, error), self._immediate = self._immediate, None
+        self.succeeded(result)
+
+    def errback(self, error: BaseException, /) -> None:
+        """Raise `error` in the generator."""
+        self.callback(None, error)
+
+    def _deferred_failed(self, failure: Failure) -> None:
+        assert failure.value is not None, "a failure without its exception"
+        self.callback(None, failure.value.with_traceback(failure.tb))
+
+    def cancel(self) -> None:
+        """
+        Cancel the Deferred that the generator waits for, and raise `CancelledError` at
+        each of its further waits.  A write or a read barrier in flight cannot be
+        withdrawn, so the generator still learns its outcome.
+        """
+        self._is_cancelled = True
+        if self._deferred is not None:
+            self._deferred.cancel()
+
+
+def _abandon(awaited: object) -> None:
+    """Cancel `awaited` if it is a Deferred, and ignore its failure."""
+    if isinstance(awaited, Deferred):
+        awaited.addErrback(lambda _: None).cancel()
+
+
+class _DeferredTask(Task[T]):
+    def __init__(self, steps: Steps[T]) -> None:
+        super().__init__()
+        self.steps = steps
+        self.done: Deferred[T] | None = Deferred(lambda _: self.cancel())
+
+    def _take(self) -> Deferred[T] | None:
+        """Return the Deferred unless it was cancelled, and end the cycle with it."""
+        done, self.done = self.done, None
+        return None if done is None or done.called else done
+
+    def succeeded(self, result: T) -> None:
+        if (done := self._take()) is not None:
+            done.callback(result)
+
+    def failed(self, error: BaseException) -> None:
+        if (done := self._take()) is not None:
+            done.errback(Failure(error))
+
+
+def start(steps: Steps[T]) -> Deferred[T]:
+    """Start the generator `steps`, and return a Deferred that fires with its result."""
+    task = _DeferredTask(steps)
+    done = task.done
+    assert done is not None, "a task has ended before its start"
+    task.callback(None)
+    return done
+
+
+class Stepwise(Generic[P, T]):
+    """
+    A decorator for a generator function.  As with `inlineCallbacks`, a call returns a
+    Deferred.  Other generators avoid that cost with `yield from function.steps(...)`.
+
+    @ivar steps: the generator function.
+    """
+
+    def __init__(self, steps: Callable[P, Steps[T]]) -> None:
+        update_wrapper(self, steps)
+        self.steps = steps
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+        return start(self.steps(*args, **kwargs))
