@@ -238,6 +238,7 @@ class Guard:
     @ivar time_of_day: returns the seconds since 1970, which unlike `clock` can be
         compared between members.
     @ivar revocations: how often the accounts in the store have lost permissions.
+    @ivar generation: a counter that rises each time the access rules are replaced.
     @ivar _changed: called when the rules, `confirm`, `token_key` or `revocations` have
         changed; see `on_change`.
     @ivar revoked: called with the reason when clients may have lost permissions.
@@ -261,7 +262,7 @@ class Guard:
     _hashing: int = 0
     _warnings: RateLimitedLog = field(init=False)
     _key: bytes = field(init=False, repr=False)
-    _generation: int = 0
+    generation: int = 0
     _right: OrderedDict[bytes, _Accepted] = field(factory=OrderedDict, repr=False)
     _wrong: OrderedDict[bytes, None] = field(factory=OrderedDict, repr=False)
     _checking: dict[tuple[int, bytes], _Check] = field(factory=dict, repr=False)
@@ -310,14 +311,9 @@ class Guard:
         that have not changed need not be checked again.
         """
         self.access = access
-        self._generation += 1
+        self.generation += 1
         self._wrong.clear()
         self._changed()
-
-    @property
-    def generation(self) -> int:
-        """A counter that rises each time the access rules are replaced."""
-        return self._generation
 
     def by_certificate(self, name: str | None) -> Principal:
         """
@@ -355,6 +351,7 @@ class Guard:
         if before is not None:
             user = self._users.get(before.name)
             if user is not None and user.hashed == before.hashed:
+                self._right.move_to_end(digest)
                 return user
             del self._right[digest]
         return None
@@ -453,7 +450,6 @@ class Guard:
         """
         user = self._accepted(digest)
         if user is not None:
-            self._right.move_to_end(digest)
             return succeed(user.principal)
         place = _source_of(address)
         name = None if shown is None else shown[0]
@@ -461,7 +457,7 @@ class Guard:
             raise self._log_refusal(place, name)
         # Share only a check against the current rules, because a secret that was
         # correct under earlier rules may be wrong now.
-        checking = self._checking.get((self._generation, digest))
+        checking = self._checking.get((self.generation, digest))
         if checking is not None:
             done: Deferred[Principal] = Deferred()
             checking.waiting.append(done)
@@ -480,7 +476,7 @@ class Guard:
         if hashed is None:
             user, hashed = None, self._decoy(name)  # no secret matches the decoy
         done: Deferred[Principal] = Deferred()
-        key = self._generation, digest
+        key = self.generation, digest
         self._checking[key] = _Check(name, user, place, [done])
         checking = self.in_thread(lambda: hashed.matches(secret))
         checking.addBoth(self._finish_check, key)
@@ -493,7 +489,7 @@ class Guard:
         error: Exception | Failure
         if isinstance(matches, Failure):
             error = matches
-        elif generation != self._generation:
+        elif generation != self.generation:
             error = TooBusy(_RULES_CHANGED, limit=None)
         elif check.user is None or not matches:
             error = self._record_failure(digest, check.place, check.name)

@@ -3,9 +3,8 @@ The one place to which every API reports its requests.
 
 ::
 
-    HTTP fast path ----------------+
-    other HTTP requests, gateway --+--> Action --> Activity --+--> AuditLog
-    gRPC --------------------------+                          +--> Traffic
+    HTTP, gateway --+--> Action --> Activity --+--> AuditLog
+    gRPC -----------+                          +--> Traffic
 
 The APIs report from their dispatchers, not from their handlers, so a new endpoint or
 method is covered without further code.  While there is no audit log and nobody asks for

@@ -356,6 +356,28 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "REMEDIES": "kvdb.node.explanations:REMEDIES",
         "RETRY": "kvdb.node.explanations:RETRY",
     },
+    "kvdb.http.connection": {
+        "DUE": "kvdb.http.connection:ASKED",
+        "PlainRequest": "kvdb.http.heads:Head",
+    },
+    "kvdb.rest.endpoints": {
+        "address_of": "kvdb.rest.routes:address_of",
+        "allow": "kvdb.rest.routes:allow",
+        "endpoint_of": "kvdb.rest.routes:endpoint_of",
+        "methods_of": "kvdb.rest.routes:methods_of",
+    },
+    "kvdb.rest.fast_path": {
+        "MAX_CACHED_HEADS": "kvdb.http.heads:MAX_CACHED_HEADS",
+        "MAX_HEAD_BYTES": "kvdb.http.heads:MAX_HEAD_BYTES",
+        "NOT_PLAIN": "kvdb.former_names.plain_heads:NOT_PLAIN",
+        "body_length": "kvdb.former_names.plain_heads:body_length",
+        "split_authorization": "kvdb.former_names.plain_heads:split_authorization",
+    },
+    "kvdb.rest.routes": {
+        "API": "kvdb.rest.over_twisted:API",
+        "RawPathResource": "kvdb.rest.over_twisted:RawPathResource",
+        "api_request": "kvdb.rest.over_twisted:api_request",
+    },
     "kvdb.rest.openapi": {
         "get": "kvdb.rest.endpoints:get_openapi",
     },

@@ -6,6 +6,8 @@ Begin with `site`, and then read `connection`.  The routes are in `kvdb.rest`.
 
     site, port                   the server, and the port on which it listens
     connection                   one client's connection
+    heads                        parses ordinary requests without twisted.web
+    tasks                        runs handlers without Deferreds
     request, responses           what a handler receives and returns
     streaming, compression       responses in pieces, and with gzip
     checks, web_pages            checks for all routes, and for browsers

@@ -20,7 +20,6 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.web import server
 
-from kvdb.activity.action import Action
 from kvdb.http.body_limit import BodyLimit
 from kvdb.http.responses import Problem, send
 from kvdb.http.web_pages import Origins
@@ -83,7 +82,6 @@ class BoundedRequest(server.Request):
     _is_body_dropped = False
     _content_length: int | None = None
     _body_limit: BodyLimit
-    action: Action | None = None  # set when the request is routed, if it is observed
     expects_continue = False  # the client waits for 100 Continue
 
     def __init__(

@@ -63,6 +63,7 @@ _MODIFIERS: Final[Mapping[str, tuple[int, str, str]]] = {
 the HTTP status, the message and the advice of the error that is returned if the
 requested endpoint does not support the header."""
 
+_MODIFIER_NAMES: Final = frozenset(_MODIFIERS)
 _BODY_HEADERS: Final = frozenset({"content-encoding", "content-range", "trailer"})
 
 
@@ -74,15 +75,16 @@ def check_modifiers(request: ApiRequest, heeded: Collection[str]) -> None:
 
     @param heeded: the names of the meaning-changing headers that the endpoint supports.
     """
-    names = _MODIFIERS.keys() - heeded
+    if _MODIFIER_NAMES.isdisjoint(request.headers):
+        return
+    names = _MODIFIER_NAMES.intersection(request.headers).difference(heeded)
     if request.method in READS:
         # Ignoring the other headers is harmless: a read just returns more than needed.
         names &= {IF_MATCH}
     elif request.method == b"DELETE":
         names -= _BODY_HEADERS
     for name in sorted(names):
-        value = request.header(name)
-        if value is None or (name, value) == ("content-encoding", "identity"):
+        if (name, request.headers[name]) == ("content-encoding", "identity"):
             continue
         status, detail, hint = _MODIFIERS[name]
         raise Problem(status, detail.format(name.title()), hint)

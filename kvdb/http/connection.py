@@ -1,13 +1,12 @@
 """
-A client's HTTP/1.1 connection: plain requests are handled by the fast path, all others
-by twisted.web.
+A client's HTTP/1.1 connection: ordinary requests on keys and leases are handled by the
+fast path, all others by twisted.web.
 
 ::
 
-              plain request complete                   response written
-    READING --------------------------> ASKED ---------------------------------+
-      ^  |                                |  a read, but the turn is over      |
-      |  |                                +--------> DUE ---- next turn -------+
+              request of the fast path complete        response written
+    READING ------------------------------------> ASKED -----------------------+
+      ^  |                                                                     |
       |  |  any other request                                                  |
       |  +-----------> DELEGATED --- request complete -------> HANDLING --+    |
       |                                                                   |    |
@@ -30,7 +29,8 @@ Rules:
 * In one turn of the reactor a connection gets at most `TURN_BYTES` and one response, or
   `TURN_SECONDS` of twisted.web's time and one request.  Then it waits for its next turn
   (`kvdb.http.turns`).
-* Input for twisted.web, and a read that may be slow, wait while their lane has no time.
+* A request waits while its lane has no time, unless the fast path serves it for one
+  key.
 * A long body is read once it is admitted (`kvdb.http.body_quota`); the time until then
   does not count against the client's time limit.
 * A connection that begins with the preface of HTTP/2 is passed on (`Site.switch`).
@@ -42,7 +42,6 @@ from __future__ import annotations
 
 import enum
 import re
-from collections import Counter
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Final, Protocol
@@ -53,6 +52,7 @@ from twisted.python.failure import Failure
 from twisted.web import http
 
 from kvdb.common.lanes import Lane
+from kvdb.former_names import keep_former_names
 from kvdb.http.body_quota import SHORT_BODY_BYTES, BodyQuota
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import TURN_SECONDS, Turns
@@ -95,61 +95,38 @@ are served too.  The last response may exceed the limit."""
 Counted = tuple[str, str, int]
 """The labels under which metrics count a request: route, method and status."""
 
-PlainRequest = tuple[bool, bytes, bool, int, int, int, str | None]
-"""A simple GET or PUT of a key that is served without twisted.web: `(is_write, path,
-allows_stale, body_start, body_end, rules_id, user)`.  The body's offsets refer to the
-received data, and `rules_id` identifies the version of the access rules that allowed
-the request.  For speed this is a bare tuple: creating a named tuple would add a call to
-every request."""
+
+class Exchange(Protocol):
+    """
+    A request that the fast path has recognized by its head.
+
+    @ivar body_start, body_end: offsets in the data that begins with the request.
+    @ivar is_light: whether postponing the request would cost about as much as serving
+        it.
+    """
+
+    body_start: int
+    body_end: int
+    is_light: bool
+
+    def start(self, data: bytes) -> None:
+        """
+        Serve the request, which is complete in `data`.  The connection's `respond` is
+        called with the response, perhaps immediately.
+        """
+
+    def hang_up(self) -> None:
+        """Stop serving the request, because its connection was lost."""
 
 
 class FastPath(Protocol):
-    """
-    Handles simple GETs and PUTs of a key ("plain requests") directly from their bytes.
-    It bypasses twisted.web and its request objects, which saves CPU time.
+    """Serves the most frequent requests without twisted.web, which saves CPU time."""
 
-    @ivar latency: the time from arrival to response, for a sample of the requests.
-    """
-
-    latency: Histogram
-
-    def counts(self) -> Counter[Counted]:
+    def match(self, data: bytes, connection: HTTPConnection) -> Exchange | None:
         """
-        Return how many simple GETs and PUTs were served without twisted.web, by route,
-        method and status.
+        Return the request at the start of `data`, whose body may be incomplete, or None
+        if it must be left to twisted.web.
         """
-
-    def match(self, data: bytes, transport: Any = None) -> PlainRequest | None:
-        """
-        Return the simple GET or PUT of a key at the start of `data`, or None if the
-        request there must be left to twisted.web.
-
-        @param transport: that of the connection, which knows the client's certificate.
-        """
-
-    def start(self, request: PlainRequest, data: bytes, client: HTTPConnection) -> None:
-        """
-        Submit a PUT to the database, or, for a linearizable GET, begin to wait until
-        this member has applied all writes committed so far (Raft's ReadIndex).
-
-        `client.callback` is called, perhaps immediately, with the outcome of the write,
-        or with None for a read.  If the request's latency is sampled, `client.begun` is
-        set to the current time.
-        """
-
-    def is_quick(self, request: PlainRequest) -> bool:
-        """Whether the requested key is in memory, and has a short value."""
-
-    def read(self, request: PlainRequest, client: HTTPConnection) -> bytes:
-        """Read the requested key from the local store; return the encoded response."""
-
-    def written(self, result: Any) -> bytes:
-        """Return the encoded response to a write whose outcome is `result`."""
-
-    def failed(
-        self, error: BaseException, request: PlainRequest, client: HTTPConnection
-    ) -> bytes:
-        """Return the encoded response to a read or write that failed with `error`."""
 
     def send(self, transport: Any, response: bytes) -> None:
         """
@@ -157,9 +134,6 @@ class FastPath(Protocol):
         several requests in a row, postpone the write until the last of them is
         complete.
         """
-
-    def observe(self, begun: float) -> None:
-        """Record the latency of a request that began at `begun`."""
 
 
 class HTTP2(Protocol):
@@ -185,13 +159,16 @@ class HTTP2(Protocol):
 class ConnectionSite(Protocol):
     """
     The parts of the HTTP server (`kvdb.http.site.Site`) that each HTTP/1.1 connection
-    uses: the sharing of time and memory between connections, and the switch to HTTP/2.
+    uses: the sharing of time and memory between connections, the metrics, and the
+    switch to HTTP/2.
     """
 
     turns: Turns
     intake: BodyQuota
     unsent: UnsentQuota
     limit_hits: LimitHits
+    counts: dict[Counted, int]
+    histograms: dict[str, Histogram]
     http2: HTTP2 | None
 
     def full_lane(self, target: bytes) -> Lane | None:
@@ -206,13 +183,11 @@ class ConnectionSite(Protocol):
 
 class State(enum.Enum):
     """
-    What an HTTP/1.1 connection is doing with its current request.  A "plain" request is
-    a simple GET or PUT of a key, which is served without twisted.web.
+    What an HTTP/1.1 connection is doing with its current request.
 
-    @ivar READING: the connection waits for a request, or for the rest of a plain one.
-    @ivar ASKED: a plain request is in flight in the database.
-    @ivar DUE: a plain GET could be served, but waits for a later iteration of the
-        reactor's event loop because the current one has used up its time.
+    @ivar READING: the connection waits for a request, or for the body of one that the
+        fast path has recognized.
+    @ivar ASKED: the fast path has a complete request, and has not responded yet.
     @ivar DELEGATED: twisted.web is receiving a request.
     @ivar HANDLING: twisted.web has a complete request, and has not responded yet.
     @ivar CLOSING: the connection is closing, and discards what it receives.
@@ -220,7 +195,6 @@ class State(enum.Enum):
 
     READING = enum.auto()
     ASKED = enum.auto()
-    DUE = enum.auto()
     DELEGATED = enum.auto()
     HANDLING = enum.auto()
     CLOSING = enum.auto()
@@ -228,7 +202,6 @@ class State(enum.Enum):
 
 READING: Final = State.READING
 ASKED: Final = State.ASKED
-DUE: Final = State.DUE
 DELEGATED: Final = State.DELEGATED
 HANDLING: Final = State.HANDLING
 CLOSING: Final = State.CLOSING
@@ -244,8 +217,8 @@ def _target_of(data: bytes) -> bytes:
 
 class HTTPConnection(http.HTTPChannel):
     """
-    One client's HTTP/1.1 connection.  It serves one request at a time: simple GETs and
-    PUTs of a key through the fast path, which bypasses twisted.web to save CPU time,
+    One client's HTTP/1.1 connection.  It serves one request at a time: ordinary ones on
+    keys and leases through the fast path, which bypasses twisted.web to save CPU time,
     and all others through twisted.web.
 
     @ivar fast_path: None if the fast path is disabled, or the connection was accepted
@@ -253,8 +226,6 @@ class HTTPConnection(http.HTTPChannel):
     @ivar refuses: on a connection beyond `--max-connections`, returns whether a request
         for a given URL is refused; otherwise None.
     @ivar held_bytes: length of the received data that was not processed yet.
-    @ivar begun: when the last request of the fast path began, if its latency is
-        measured; else 0.
     @ivar waiting: whether reading is paused until there is memory for a request's body.
     """
 
@@ -268,10 +239,9 @@ class HTTPConnection(http.HTTPChannel):
     state = READING
     waiting = False
     held_bytes = 0
-    begun = 0.0
     _held: list[bytes]
-    _needed_bytes = 0  # the length of the plain request that is arriving
-    _plain: PlainRequest = (False, b"", False, 0, 0, 0, None)  # the latest one
+    _needed_bytes = 0  # the length of the fast path's request that is arriving
+    _exchange: Exchange | None = None  # the request that the fast path is serving
     _is_transport_full = False  # the transport holds more than its bound
     _waits_for_turn = False  # the next request waits for a later turn
     _has_turn = False  # the next input has waited for its turn already
@@ -282,7 +252,7 @@ class HTTPConnection(http.HTTPChannel):
     _turn_bytes_used = 0.0  # how much of this turn's `TURN_BYTES` is used
     _header_count = 0  # of the request that twisted.web is reading
     _last_write_bytes = 0
-    _plain_count = 0  # plain requests that got their response
+    _plain_count = 0  # requests that the fast path has responded to
     _plain_count_at_timeout = 0
     # The site limits the time for closing, and Twisted's own limit is shorter.
     abortTimeout = None  # type: ignore[assignment]
@@ -302,7 +272,7 @@ class HTTPConnection(http.HTTPChannel):
     @property
     def busy(self) -> bool:
         """Whether a request is arriving or being handled."""
-        return self.state in (ASKED, DUE) or bool(self._held) or bool(self.requests)
+        return self.state is ASKED or bool(self._held) or bool(self.requests)
 
     @property
     def closing(self) -> bool:
@@ -430,42 +400,39 @@ class HTTPConnection(http.HTTPChannel):
 
     def _process(self, data: bytes) -> None:
         """
-        Start serving the request at the start of `data`: directly if it is a simple GET
-        or PUT of a key, and otherwise through twisted.web.
+        Start serving the request at the start of `data`, through the fast path if that
+        recognizes it, and otherwise through twisted.web.
         """
         fast_path = self.fast_path
-        plain = None if fast_path is None else fast_path.match(data, self.transport)
-        if plain is None:
+        exchange = None if fast_path is None else fast_path.match(data, self)
+        if exchange is None:
             # HTTP/2 has a lane of its own.
             is_http2 = PREFACE.startswith(data[: len(PREFACE)])
             if is_http2 or not self._postpone(data, _target_of(data)):
                 self._delegate(data)
             return
-        assert fast_path is not None, "a plain request without a fast path"
-        _is_write, _path, allows_stale, body_start, body_end, _rules_id, _user = plain
-        if len(data) < body_end:
+        end = exchange.body_end
+        if len(data) < end:
             # The body is incomplete.  Remember the request's length, so that the buffer
             # is not joined and parsed again for every piece that arrives.
             self._hold(data)
-            self._needed_bytes = body_end
-            self._admit(body_end - body_start)
+            self._needed_bytes = end
+            self._admit(end - exchange.body_start)
             return
-        if len(data) > body_end:
-            self._hold(data[body_end:])
+        if not exchange.is_light and self._postpone(data, b""):
+            return
+        if len(data) > end:
+            self._hold(data[end:])
         self.state = ASKED
-        self._plain = plain
-        if allows_stale:
-            # A stale read needs no read barrier, so it is served at once.
-            self._read()
-        else:
-            fast_path.start(plain, data, self)
+        self._exchange = exchange
+        exchange.start(data)
 
     # Turns.
 
     def _postpone(self, data: bytes, target: bytes) -> bool:
         """
-        Keep `data` from twisted.web until a later turn of the reactor, if the lane of a
-        request for `target` has no time left.  Return whether it was postponed.
+        Keep `data` until a later turn of the reactor, if the lane of a request for
+        `target` has no time left.  Return whether it was postponed.
         """
         if self._has_turn:
             self._has_turn = False
@@ -490,10 +457,6 @@ class HTTPConnection(http.HTTPChannel):
     def next_turn(self) -> None:
         self._waits_for_turn = False
         self._turn_bytes_used = 0.0
-        if self.state is DUE:
-            assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.read(self._plain, self))
-            return
         self._has_turn = True
         try:
             if self.state is DELEGATED and self._held:
@@ -560,56 +523,34 @@ class HTTPConnection(http.HTTPChannel):
         self._uses_body_quota = self.waiting = False
         self.site.intake.release(self)
 
-    # Responses of the fast path: the connection is the `Completion` of its request.
+    # Responses of the fast path.
 
-    def callback(self, result: Any) -> None:
+    def respond(self, response: bytes, closes: bool) -> None:
+        """
+        Send the encoded response to the request that the fast path is serving.
+
+        @param closes: whether the connection ends with it.
+        """
+        self._exchange = None
         if self.state is not ASKED:
-            return  # the client has closed the connection
-        if result is None:
-            self._read()
-        else:
-            assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.written(result))
-
-    def errback(self, error: BaseException) -> None:
-        if self.state is ASKED:
-            assert self.fast_path is not None, "a response without a fast path"
-            self._respond(self.fast_path.failed(error, self._plain, self))
-
-    def _read(self) -> None:
-        """
-        Respond to the current simple GET of a key.  If reads have used up their time in
-        this turn of the reactor and this one may be slow, respond in a later turn.
-        """
-        lane, fast_path = self.site.turns.reads, self.fast_path
-        assert fast_path is not None, "a response without a fast path"
-        if lane.is_over() and not fast_path.is_quick(self._plain):
-            self.state = DUE
-            lane.wait(self)
-        else:
-            self._respond(fast_path.read(self._plain, self))
-
-    def _respond(self, response: bytes) -> None:
+            return  # the connection is closing
         self.state = READING
         self._plain_count += 1
         if self._uses_body_quota:
             self._release()
-        fast_path = self.fast_path
-        assert fast_path is not None, "a response without a fast path"
-        if self.begun:
-            fast_path.observe(self.begun)
-            self.begun = 0.0
         size = self._last_write_bytes = len(response)
         self._turn_bytes_used += size
         try:
+            if closes:
+                self.reject(response)
+                return
             if self._held:
                 # Bypass the batch: the response to the next pipelined request may be
                 # written directly, and must not overtake this one.
                 self.transport.write(response)
             else:
-                fast_path.send(self.transport, response)
-            if size > SHORT_BODY_BYTES:
-                self.site.turns.reads.shorten(TURN_SECONDS)  # long values are bulk work
+                assert self.fast_path is not None, "a response without a fast path"
+                self.fast_path.send(self.transport, response)
             if self._turn_bytes_used > TURN_BYTES:
                 self._wait_for_turn()
             if self._held and not self._is_taking_held:
@@ -818,17 +759,20 @@ class HTTPConnection(http.HTTPChannel):
         self.held_bytes = 0
         self.site.turns.forget(self)
         self.site.unsent.release(self)
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None:
+            exchange.hang_up()
         super().connectionLost(reason)
 
     def timeoutConnection(self) -> None:
         """
         Close the connection if it was idle for the whole timeout.
 
-        For speed, the simple GETs and PUTs that bypass twisted.web do not reset
-        Twisted's timer.  So the timer is restarted here if the connection is busy, or
-        has served such a request since the timer last fired.
+        For speed, the requests of the fast path do not reset Twisted's timer.  So the
+        timer is restarted here if the connection is busy, or has served such a request
+        since the timer last fired.
         """
-        busy = self.state in (ASKED, DUE) or self.waiting or self._ignores_body
+        busy = self.state is ASKED or self.waiting or self._ignores_body
         # A client that has responses to read is not idle, and has its own time limit.
         busy = busy or self.unread
         if busy or self._plain_count != self._plain_count_at_timeout:
@@ -836,3 +780,6 @@ class HTTPConnection(http.HTTPChannel):
             self.setTimeout(self.timeOut)
         else:
             super().timeoutConnection()
+
+
+keep_former_names(__name__)

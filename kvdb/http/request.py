@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from attrs import field, frozen
+from attrs import define, field
 from twisted.internet.defer import Deferred
 
 from kvdb.access.rights import Need
@@ -14,16 +14,16 @@ from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.activity.action import Action
 
 
-@frozen(slots=True)
+@define(slots=True)
 class ApiRequest:
     """
     An HTTP request as its handler sees it, independent of twisted.web.
 
     @ivar path: the path as it was sent, without the query.
     @ivar headers: maps each lower-case name to its values, joined by commas.
-    @ivar read: fires with the body once it has arrived.  Validate the head before
-        calling `read`, which makes a client that waits for `100 Continue` send the
-        body.
+    @ivar read: returns the body, or a Deferred that fires with it.  Validate the head
+        before calling `read`, which makes a client that waits for `100 Continue` send
+        the body.
     @ivar address: the client's IP address.
     @ivar require: raises an HTTP error (`Problem`) if the client lacks a permission.
         Handlers call it for permissions that depend on the body or on the store.
@@ -35,13 +35,15 @@ class ApiRequest:
         foreign web page.
     @ivar action: describes the request to the audit log and `top`; None if unobserved.
         A handler adds what neither the URL nor the response shows.
+    @ivar has_passed_barrier: whether the check of access has waited for a read barrier,
+        so that a linearizable read needs no second one.
     """
 
     method: bytes
     path: bytes
     args: Mapping[bytes, Sequence[bytes]]
     headers: Mapping[str, str] = field(repr=False)  # some are secret
-    read: Callable[[], Deferred[bytes]] = field(repr=False)
+    read: Callable[[], bytes | Deferred[bytes]] = field(repr=False)
     address: str = ""
     require: Callable[[Need], None] = field(default=lambda _: None, repr=False)
     principal: Principal = UNRESTRICTED
@@ -50,6 +52,7 @@ class ApiRequest:
     )
     certificate_name: str | None = None
     action: Action | None = None
+    has_passed_barrier: bool = False
 
     def header(self, name: str) -> str | None:
         """Return the value of the header with the lower-case `name`; None if absent."""

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from functools import cache
 from http import HTTPStatus
 from typing import Any, Final
 
-from attrs import evolve, field, frozen
+from attrs import define, evolve, field
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -36,7 +37,10 @@ from kvdb.database import (
 from kvdb.telemetry.limits import Limit, LimitHits
 
 NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
-_NAMES: Final = {b"etag": b"ETag"}
+_NAMES: Final = {b"etag": b"ETag", b"www-authenticate": b"WWW-Authenticate"}
+_JSON: Final = json.JSONEncoder(
+    ensure_ascii=False
+)  # `json.dumps` would make one each time
 
 VARY: Final = b"Accept-Encoding, Origin"
 """The value of the `Vary` header in every response that depends on a request header.
@@ -57,8 +61,14 @@ _TITLES = {status.value: status.phrase for status in HTTPStatus} | {
 REASONS = {status: title.encode() for status, title in _TITLES.items()}
 """The reason phrase of each HTTP status code, such as `Not Found` for 404."""
 
+_STATUS_LINES: Final = {
+    status: b" %d %b\r\n" % (status, reason) for status, reason in REASONS.items()
+}
+_END: Final = NOSNIFF + b"Content-Length: %d\r\n\r\n"
+_END_WITHOUT_LENGTH: Final = NOSNIFF + b"\r\n"
 
-@frozen(slots=True)
+
+@define(slots=True)
 class Response:
     """
     A response with a complete body.
@@ -84,7 +94,7 @@ def json_response(
     status: int, value: Any, headers: Mapping[bytes, bytes] | None = None
 ) -> Response:
     """Return a response whose body is `value` encoded as JSON."""
-    body = json.dumps(value, ensure_ascii=False).encode() + b"\n"
+    body = _JSON.encode(value).encode() + b"\n"
     return Response(status, body, {b"content-type": JSON_TYPE, **(headers or {})})
 
 
@@ -130,7 +140,7 @@ class Problem(Exception):
         }
         if self.hint:
             value["hint"] = self.hint
-        body = json.dumps(value, ensure_ascii=False).encode() + b"\n"
+        body = _JSON.encode(value).encode() + b"\n"
         return Response(
             self.status, body, {b"content-type": PROBLEM_TYPE, **self.headers}
         )
@@ -164,44 +174,62 @@ def drop_tracebacks(failure: Failure) -> None:
     would stay until the garbage collector runs.
     """
     failure.tb = None
-    error = failure.value
+    _drop_frames(failure.value)
+
+
+def _drop_frames(error: BaseException | None) -> None:
     while error is not None:
         error.__traceback__ = None
         error = error.__context__
 
 
 def response_to(failure: Failure, limit_hits: LimitHits) -> Response:
+    """Return the `error_response` for a request that ended with `failure`."""
+    assert failure.value is not None, "a failure without its exception"
+    error, failure.tb = failure.value.with_traceback(failure.tb), None
+    return error_response(error, limit_hits)
+
+
+def error_response(error: BaseException, limit_hits: LimitHits) -> Response:
     """
-    Return the HTTP error response for a request that ended with `failure`.  If it
-    failed by exceeding one of the server's limits, count that in `limit_hits`.
+    Return the HTTP error response for a request that ended with `error`.  If it failed
+    by exceeding one of the server's limits, count that in `limit_hits`.
     """
-    error = failure.value
     if isinstance(error, Problem | DatabaseError):
-        drop_tracebacks(failure)
+        _drop_frames(error)
         limit_hits.hit(error.limit)
-    if isinstance(error, Problem):
-        return error.response()
-    if isinstance(error, DatabaseError):
-        return problem_of(error).response()
+        return (error if isinstance(error, Problem) else problem_of(error)).response()
     if isinstance(error, CancelledError):
+        _drop_frames(error)
         return Response(499)  # the client has closed the connection
+    failure = Failure(error, exc_tb=error.__traceback__)
     log.failure("a request failed unexpectedly", failure)
     return Problem(500, "internal error; see the server's log").response()
 
 
-def encode_response(response: Response, date: bytes) -> bytes:
+def encode_response(
+    response: Response, date: bytes, version: bytes = b"HTTP/1.1", has_body: bool = True
+) -> bytes:
     """
-    Encode a response exactly as twisted.web does.
+    Encode a response as twisted.web does.
 
-    @param date: the encoded `Server` and `Date` headers.
+    @param date: encoded headers that come first, such as `Server` and `Date`.
+    @param has_body: false for the response to a HEAD request.
     """
-    parts = [b"HTTP/1.1 %d %s\r\n" % (response.status, REASONS[response.status]), date]
+    status, body = response.status, response.body
+    parts = [version, _STATUS_LINES.get(status) or b" %d \r\n" % status, date]
     for name, value in response.headers.items():
-        parts.append(b"%s: %s\r\n" % (_NAMES.get(name) or name.title(), value))
-    parts.append(NOSNIFF)
-    if response.status not in (204, 304):
-        parts.append(b"Content-Length: %d\r\n" % len(response.body))
-    return b"".join((*parts, b"\r\n", response.body))
+        parts += _line_start(name), value, b"\r\n"
+    if status in (204, 304):
+        parts.append(_END_WITHOUT_LENGTH)
+    else:
+        parts += _END % len(body), body if has_body else b""
+    return b"".join(parts)
+
+
+@cache  # only the code chooses the names of a response's headers
+def _line_start(name: bytes) -> bytes:
+    return (_NAMES.get(name) or name.title()) + b": "
 
 
 def plain_response(made: Response) -> bytes:

@@ -18,7 +18,7 @@ The number of connections is limited by `--max-connections`, bodies by
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from functools import partial
 from heapq import nsmallest
@@ -134,9 +134,8 @@ class Site(server.Site):
     There is no access log, because one would cost a quarter of the throughput.
 
     @ivar open: all open connections.
-    @ivar counts: the number of requests that twisted.web has responded to, by route,
-        method and status.  Simple GETs and PUTs that bypass twisted.web are counted by
-        `fast_path` instead.
+    @ivar counts: the number of finished requests, by route, method and status.
+    @ivar histograms: the durations of finished requests, by route.
     @ivar intake: the memory quota for the bodies of requests.
     @ivar unsent: the memory quota for responses that clients have not read yet.
     @ivar unsent_streams: the memory quota for responses that wait because their HTTP/2
@@ -193,8 +192,8 @@ class Site(server.Site):
         self.open: dict[Any, None] = {}
         self.is_urgent = is_urgent
         self._spare: dict[Any, None] = {}
-        self.counts: Counter[Counted] = Counter()
-        self._durations: dict[str, Histogram] = {}
+        self.counts: dict[Counted, int] = defaultdict(int)  # a `Counter` is slower
+        self.histograms: dict[str, Histogram] = defaultdict(Histogram)
         # This comes last, because the HTTP/2 server uses the site's quotas.
         self.http2 = None if make_http2 is None else make_http2(self)
 
@@ -209,7 +208,7 @@ class Site(server.Site):
     def full_lane(self, target: bytes) -> Lane | None:
         """
         Return the lane in which a request for the URL `target` must wait for a later
-        turn of the reactor, or None if twisted.web may serve it now.
+        turn of the reactor, or None if it may be served now.
         """
         if not self._lane.is_over():
             return None
@@ -349,22 +348,15 @@ class Site(server.Site):
             method = "other"
         self.counts[label, method, request.code] += 1
         if label not in self._streams:  # these last as long as the client reads
-            seconds = self._durations.setdefault(label, Histogram())
-            seconds.observe(self._clock.seconds() - request.begun)
+            self.histograms[label].observe(self._clock.seconds() - request.begun)
 
     def counted(self) -> Iterator[tuple[Counted, int]]:
         """Yield the number of finished requests for each route, method and status."""
-        plain = Counter() if self._fast_path is None else self._fast_path.counts()
-        yield from (self.counts + plain).items()
+        yield from self.counts.items()
 
     def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """
-        Yield each route's label with its histogram of request durations.  Simple GETs
-        and PUTs of a key that bypass twisted.web have a separate histogram.
-        """
-        yield from self._durations.items()
-        if self._fast_path is not None:
-            yield "key, plain", self._fast_path.latency
+        """Yield each route's label with its histogram of request durations."""
+        yield from self.histograms.items()
 
 
 if TYPE_CHECKING:

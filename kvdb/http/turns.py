@@ -6,8 +6,8 @@ Rules:
 * Bulk work proceeds in slices, which share `TURN_SECONDS` of each turn of the reactor:
   ranges, long responses, and requests that a client has pipelined.
 * Short requests have lanes of their own, and so never wait behind bulk work.
-* A plain PUT, and the read of a short value that is in memory, have no lane, because
-  postponing them would cost about as much as serving them.
+* On the fast path, the write of one key and the read of a short value that is in memory
+  have no lane, because postponing them would cost about as much as serving them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Turns(Lane):
     """
     The lane of bulk work, which also holds the lanes of short requests.
 
-    @ivar requests: the lane of the requests that twisted.web parses and routes.
+    @ivar requests: the lane in which all other requests of the HTTP API begin.
     @ivar probes: the lane of health checks and operators' requests.
     @ivar streams: the lane of the input of HTTP/2 connections.
     @ivar reads: the lane of reads of single keys, which may have to wait for the disk.

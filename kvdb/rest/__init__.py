@@ -1,12 +1,14 @@
 """
-The HTTP API.  Begin with `endpoints`, and then read `handlers/keys.py`.
+The HTTP API.  Begin with `endpoints`, and then read `dispatch` and `handlers/keys.py`.
 
 ::
 
     endpoints            the table of all endpoints, with their permissions
-    routes               dispatches requests to the handlers, with Klein
-    fast_path            serves plain reads and writes without a request object
-    over_http2           the same API over HTTP/2
+    routes               the resource tree: Klein's routes, made from that table
+    dispatch             checks every request, and calls its handler
+    fast_path            brings it ordinary requests on keys and leases
+    over_twisted         brings it all other requests, from twisted.web and Klein
+    over_http2           feeds twisted.web with the streams of HTTP/2
     server               assembles the server for clients
     monitoring           assembles the server for probes and metrics
     context              what all handlers share

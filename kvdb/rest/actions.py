@@ -127,17 +127,18 @@ def finish(action: Action, response: Response | StreamingResponse) -> None:
         action.finish(Result.OK, 200)
         return
     status = response.status
+    sent = None if action.has_hung_up else status
     if status == _HUNG_UP:
         action.hang_up()
     elif status < 400:
         action.size += len(response.body)
         is_change = action.operation.kind is Kind.CHANGE and action.result is None
         result = _note_change(action, response) if is_change else Result.OK
-        action.finish(result, status)
+        action.finish(result, sent)
     elif status == 404 and action.operation is UNKNOWN_OPERATION:
-        action.finish(Result.REFUSED, status)
+        action.finish(Result.REFUSED, sent)
     else:
-        action.finish(result_of(status), status)
+        action.finish(result_of(status), sent)
 
 
 def result_of(status: int) -> Result:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need, Right
 from kvdb.access.rules import Principal
@@ -11,6 +9,7 @@ from kvdb.health import Ability, Health
 from kvdb.http.checks import READS
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import Steps
 from kvdb.rest.endpoints import LOCAL, Endpoint
 from kvdb.rest.refusals import denied, unauthorized
@@ -19,11 +18,11 @@ from kvdb.rights.accounts import require_accounts
 
 def credentials_in(request: ApiRequest) -> bytes | None:
     """Return the request's `Authorization` header as bytes, or None if it is absent."""
-    header = request.header("authorization")
+    header = request.headers.get("authorization")
     return None if header is None else header.encode("latin-1")
 
 
-@inlineCallbacks
+@Stepwise
 def check_access(
     guard: Guard, request: ApiRequest, endpoint: Endpoint | None, health: Health
 ) -> Steps[Principal]:
@@ -46,12 +45,14 @@ def check_access(
         # This member's rules may lag behind the leader's.  Without the barrier, it
         # could honour a permission that has already been revoked.
         yield guard.confirm()
+        request.has_passed_barrier = True
     elif guard.uses_accounts:
         require_accounts(guard)
         health.require(Ability.CHECK_RIGHTS)
+    header, name = credentials_in(request), request.certificate_name
     try:
-        principal = yield guard.identify(
-            credentials_in(request), request.address, request.certificate_name
+        principal = guard.known(header, name) or (
+            yield guard.identify(header, request.address, name)
         )
     except TooManyFailures as error:
         raise Problem(
@@ -69,11 +70,10 @@ def check_access(
         ) from error
     if request.action is not None:
         request.action.note_user(principal)
-    name = request.certificate_name
     if name is not None and principal.name is None and guard.uses_accounts:
         raise unauthorized(f"the certificate is for {name!r}, which is not a user")
     check_right(principal, need)
-    return principal  # type: ignore[no-any-return]
+    return principal
 
 
 def check_right(principal: Principal, need: Need) -> None:

@@ -8,9 +8,9 @@ from kvdb.etcd.transports.framing import max_message_bytes
 from kvdb.http.body_limit import BodyLimit, value_limit
 from kvdb.http.responses import Problem
 from kvdb.rest.context import RestSettings
-from kvdb.rest.endpoints import endpoint_of
-from kvdb.rest.fast_path import KEY_ROUTE
+from kvdb.rest.endpoints import KEY_ROUTE, Endpoint
 from kvdb.rest.parsing import target_path
+from kvdb.rest.routes import endpoint_of
 from kvdb.telemetry.limits import Limit
 
 MIN_TRANSACTION_BODY_BYTES: Final = 2 << 20
@@ -36,8 +36,13 @@ def body_limit(settings: RestSettings, method: bytes, target: bytes) -> BodyLimi
         endpoint = endpoint_of(method, target_path(target))
     except Problem:
         return _OTHER
-    label = None if endpoint is None else endpoint.label
-    if label == KEY_ROUTE and method == b"PUT":
+    return _OTHER if endpoint is None else body_limit_of(settings, endpoint)
+
+
+def body_limit_of(settings: RestSettings, endpoint: Endpoint) -> BodyLimit:
+    """Return the limit on the body's length for the requests to `endpoint`."""
+    label = endpoint.label
+    if label == KEY_ROUTE and endpoint.method == "PUT":
         return value_limit(settings.max_value_bytes)
     if label == "txn":
         # The longest value must fit even in Base64.

@@ -7,6 +7,7 @@ A handler is a function that takes a `Context` and a request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import field, frozen
@@ -14,14 +15,16 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
 from kvdb.dashboard.resource import Dashboard
-from kvdb.database import Change, Database
+from kvdb.database import Change, Completion, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.transports.gateway import Gateway
 from kvdb.etcd.version import VERSION
+from kvdb.http.request import ApiRequest
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Hosts, Origins
 from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.store.commands import Command, Outcome
 from kvdb.telemetry.limits import LimitHits
 
 Exposition = Callable[[str], tuple[bytes, str]]
@@ -43,8 +46,8 @@ class RestSettings:
 
     @ivar max_request_bytes: the limit on keys and values in one request to etcd's API.
     @ivar max_txn_ops: the limit on a transaction's operations in etcd's API.
-    @ivar has_fast_path: whether simple GETs and PUTs of a key bypass twisted.web, which
-        saves CPU time and changes no response.
+    @ivar has_fast_path: whether ordinary requests on keys and leases bypass
+        twisted.web, which saves CPU time and changes no response.
     @ivar max_connections: beyond this number, connections serve only health checks and
         operators' requests.
     @ivar hosts: the host names that requests may use; None for all.
@@ -96,3 +99,17 @@ class Context:
     forwarder: RenewalForwarder | None = None
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)
+
+    def barrier(self, request: ApiRequest) -> Callable[[Completion[None]], None] | None:
+        """
+        Return what a handler yields (`kvdb.http.tasks`) to wait until the store has
+        every write that was committed before `request` arrived.
+        """
+        return None if request.has_passed_barrier else self.database.read_for
+
+    def write(self, command: Command) -> Callable[[Completion[Outcome]], None]:
+        """
+        Return what a handler yields (`kvdb.http.tasks`) to commit `command`, and to get
+        its outcome.
+        """
+        return partial(self.database.write_for, command)

@@ -1,11 +1,11 @@
 """
 The table of endpoints: everything that the API offers.
 
-A row defines the method and path, the permission, the label in metrics, and the
-handler.  `Allow` headers are derived from the rows.  docs/using/http-api.md and the
-client library are checked against the table (tests/rest/test_endpoints.py).
-The OpenAPI description is generated from it, so a new row also needs an entry in
-`kvdb.rest.openapi.operations`.
+A row defines the method, the route in Klein's notation, the permission, the label in
+metrics, and the handler.  Klein's routes (`kvdb.rest.routes`), the `Allow` headers and
+the OpenAPI description are all made from the rows, so a new row needs only its prose in
+`kvdb.rest.openapi.operations`.  docs/using/http-api.md and the client library are
+checked against the table (tests/rest/test_endpoints.py).
 
 Rules: a request that is not in the table is refused, and the reason is given only to
 clients with `admin`; permissions are checked for the decoded key, not for the path as
@@ -14,16 +14,17 @@ it was sent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+import re
+from collections.abc import Callable, Collection, Sequence
 from functools import cache
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import field, frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.access.rights import Right
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
-from kvdb.etcd.transports.gateway import ETCD_PREFIXES
+from kvdb.former_names import keep_former_names
 from kvdb.http.checks import (
     IDEMPOTENCY_KEY,
     IF_MATCH,
@@ -49,15 +50,7 @@ from kvdb.rest.handlers import (
     watch,
     whoami,
 )
-from kvdb.rest.handlers.leases import LEASES_PREFIX
-from kvdb.rest.handlers.members import MEMBERS_PREFIX
-from kvdb.rest.parsing import (
-    KEY_PREFIX,
-    KV_PREFIX,
-    UI_PREFIX,
-    is_reserved,
-    key_of,
-)
+from kvdb.rest.parsing import key_of
 
 Handled = (
     Response
@@ -71,6 +64,9 @@ Handler = Callable[[Context, ApiRequest], Handled]
 KEY: Final = "/KEY"
 """The placeholder that stands, in the list of the API's endpoints, for every URL path
 that names a key, which is any path that kvdb does not reserve for its own use."""
+
+KEY_ROUTE: Final = "key"
+"""The route label in metrics for requests that read or write a single key."""
 
 _NO_LIMIT: Final = 1 << 30
 """A maximum key length that is never reached.  It is used when a key is parsed only to
@@ -138,14 +134,16 @@ def keys_in_query(request: ApiRequest) -> KeyRange:
     return with_prefix(first[:length])
 
 
-@frozen(slots=True)
+@frozen(slots=True, eq=False)
 class Endpoint:
     """
     One HTTP method at one URL path of the API, with the permission that it requires and
     its handler.
 
     @ivar method: the HTTP method; GET includes HEAD.
-    @ivar path: a URL path, or a pattern with a placeholder such as `/_/kv/KEY`.
+    @ivar rule: the route, as Klein takes it.  A variable such as `<rest:id>` matches
+        the rest of a path.
+    @ivar path: the route as the manual writes it, such as `/_/members/ID`.
     @ivar label: the name under which metrics count the endpoint's requests.
     @ivar scope: returns the keys for which the request needs READ or WRITE permission;
         by default, all keys.
@@ -154,12 +152,17 @@ class Endpoint:
     """
 
     method: str
-    path: str
+    rule: str
     right: Right
     label: str
     handler: Handler
     scope: Callable[[ApiRequest], KeyRange] = lambda _: ALL_KEYS
     heeds: Collection[str] = (IDEMPOTENCY_KEY,)
+    path: str = field(init=False)
+
+    @path.default
+    def _path_of_rule(self) -> str:
+        return re.sub(r"<rest:(\w+)>", lambda found: found[1].upper(), self.rule)
 
 
 _ONE_KEY: Final = key_in_path, (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY)
@@ -171,18 +174,18 @@ _NOTHING, _ROLE, _ADMIN = Right.NOTHING, Right.ANY_ROLE, Right.ADMIN
 _READ, _WRITE = Right.READ, Right.WRITE
 
 ENDPOINTS: Final[Sequence[Endpoint]] = (
-    Endpoint("GET", KEY, _READ, "key", keys.get, *_ONE_KEY),
-    Endpoint("PUT", KEY, _WRITE, "key", keys.put, *_ONE_KEY),
-    Endpoint("DELETE", KEY, _WRITE, "key", keys.delete, *_ONE_KEY),
-    Endpoint("POST", KEY, _ADMIN, "key", members.post_root),
-    Endpoint("POST", "/ID", _ADMIN, "key", members.post_root),
-    Endpoint("DELETE", "/ID", _ADMIN, "key", members.delete_root),
-    Endpoint("GET", "/_/kv/KEY", _READ, "key", keys.get, *_ONE_KEY),
-    Endpoint("PUT", "/_/kv/KEY", _WRITE, "key", keys.put, *_ONE_KEY),
-    Endpoint("DELETE", "/_/kv/KEY", _WRITE, "key", keys.delete, *_ONE_KEY),
-    Endpoint("GET", "/_/key/KEY", _READ, "key", keys.get, *_ONE_KEY),
-    Endpoint("PUT", "/_/key/KEY", _WRITE, "key", keys.put, *_ONE_KEY),
-    Endpoint("DELETE", "/_/key/KEY", _WRITE, "key", keys.delete, *_ONE_KEY),
+    Endpoint("GET", "/<rest:key>", _READ, "key", keys.get, *_ONE_KEY),
+    Endpoint("PUT", "/<rest:key>", _WRITE, "key", keys.put, *_ONE_KEY),
+    Endpoint("DELETE", "/<rest:key>", _WRITE, "key", keys.delete, *_ONE_KEY),
+    Endpoint("POST", "/<rest:key>", _ADMIN, "key", members.post_root),
+    Endpoint("POST", "/<rest:id>", _ADMIN, "key", members.post_root),
+    Endpoint("DELETE", "/<rest:id>", _ADMIN, "key", members.delete_root),
+    Endpoint("GET", "/_/kv/<rest:key>", _READ, "key", keys.get, *_ONE_KEY),
+    Endpoint("PUT", "/_/kv/<rest:key>", _WRITE, "key", keys.put, *_ONE_KEY),
+    Endpoint("DELETE", "/_/kv/<rest:key>", _WRITE, "key", keys.delete, *_ONE_KEY),
+    Endpoint("GET", "/_/key/<rest:key>", _READ, "key", keys.get, *_ONE_KEY),
+    Endpoint("PUT", "/_/key/<rest:key>", _WRITE, "key", keys.put, *_ONE_KEY),
+    Endpoint("DELETE", "/_/key/<rest:key>", _WRITE, "key", keys.delete, *_ONE_KEY),
     Endpoint("GET", "/_/kv", _READ, "list", listing.get, keys_in_query),
     Endpoint("DELETE", "/_/kv", _WRITE, "list", listing.delete, keys_in_query),
     # The handler requires the permissions for the keys in the body.
@@ -190,9 +193,9 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/_/leases", _READ, "leases", leases.list_all),
     Endpoint("POST", "/_/leases", Right.WRITE_ANY, "leases", leases.create),
     # The handlers require the permissions for the keys of the lease.
-    Endpoint("GET", "/_/leases/ID", _ROLE, "leases", leases.show),
-    Endpoint("POST", "/_/leases/ID", _ROLE, "leases", leases.renew),
-    Endpoint("DELETE", "/_/leases/ID", _ROLE, "leases", leases.end),
+    Endpoint("GET", "/_/leases/<rest:id>", _ROLE, "leases", leases.show),
+    Endpoint("POST", "/_/leases/<rest:id>", _ROLE, "leases", leases.renew),
+    Endpoint("DELETE", "/_/leases/<rest:id>", _ROLE, "leases", leases.end),
     Endpoint("POST", "/_/compact", _ADMIN, "compact", compaction.post),
     Endpoint("GET", "/_/watch", _READ, "watch", watch.get, keys_in_query),
     Endpoint("GET", "/_/history", _READ, "history", history.get, keys_in_query),
@@ -201,8 +204,8 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/_/snapshot", _ADMIN, "snapshot", backup.get),
     Endpoint("GET", "/_/members", _ROLE, "members", _in_turn(members.list_all)),
     Endpoint("POST", "/_/members", _ADMIN, "members", members.post),
-    Endpoint("PUT", "/_/members/ID", _ADMIN, "members", members.put),
-    Endpoint("DELETE", "/_/members/ID", _ADMIN, "members", members.delete),
+    Endpoint("PUT", "/_/members/<rest:id>", _ADMIN, "members", members.put),
+    Endpoint("DELETE", "/_/members/<rest:id>", _ADMIN, "members", members.delete),
     Endpoint("POST", "/_/leader", _ADMIN, "leader", members.lead),
     Endpoint("GET", "/_/status", _ROLE, "status", _in_turn(members.status)),
     Endpoint("GET", "/_/top", _ROLE, "top", _in_turn(top.get)),
@@ -216,12 +219,14 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/_/openapi.json", _NOTHING, "openapi", get_openapi),
     Endpoint("GET", "/_/ui", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/", _NOTHING, "ui", _dashboard),
-    Endpoint("GET", "/_/ui/FILE", _NOTHING, "ui", _dashboard),
+    Endpoint("GET", "/_/ui/<rest:file>", _NOTHING, "ui", _dashboard),
     # The services check permissions themselves, for JSON and gRPC alike.
-    Endpoint("POST", "/v3/CALL", _NOTHING, "etcd", _gateway, heeds=()),
+    Endpoint("POST", "/v3/<rest:call>", _NOTHING, "etcd", _gateway, heeds=()),
 )
 
-_ETCD_PROBE: Final = Endpoint("GET", "/PROBE", _NOTHING, "health", probes.run_checks)
+ETCD_PROBE: Final = Endpoint(
+    "GET", "/<rest:probe>", _NOTHING, "health", probes.run_checks
+)
 """The endpoint for `/livez`, `/readyz` and their subpaths.  These paths are ordinary
 keys unless the server runs with `--etcd-probes`."""
 
@@ -249,70 +254,4 @@ URGENT_CALLS: Final = (
 """Path prefixes of the gRPC methods that are served even beyond `--max-connections`."""
 
 
-def _by_path() -> Mapping[str, Mapping[str, Endpoint]]:
-    found: dict[str, dict[str, Endpoint]] = {}
-    for row in ENDPOINTS:
-        found.setdefault(row.path, {})[row.method] = row
-        if row.method == "GET":
-            found[row.path]["HEAD"] = row
-    return found
-
-
-_PATHS: Final = _by_path()
-
-
-def address_of(path: bytes) -> str:
-    """
-    Return the pattern, such as `/_/kv/KEY`, under which `ENDPOINTS` lists the URL path
-    `path`.  For a path that kvdb reserves for its own use but does not serve, the
-    result is not in `ENDPOINTS`.
-    """
-    if path.startswith(KV_PREFIX):
-        return "/_/kv/KEY"
-    if path.startswith(KEY_PREFIX):
-        return "/_/key/KEY"
-    if path.startswith(MEMBERS_PREFIX) and path != MEMBERS_PREFIX:
-        return "/_/members/ID"
-    if path.startswith(LEASES_PREFIX) and path != LEASES_PREFIX:
-        return "/_/leases/ID"
-    if path.startswith(UI_PREFIX) and path != UI_PREFIX:
-        return "/_/ui/FILE"
-    if path.startswith(ETCD_PREFIXES) and is_reserved(path):
-        return "/v3/CALL"
-    if is_reserved(path):
-        name = path.decode("latin-1")
-        return name if name in _PATHS else name.removesuffix("/")
-    return KEY
-
-
-def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
-    """
-    Return the API's endpoints at the URL path `path`, by HTTP method; empty for an
-    unknown path.  `has_probes` says whether `/livez` and `/readyz` are health checks,
-    and not keys.
-    """
-    if has_probes and probes.is_etcd_probe(path):
-        return {"GET": _ETCD_PROBE, "HEAD": _ETCD_PROBE}
-    return _PATHS.get(address_of(path), {})
-
-
-def endpoint_of(
-    method: bytes, path: bytes, has_probes: bool = False
-) -> Endpoint | None:
-    """Return the endpoint that serves `method` at `path`, or None if there is none."""
-    name = method.decode("latin-1")
-    if name == "POST" and path.startswith(ETCD_PREFIXES):
-        return _PATHS["/v3/CALL"][name]  # also for a call that it does not know
-    if path[1:].isdigit():
-        member = _PATHS["/ID"].get(name)
-        if member is not None:
-            return member
-    return methods_of(path, has_probes).get(name)
-
-
-def allow(path: bytes, has_probes: bool = False) -> str:
-    """
-    Return the `Allow` header for `path`: its methods, or "" for an unknown address.
-    """
-    methods = methods_of(path, has_probes)
-    return ", ".join(sorted([*methods, "OPTIONS"])) if methods else ""
+keep_former_names(__name__)

@@ -27,7 +27,7 @@ from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import Exposition
 from kvdb.rest.handlers import probes
-from kvdb.rest.routes import RawPathResource, api_request
+from kvdb.rest.over_twisted import RawPathResource, api_request
 from kvdb.telemetry.limits import Limit, LimitHits
 
 MAX_MONITORING_CONNECTIONS: Final = 128

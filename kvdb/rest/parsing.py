@@ -1,8 +1,7 @@
 """
 Parsing of paths, query parameters and headers.
 
-Pure functions that return the parsed value or raise a `Problem`.  The fast path and the
-slow path share them, so that both interpret a request alike.
+Pure functions that return the parsed value or raise a `Problem`.
 """
 
 from __future__ import annotations
@@ -43,6 +42,11 @@ The set must not grow, because users may already have keys at other paths below 
 older prefixes, such as `/v3beta/`.  Calls that were added later are recognized by their
 method, POST."""
 
+_RESERVED_PATHS: Final = RESERVED_NAMES | _ETCD_CALLS
+
+PERCENT: Final = ord("%")
+"""A number, because `in` finds one among bytes several times faster than `b"%"`."""
+
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _LEASE_ID = re.compile(rb"[0-9A-Fa-f]{1,16}")
 MAX_DIGITS: Final = 19
@@ -77,7 +81,7 @@ def _canonical_path(path: bytes) -> bytes:
     Percent-decode a URL path if it is one of kvdb's own endpoints or a member's id,
     such as `/3`.  Return other paths, which name keys or dashboard files, unchanged.
     """
-    if b"%" not in path or path.startswith(UI_PREFIX) or _BAD_PERCENT.search(path):
+    if PERCENT not in path or path.startswith(UI_PREFIX) or _BAD_PERCENT.search(path):
         return path
     decoded = unquote_to_bytes(path)
     if is_reserved(decoded) or decoded[1:].isdigit():
@@ -85,16 +89,29 @@ def _canonical_path(path: bytes) -> bytes:
     return path
 
 
+def query_args(query: bytes) -> dict[bytes, list[bytes]]:
+    """
+    Map the name of each parameter in a URL's query to its decoded values.  Unlike in
+    Twisted's own parser, a parameter without `=` counts, and has an empty value.
+    """
+    args: dict[bytes, list[bytes]] = {}
+    for pair in query.replace(b"+", b" ").split(b"&"):
+        if pair:
+            name, _, value = pair.partition(b"=")
+            args.setdefault(_decoded(name), []).append(_decoded(value))
+    return args
+
+
+def _decoded(text: bytes) -> bytes:
+    return unquote_to_bytes(text) if PERCENT in text else text
+
+
 def is_reserved(path: bytes) -> bool:
     """
     Whether kvdb reserves the URL path `path` for its own endpoints, such as `/health`
     or anything below `/_/`.  Any other path names a key.
     """
-    return (
-        path in RESERVED_NAMES
-        or path.startswith(RESERVED_PREFIXES)
-        or path in _ETCD_CALLS
-    )
+    return path in _RESERVED_PATHS or path.startswith(RESERVED_PREFIXES)
 
 
 def key_of(path: bytes, max_bytes: int) -> bytes:
@@ -103,18 +120,18 @@ def key_of(path: bytes, max_bytes: int) -> bytes:
     name the key `/a`, and `/_/key/a` names the key `a`.  Refuse a key longer than
     `max_bytes`.
     """
-    if path.startswith(KV_PREFIX):
-        path = path[len(KV_PREFIX) - 1 :]
-    elif path.startswith(KEY_PREFIX):
-        path = path[len(KEY_PREFIX) :]
-        if not path:
-            raise Problem(400, "the key is empty")
-    if _BAD_PERCENT.search(path):
-        raise Problem(
-            400,
-            "invalid path: % requires two hexadecimal digits",
-        )
-    key = unquote_to_bytes(path) if b"%" in path else path
+    key = path
+    if path[:3] == b"/_/":
+        if path.startswith(KV_PREFIX):
+            key = path[len(KV_PREFIX) - 1 :]
+        elif path.startswith(KEY_PREFIX):
+            key = path[len(KEY_PREFIX) :]
+            if not key:
+                raise Problem(400, "the key is empty")
+    if PERCENT in key:
+        if _BAD_PERCENT.search(key):
+            raise Problem(400, "invalid path: % requires two hexadecimal digits")
+        key = unquote_to_bytes(key)
     if len(key) > max_bytes:
         raise key_too_long("the key", key, max_bytes)
     return key

@@ -1,418 +1,170 @@
 """
-Routing: dispatches requests to the handlers in the table of endpoints, with Klein.
+The resource tree: a Klein application with one route for each endpoint in the table.
 
-Rules: every request passes the same checks in `API.respond` before its handler is
-called, even one that is not in the table, so that clients without access learn nothing.
-Only for the renewal of a lease may a follower leave the check of access to its leader.
-Every request is also reported there, to the audit log and `top` (`kvdb.activity`).
-`OPTIONS` requires no permission, as its response depends on the table alone.  A browser
-that gets no key at `/` is redirected to the dashboard; the fast path never serves `/`.
+Keys are the exception.  Their paths must keep their exact bytes, which Klein would
+decode and normalize, and they are too frequent for its cost.  `address_of` recognizes
+them by their prefixes, and asks Klein's routes about all other paths.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, Final
-from urllib.parse import parse_qs
 
-from attrs import evolve
 from klein import Klein
-from klein.resource import KleinResource
-from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
-from twisted.web.server import Request
+from twisted.web.iweb import IRequest
+from werkzeug.exceptions import MethodNotAllowed, NotFound
+from werkzeug.routing import BaseConverter
 
-from kvdb.access.guard import Guard
-from kvdb.access.rights import Need
-from kvdb.access.rules import UNRESTRICTED, Principal
-from kvdb.activity.action import UNKNOWN_OPERATION, Action
 from kvdb.etcd.transports.gateway import ETCD_PREFIXES
-from kvdb.http.checks import (
-    READS,
-    check_expect,
-    check_host,
-    check_modifiers,
-    check_plus,
-)
-from kvdb.http.compression import Compression
-from kvdb.http.request import ApiRequest
-from kvdb.http.responses import Problem, Response, response_to, send, uncached
-from kvdb.http.streaming import Sink, StreamingResponse
-from kvdb.rest import actions
-from kvdb.rest.authorization import (
-    asks_for_stale_data,
-    check_access,
-    check_right,
-    credentials_in,
-)
-from kvdb.rest.context import Context
-from kvdb.rest.endpoints import (
-    PROBES,
-    Endpoint,
-    Handled,
-    allow,
-    endpoint_of,
-    methods_of,
-)
-from kvdb.rest.fast_path import KEY_ROUTE
-from kvdb.rest.handlers import leases
-from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
+from kvdb.former_names import keep_former_names
+from kvdb.http.responses import Problem
+from kvdb.rest.endpoints import ENDPOINTS, ETCD_PROBE, KEY, KEY_ROUTE, Endpoint
 from kvdb.rest.handlers.probes import is_etcd_probe
-from kvdb.rest.over_http2 import StreamChannel
-from kvdb.rest.parsing import is_reserved, target_path
-from kvdb.telemetry.limits import LimitHits
+from kvdb.rest.parsing import KEY_PREFIX, KV_PREFIX, is_reserved, target_path
 
 
-class RawPathResource(KleinResource):
+class _Rest(BaseConverter):
+    """Matches the rest of a path.  Unlike Werkzeug's `path`, it may begin with `/`."""
+
+    regex = "(?s:.+)"
+    part_isolating = False
+
+
+app = Klein()
+"""The application.  The object to which it is bound must have a method
+`respond(request, endpoint)`."""
+
+app.url_map.converters["rest"] = _Rest
+# A final slash is ignored, and no path is redirected to another spelling.
+app.url_map.strict_slashes = app.url_map.merge_slashes = False
+
+_ADDRESSES: Final[dict[str, str]] = {}
+"""The address of the endpoint behind each of Klein's routes, by the route's name."""
+
+
+def _route(endpoint: Endpoint) -> None:
+    name = f"{endpoint.method} {endpoint.path}"
+    _ADDRESSES[name] = endpoint.path
+
+    @app.route(endpoint.rule, methods=[endpoint.method], endpoint=name)
+    def respond(api: Any, request: IRequest, **_variables: str) -> Any:
+        # Handlers take the variables from the path, whose bytes are exact.
+        return api.respond(request, endpoint)
+
+
+for _endpoint in ENDPOINTS:
+    if _endpoint.label != KEY_ROUTE:
+        _route(_endpoint)
+
+
+@app.route("/")
+def _key(api: Any, request: IRequest) -> Any:
+    """Serve a request whose path is hidden from Klein (`routed_path`)."""
+    return api.respond(request, None)
+
+
+@app.handle_errors(NotFound, MethodNotAllowed)
+def _no_route(self: Any, request: IRequest, failure: Failure) -> Any:
+    """Refuse a request that has no route, but only after the check of access."""
+    return self.respond(request, None)
+
+
+_ROUTES: Final = app.url_map.bind("kvdb")
+
+
+def _by_address() -> Mapping[str, Mapping[bytes, Endpoint]]:
+    found: dict[str, dict[bytes, Endpoint]] = {}
+    for row in ENDPOINTS:
+        found.setdefault(row.path, {})[row.method.encode()] = row
+        if row.method == "GET":
+            found[row.path][b"HEAD"] = row
+    return found
+
+
+_ROWS: Final = _by_address()
+_PROBE_ROWS: Final = {b"GET": ETCD_PROBE, b"HEAD": ETCD_PROBE}
+_KEY_ROWS: Final = _ROWS[KEY]
+_AMBIGUOUS: Final = frozenset({b"POST", b"DELETE"})
+"""The methods with which the path of a key may mean a member or a call of etcd's
+API."""
+
+
+def routed_path(method: bytes, target: bytes) -> bytes:
     """
-    A web resource that sends every request to the one route `/` of Klein, the routing
-    library.  Klein never sees the real path, which it would alter by decoding it and
-    merging slashes.
+    Return the path by which Klein is to route a request, as UTF-8.  That is `/` for a
+    key, and for whatever else Klein would misread.
     """
+    try:
+        path = target_path(target)
+    except Problem:
+        return b"/"
+    is_key = not is_reserved(path) or path.startswith((KV_PREFIX, KEY_PREFIX))
+    if is_key or not method.isupper():  # Klein ignores the case of a method
+        return b"/"
+    return path.decode("latin-1").encode()
 
-    def render(self, request: Any) -> Any:
-        request.prepath, request.postpath = [], [b""]
-        return super().render(request)
 
-
-class API:
+def address_of(path: bytes, method: bytes = b"GET") -> str:
     """
-    The HTTP API of one member: validates each request and calls its handler.
+    Return the pattern, such as `/_/kv/KEY`, under which `ENDPOINTS` lists the URL path
+    `path`.  For a path that kvdb reserves for its own use but does not serve, the
+    result is not in `ENDPOINTS`.
 
-    @ivar guard: checks access; None without access control.
+    @param method: a method that the path probably supports, which saves time.
     """
-
-    app = Klein()
-
-    def __init__(self, context: Context, guard: Guard | None) -> None:
-        self.context = context
-        self.guard = guard
-        self.hosts, self.origins = context.settings.hosts, context.settings.origins
-        self.has_probes = context.settings.has_probes
-        self.compression = Compression(context.turns)
-
-    @app.route("/")
-    def respond(self, request: Request) -> Deferred[bytes]:
-        """Respond with the result of the request's handler, or with an error."""
-        endpoint = self._endpoint_of(request)
-        action = self._observe(request, endpoint)
-        done = self._create_response(request, endpoint)
-        channel: Any = request.channel
-        if isinstance(channel, StreamChannel) and _is_repeatable(request):
-            done.addCallback(self._reserve_memory, channel, request, endpoint)
-        if request.uri == b"/" and request.method in READS:
-            done.addErrback(_to_dashboard, request, self.context.limit_hits)
-        done.addErrback(response_to, self.context.limit_hits)
-        if action is not None:
-            done.addCallback(_report, action)
-        return done.addCallback(partial(_deliver, request))
-
-    def report_refusal(self, request: Any, problem: Problem) -> None:
-        """Report a request that was refused for its size, or for lack of resources."""
-        action = self._observe(request, self._endpoint_of(request))
-        if action is not None:
-            actions.finish(action, problem.response())
-
-    def _endpoint_of(self, request: Request) -> Endpoint | None:
-        try:
-            path = target_path(request.uri)
-            return endpoint_of(request.method, path, self.has_probes)
-        except Problem:
-            return None  # `_handle` reports it
-
-    def _observe(self, raw: Any, endpoint: Endpoint | None) -> Action | None:
-        """Give a request its action and return that, if requests are observed."""
-        activity = self.context.activity
-        if not activity.is_observed:
-            return None
-        action = raw.action = Action(
-            activity.finished,
-            "http",
-            UNKNOWN_OPERATION,
-            _address_of(raw),
-            size=raw.received,
-            credentials=raw.getHeader(b"authorization"),
-        )
-        if endpoint is not None:
-            actions.describe(action, endpoint, _target_of(raw, {}))
-        return action
-
-    def _create_response(
-        self, request: Request, endpoint: Endpoint | None
-    ) -> Deferred[Any]:
-        done: Deferred[Any] = maybeDeferred(self._handle, request, endpoint)
-        raw: Any = request
-        if raw.action is not None:
-            done.addCallback(_report, raw.action)  # before the body is compressed
-        if endpoint is not None and endpoint.label != KEY_ROUTE:
-            done.addCallback(self._compress, request)
-        return done
-
-    def _reserve_memory(
-        self,
-        response: Any,
-        channel: StreamChannel,
-        request: Any,
-        endpoint: Endpoint | None,
-    ) -> Any:
-        """
-        Reserve memory for a response on HTTP/2.  If the reservation has to wait, drop
-        the response and run the handler again once memory is granted.  The handler must
-        run first because the response's length is not known earlier.
-        """
-        if not isinstance(response, Response):
-            return response
-        room = channel.wait_for_room(len(response.body))
-        if room is None:
-            return response
-        return room.addCallback(lambda _: self._create_response(request, endpoint))
-
-    def _compress(self, response: Any, request: Any) -> Any:
-        """Compress the response with gzip if it is long and the client accepts gzip."""
-        accepted = request.requestHeaders.getRawHeaders(b"accept-encoding", [])
-        if self.compression.pays_for(response, b",".join(accepted).decode("latin-1")):
-            return self.compression.compress(response)
-        return response
-
-    def _handle(self, raw: Request, endpoint: Endpoint | None) -> Any:
-        request = api_request(raw)
-        host = request.header("host")
-        check_expect(request.header("expect"))
-        check_host(host)
-        if endpoint is None or endpoint.label not in PROBES:
-            # Probes are exempt, because load balancers send them with any Host.
-            if host is None and raw.clientproto != b"HTTP/1.0":
-                raise Problem(400, "HTTP/1.1 requires a Host header")
-            restricts_hosts = self.context.settings.restricts_hosts
-            if self.hosts is not None and restricts_hosts(raw.getHost()):
-                self.hosts.check(host)
-        self.origins.check(request)
-        if request.method == b"OPTIONS":
-            return self._options(request)
-        if self.guard is not None and self.guard.certificates_are_optional:
-            name = getattr(raw.transport, "certificate_name", None)
-            if name is not None and self.origins.may_use_certificate(request):
-                request = evolve(request, certificate_name=name)
-                if request.action is not None:
-                    request.action.certificate_name = name
-        if endpoint is not None and endpoint.handler is leases.renew:
-            # The leader checks access, since a check here would wait for this member's
-            # log.  Without its response, the request is served like any other.
-            return renew_at_leader(self.context, request, endpoint).addCallback(
-                lambda response: response or self._serve(request, endpoint)
-            )
-        return self._serve(request, endpoint)
-
-    def _serve(self, request: ApiRequest, endpoint: Endpoint | None) -> Any:
-        """Check the client's access, and call the handler of `endpoint`."""
-        refuse = partial(_refuse, self.has_probes)
-        handle = refuse if endpoint is None else partial(self._call, endpoint)
-        guard = self.guard
-        if guard is None:
-            return handle(request)
-        is_read = request.method in (b"GET", b"HEAD")
-        health = self.context.database.health
-        generation = guard.generation
-        principals: list[Principal] = []  # the last one is that of the current rules
-
-        def require(need: Need) -> None:
-            check_right(principals[-1], need)
-
-        def check(response: Any) -> Any:
-            """Check access again if the rules have changed while the request waited."""
-            if guard.generation == generation:
-                return response
-            allowed: Deferred[Any] = check_access(guard, request, endpoint, health)
-            return allowed.addCallback(principals.append).addCallback(
-                lambda _: response
-            )
-
-        def check_response(response: Response | StreamingResponse) -> Any:
-            if isinstance(response, Response) and not is_read:
-                # The write has been applied, so it must not be reported as refused.
-                return response
-            checked = maybeDeferred(check, response)
-            return checked.addErrback(_drop, response)
-
-        def handle_as(principal: Principal) -> Any:
-            principals.append(principal)
-            authorized = evolve(
-                request,
-                read=lambda: request.read().addCallback(check),
-                require=require,
-                principal=principal,
-                principal_now=partial(
-                    guard.known, credentials_in(request), request.certificate_name
-                ),
-            )
-            done: Deferred[Any] = maybeDeferred(handle, authorized)
-            return done.addCallback(check_response)
-
-        if guard.is_open:
-            return handle_as(UNRESTRICTED)
-        return check_access(guard, request, endpoint, health).addCallback(handle_as)
-
-    def _call(self, endpoint: Endpoint, request: ApiRequest) -> Handled:
-        """Refuse headers that `endpoint` does not support, then call its handler."""
-        check_modifiers(request, endpoint.heeds)
-        if asks_for_stale_data(request):
-            self.context.database.begin_stale_read()
-        return endpoint.handler(self.context, request)
-
-    def _options(self, request: ApiRequest) -> Response:
-        """
-        Respond to `OPTIONS` with the HTTP methods that the requested path supports, and
-        any CORS headers.
-        """
-        methods = allow(request.path, self.has_probes).encode()
-        if not methods:
-            raise Problem(404, "address not found")
-        more = self.origins.preflight(request, methods)
-        return Response(204, headers={b"allow": methods, **more})
+    if not is_reserved(path):
+        return KEY
+    if path.startswith(KEY_PREFIX):
+        return "/_/key/KEY"
+    if path.startswith(KV_PREFIX):
+        return "/_/kv/KEY"
+    if path.startswith(ETCD_PREFIXES):
+        return "/v3/CALL"
+    try:
+        name, _ = _ROUTES.match(path.decode("latin-1"), method.decode("latin-1"))
+    except MethodNotAllowed as error:
+        assert error.valid_methods, "a route without a method"
+        return address_of(path, min(error.valid_methods).encode())
+    except NotFound:
+        return ""
+    return _ADDRESSES[name]
 
 
-_RANGES: Final = frozenset(prefix + b"kv/range" for prefix in ETCD_PREFIXES)
-
-
-def _is_repeatable(request: Request) -> bool:
-    """Whether a request only reads, so that it may be handled twice."""
-    return request.method == b"GET" or request.uri in _RANGES
-
-
-def _refuse(has_probes: bool, request: ApiRequest) -> Handled:
+def methods_of(path: bytes, has_probes: bool = False) -> Mapping[str, Endpoint]:
     """
-    Raise the error for a request that matches no endpoint: 409 for a write to a path
-    that kvdb reserves, 404 for an unknown path, or 405 for an unsupported method.
+    Return the API's endpoints at the URL path `path`, by HTTP method; empty for an
+    unknown path.  `has_probes` says whether `/livez` and `/readyz` are health checks,
+    and not keys.
     """
-    path, method = request.path, request.method.decode("latin-1")
-    allowed = allow(path, has_probes)
-    is_write = method in ("PUT", "DELETE")
-    is_known = bool(allowed) and (method == "DELETE" or path.startswith(b"/_/ui"))
-    is_own_address = is_reserved(path) or (has_probes and is_etcd_probe(path))
-    if is_own_address and is_write and not is_known:
-        raise Problem(
-            409,
-            "this address is reserved by kvdb",
-            "Use /_/kv/KEY for a key of this name.",
-        )
-    if not methods_of(path):
-        raise Problem(404, "address not found")
-    raise Problem(
-        405,
-        f"{method} is not allowed at this address",
-        "",
-        {b"allow": allowed.encode()},
-    )
+    is_probe = has_probes and is_etcd_probe(path)
+    rows = _PROBE_ROWS if is_probe else _ROWS.get(address_of(path), {})
+    return {method.decode(): row for method, row in rows.items()}
 
 
-_JAVA_ACCEPTS: Final = b"text/html, image/gif, image/jpeg,"
-"""The start of the default `Accept` header of Java's `HttpURLConnection`.  That client
-asks for HTML but is no browser, so it must not be redirected to the dashboard."""
+def endpoint_of(
+    method: bytes, path: bytes, has_probes: bool = False
+) -> Endpoint | None:
+    """Return the endpoint that serves `method` at `path`, or None if there is none."""
+    if method in _AMBIGUOUS:
+        if path[1:].isdigit():
+            return _ROWS["/ID"][method]
+        if method == b"POST" and path.startswith(ETCD_PREFIXES):
+            return _ROWS["/v3/CALL"][method]  # also for a call that it does not know
+    if has_probes and is_etcd_probe(path):
+        return _PROBE_ROWS.get(method)
+    if not is_reserved(path):
+        return _KEY_ROWS.get(method)
+    return _ROWS.get(address_of(path, method), {}).get(method)
 
 
-def _to_dashboard(
-    failure: Failure, request: Request, limit_hits: LimitHits
-) -> Response | Failure:
+def allow(path: bytes, has_probes: bool = False) -> str:
     """
-    Redirect a browser to the dashboard if its GET of the key `/` failed because the key
-    is missing, there is no leader, or credentials are required.
+    Return the `Allow` header for `path`: its methods, or "" for an unknown address.
     """
-    accepted = (request.getHeader(b"accept") or b"").lower()
-    if not accepted.startswith(b"text/html") or accepted.startswith(_JAVA_ACCEPTS):
-        return failure
-    response = response_to(failure, limit_hits)
-    if response.status not in (401, 404, 503):
-        return response
-    # Relative, so that it holds behind a proxy's prefix.
-    return Response(302, headers={b"location": b"_/ui/"})
-
-
-def _drop(failure: Failure, response: Response | StreamingResponse) -> Failure:
-    """Release a response that is not sent because access was revoked meanwhile."""
-    if isinstance(response, StreamingResponse):
-        response.drop()
-    return failure
-
-
-_SINGLE_HEADERS: Final = frozenset(
-    {
-        "authorization",
-        "host",
-        "idempotency-key",
-        "if-match",
-        "last-event-id",
-        "origin",
-    }
-)
-"""Headers that may be given only once, as two would be ambiguous."""
-
-
-def api_request(request: Any) -> ApiRequest:
-    """
-    Convert a twisted.web request to an `ApiRequest`.  Refuse an ambiguous request, such
-    as one with two `Authorization` headers.
-    """
-    headers = {}
-    for raw, values in request.requestHeaders.getAllRawHeaders():
-        name = raw.decode("latin-1").lower()
-        if name in _SINGLE_HEADERS and len(values) > 1:
-            raise Problem(400, f"the header {name} is given {len(values)} times")
-        # RFC 9110, section 5.3.
-        headers[name] = b", ".join(values).decode("latin-1")
-    check_plus(request.method, request.uri.partition(b"?")[2])
-    return _target_of(request, headers)
-
-
-def _target_of(request: Any, headers: Mapping[str, str]) -> ApiRequest:
-    """Return the `ApiRequest` for a twisted.web request, without validating it."""
-    query = request.uri.partition(b"?")[2]
-    # Twisted's parser drops a parameter without "=".
-    args = {
-        name.encode("latin-1"): [value.encode("latin-1") for value in values]
-        for name, values in parse_qs(
-            query.decode("latin-1"), keep_blank_values=True, encoding="latin-1"
-        ).items()
-    }
-    return ApiRequest(
-        request.method,
-        target_path(request.uri),
-        args,
-        headers,
-        request.read_body,
-        _address_of(request),
-        action=getattr(request, "action", None),
-    )
-
-
-def _address_of(request: Any) -> str:
-    return str(getattr(request.getClientAddress(), "host", ""))
-
-
-def _report(response: Any, action: Action) -> Any:
-    """Finish a request's action with its response, and pass the response on."""
-    actions.finish(action, response)
-    return response
-
-
-def _deliver(
-    request: Any, response: Response | StreamingResponse
-) -> bytes | Deferred[bytes]:
-    if isinstance(response, Response):
-        return send(
-            request, uncached(response) if request.method in READS else response
-        )
-    request.setResponseCode(200)
-    for name, value in response.headers.items():
-        request.setHeader(name, value)
-    request.setHeader(b"x-content-type-options", b"nosniff")
-    # A stream ends with its connection, so that an aborted one is recognized.
-    request.setHeader(b"connection", b"close")
-    request.channel.persistent = False
-    if request.method == b"HEAD":
-        response.drop()
-        return b""
-    return Sink(request, response.clock).start(response)
+    methods = methods_of(path, has_probes)
+    return ", ".join(sorted([*methods, "OPTIONS"])) if methods else ""
 
 
 def label_of(uri: bytes, has_probes: bool = False) -> str:
@@ -425,3 +177,6 @@ def label_of(uri: bytes, has_probes: bool = False) -> str:
     except Problem:
         return "none"
     return next((row.label for row in rows.values()), "none")
+
+
+keep_former_names(__name__)

@@ -31,7 +31,8 @@ from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
-from kvdb.rest.routes import API, RawPathResource, label_of
+from kvdb.rest.over_twisted import API, RawPathResource
+from kvdb.rest.routes import label_of, routed_path
 from kvdb.rights.accounts import EnforcedAccounts
 from kvdb.telemetry.limits import LimitHits
 
@@ -59,7 +60,6 @@ def make_site(
     """
     if guard is not None:
         EnforcedAccounts(database, guard).start()
-    longest_key, longest_value = settings.max_key_bytes, settings.max_value_bytes
     turns = Turns(clock)
     limit_hits = LimitHits(clock)
     forwarder = RenewalForwarder(database, clock, guard)
@@ -71,7 +71,7 @@ def make_site(
         clock,
         turns,
         guard,
-        longest_key,
+        settings.max_key_bytes,
         max_request_bytes=settings.max_request_bytes,
         max_txn_ops=settings.max_txn_ops,
         version=settings.etcd_version,
@@ -92,20 +92,6 @@ def make_site(
         rates=rates,
         forwarder=forwarder,
     )
-    fast_path = None
-    if settings.has_fast_path:
-        fast_path = KeyFastPath(
-            database,
-            clock,
-            longest_key,
-            longest_value,
-            limit_hits,
-            guard,
-            settings.hosts,
-            varies=bool(settings.origins.names),
-            has_probes=settings.has_probes,
-            activity=activity,
-        )
     calls = GrpcService(
         services,
         clock,
@@ -116,6 +102,7 @@ def make_site(
         actions=actions,
     )
     api = API(context, guard)
+    fast_path = KeyFastPath(api.dispatcher) if settings.has_fast_path else None
 
     def make_http2(site: Site) -> HTTP2Server[HTTP2Connection]:
         http2 = HTTP2Server(
@@ -138,7 +125,7 @@ def make_site(
         partial(label_of, has_probes=settings.has_probes),
         STREAMS,
         limit_hits,
-        RawPathResource(api.app),
+        RawPathResource(api.app, routed_path),
         requestFactory=partial(
             BoundedRequest,
             body_limit=partial(body_limit, settings),

@@ -68,7 +68,6 @@ def test_equal_headers_do_not_share_a_user():
     for _ in range(2):
         found = [member.status(name) for name in ("ann", None, "bob", "eve", "ann")]
         assert found == [204, 401, 403, 401, 204]
-    assert Conversation(member.site).protocol.fast_path.done == 4
     member.server.database.write(ChangeAccounts(AccountChange.DELETE_USER, b"ann"))
     assert member.status("ann") == 401
 

@@ -106,7 +106,7 @@ class Observed:
         return self._http(api, f"GET {key}", b"", login)
 
     def _http(self, api: str, target: str, body: bytes, login: str | None) -> Any:
-        unusual = "1" if api == "slow" else None
+        unusual = "caf\xe9" if api == "slow" else None  # the fast path takes only ASCII
         return self.send(target, body, authorization=login, x_unusual=unusual).hang_up
 
     def top(self, query: str = "", login: str | None = None) -> dict[str, Any]:

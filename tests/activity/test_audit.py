@@ -37,7 +37,7 @@ def only(server, *fields):
 
 @pytest.fixture
 def secured():
-    """A server on which both users have logged in, as the fast path requires."""
+    """A server on which both users have logged in, so that no secret is checked."""
     server = Observed(accounts=True)
     for login in (ROOT, ALICE):
         server.send("GET /_/whoami", authorization=login)
@@ -103,7 +103,6 @@ def test_a_write_is_recorded_and_a_read_is_not(secured, api):
     secured.get(api, "/a/1", ALICE)
     secured.get(api, "/a/missing", ALICE)
     is_http = api in ("fast", "slow")
-    assert secured.site._fast_path.done == (api == "fast")
     assert secured.records() == [
         {
             "time": "2026-09-21T14:13:20.250Z",
@@ -155,8 +154,8 @@ def test_a_client_that_hangs_up(api):
     [held] = server.database.held
     if not held.called:
         held.callback(Outcome(OutcomeStatus.DONE, 2))
-    # Only the fast path goes on waiting for the outcome.
-    outcome = "ok" if api == "fast" else "unknown"
+    # Only the HTTP API goes on waiting for the outcome.
+    outcome = "ok" if api in ("fast", "slow") else "unknown"
     fields = ("keys", "outcome", "hung_up", "status")
     assert only(server, *fields) == ([{"key": "/k"}], outcome, True, None)
 

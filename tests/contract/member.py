@@ -173,10 +173,6 @@ class Member:
         self._fill_caches()
 
     def _fill_caches(self) -> None:
-        if self.transport == "fast":
-            # The fast path serves only clients that have been authenticated before.
-            for user in ("root", "user"):
-                self._http("GET /_/whoami", b"", user)
         if self.path.is_etcd:
             self._grpc("KV/Range", {"key": b"/a/1"}, "root")  # caches the header
         if self.path.is_repeated:
@@ -240,6 +236,7 @@ class Member:
         talk = Conversation(self.site)
         talk.say("\r\n".join(lines).encode() + body)
         self._run()
+        self.has_used_fast_path = bool(talk.protocol._plain_count)
         head, _, body = talk.transport.value().partition(b"\r\n\r\n")
         talk.hang_up()
         first, *lines = head.decode().lower().split("\r\n")

@@ -14,6 +14,8 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from kvdb.etcd.transports.gateway import PATHS as JSON_PATHS
+from kvdb.rest.fast_path import HOT_ROUTES
+from kvdb.rest.routes import label_of
 
 LEASE: Final = 7
 """The id of a lease that has the keys `/l/1` and `/m/1`."""
@@ -46,7 +48,6 @@ class Path:
         `admin`, `read:PREFIX` or `write:PREFIX`.  Every request also requires a user.
     @ivar trace: the types of the commands that the request proposes and the methods of
         the store by which it reads, separated by spaces.  They identify the path.
-    @ivar is_plain: whether the HTTP fast path serves the request.
     @ivar is_repeated: whether another client has just sent the same request.
     @ivar has_revision: whether the response names the newest revision.
     @ivar store_format: the format of the store, if it is not the newest.
@@ -60,7 +61,6 @@ class Path:
     body: Any
     needs: str
     trace: str
-    is_plain: bool = False
     is_repeated: bool = False
     has_revision: bool = True
     store_format: int | None = None
@@ -75,7 +75,8 @@ class Path:
         """Every way in which the request can arrive."""
         if self.is_etcd:
             return ("grpc", "json") if self.target in JSON_ADDRESSES else ("grpc",)
-        return ("fast", "slow") if self.is_plain else ("slow",)
+        is_hot = label_of(self.target.split()[1].encode()) in HOT_ROUTES
+        return ("fast", "slow") if is_hot else ("slow",)
 
 
 # etcd's API.
@@ -221,12 +222,12 @@ def both_gets(
     ]
 
 
-def key_paths(name: str, address: str, is_plain: bool = False) -> list[Path]:
+def key_paths(name: str, address: str) -> list[Path]:
     """The requests for the key `/a/1` at one of its addresses."""
     write = "write:/a/"
     return [
-        *both_gets(name, address, "read:/a/", "get", is_plain=is_plain),
-        Path(f"PUT {name}", WRITE, f"PUT {address}", "v", write, "Put", is_plain),
+        *both_gets(name, address, "read:/a/", "get"),
+        Path(f"PUT {name}", WRITE, f"PUT {address}", "v", write, "Put"),
         Path(f"DELETE {name}", WRITE, f"DELETE {address}", None, write, "Delete"),
     ]
 
@@ -237,7 +238,7 @@ IF: Final = [{"key": "/a/1", "exists": True}]
 
 # fmt: off
 HTTP: Final = (
-    *key_paths("key", "/a/1", is_plain=True),
+    *key_paths("key", "/a/1"),
     *key_paths("key below kv", "/_/kv/a/1"),
     *key_paths("key below key", "/_/key/%2Fa%2F1"),
     Path("HEAD key", READ, "HEAD /a/1", None, "read:/a/", "get"),

@@ -8,7 +8,8 @@ from kvdb import database
 from kvdb.etcd.backend import shown_id
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import METHODS
-from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
+from kvdb.rest.endpoints import ENDPOINTS
+from kvdb.rest.routes import endpoint_of
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from tests.contract.member import CHANGES, Member
 from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
@@ -113,9 +114,8 @@ def test_the_request_takes_its_path(path, transport, start):
         member = start(access)
         served(member)
         assert member.database.trace == set(path.trace.split()), access
-        if path.is_plain:
-            slow_routes = {route for route, _, _ in member.site.counts}
-            assert ("key" in slow_routes) == (transport == "slow"), access
+        if not path.is_etcd:
+            assert member.has_used_fast_path == (transport == "fast"), access
 
 
 # Permissions.
@@ -143,13 +143,10 @@ def almost(need):
 
 
 @for_paths(lambda path: path.kind is not STALE and path.needs not in ("", "admin"))
-def test_a_lagging_member_honors_a_revocation(path, transport, start):
+def test_a_lagging_member_honors_a_revocation(path, start):
     member = start("accounts")
     revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
     member.database.unapplied = [revocation]
-    # The fast path has the client retry, and leaves that request to the slow path.
-    if transport == "fast":
-        assert_refused(member, "user", [503])
     assert_refused(member, "user", [Code.PERMISSION_DENIED if path.is_etcd else 403])
 
 

@@ -208,6 +208,18 @@ def _requests() -> Iterable[bytes]:
     chunks = b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n"
     yield b"PUT /%6b" + head + chunks
     yield b"PUT /k" + head + b"Expect: 100-continue\r\nOrigin: http://h\r\n\r\n"
+    yield b"PUT /k" + head + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nab"
+    yield (
+        b"PUT /k"
+        + head
+        + b"Content-Length: 4\r\n"
+        + chunks
+        + b"GET /k"
+        + head
+        + b"\r\n"
+    )
+    yield b"GET /k" + head + b"X: 1\r\n folded\r\n\r\nHEAD /_/kv" + head + b"\r\n"
+    yield b"POST /_/txn" + head + b"Content-Length: 2\r\n\r\n{}"
     yield b"OPTIONS *" + head + b"\r\n"
 
 
@@ -292,6 +304,7 @@ def _seeds() -> dict[str, list[bytes]]:
         "membership": [join(map(encode_conf_change, _CHANGES))],
         "snapshot": [*_choose([(0, 0)], [stream]), *_choose([(1, 0)], [pairs])],
         "http": _choose([(0, 0), (1, 7), (6, 0)], _requests()),
+        "heads": _choose([(0, 0), (0, 40)], _requests()),
         "grpc": _choose([(0, 0), (0, 3), (1, 2)], _grpc_messages()),
         "http2": _choose([(0, 0), (1, 9), (2, 0), (5, 0)], _http2()),
     }
@@ -322,3 +335,4 @@ WORDS: Final[dict[str, list[bytes]]] = {
     "peer-url": [b"http://", b"tcp://", b"[::1]", b"%25", b"@", b":0", b"\\", b"\t"],
 }
 """The dictionary for each format."""
+WORDS["heads"] = WORDS["http"]

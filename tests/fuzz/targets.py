@@ -92,6 +92,7 @@ from kvdb.wal.segment import BATCH, CorruptLog
 from tests.http2.memory import Server as HTTP2Server
 from tests.http2.memory import Service, StreamingEcho, UnaryEcho, Wire
 from tests.peer import network as peers
+from tests.support.both_paths import assert_same
 from tests.support.local_database import Conversation, LocalDatabase
 from tests.wal.disk import content
 
@@ -685,6 +686,12 @@ def http(data: bytes) -> None:
     assert not [code for code in codes if code >= 500 and code not in (501, 503)]
 
 
+def heads(data: bytes) -> None:
+    """Bytes to the client port, where the fast path must react as twisted.web does."""
+    with nothing_fails():
+        assert_same(list(Input.of(data).pieces()))
+
+
 def grpc(data: bytes) -> None:
     """`MessageReader`. Flags: 1 messages may be compressed."""
     given = Input.of(data)
@@ -795,6 +802,7 @@ TARGETS: Final[dict[str, Target]] = {
     "membership": membership,
     "snapshot": snapshot,
     "http": http,
+    "heads": heads,
     "grpc": grpc,
     "http2": http2,
 }

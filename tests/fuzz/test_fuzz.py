@@ -26,7 +26,8 @@ FOLD: Final = 64
 """That multiple: Python objects are large compared to the bytes that they represent."""
 
 DECODERS: Final = sorted(
-    TARGETS.keys() - {"connection", "log-bytes", "log-records", "http", "http2"}
+    TARGETS.keys()
+    - {"connection", "log-bytes", "log-records", "http", "heads", "http2"}
 )
 
 EXAMPLES: Final = settings(

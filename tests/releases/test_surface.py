@@ -4,7 +4,8 @@ import os
 import re
 from importlib import import_module
 
-from kvdb.rest.endpoints import ENDPOINTS, endpoint_of
+from kvdb.rest.endpoints import ENDPOINTS
+from kvdb.rest.routes import endpoint_of
 from tests.releases.surface import FILE, MODULES, REQUESTS, surface
 from tests.support import ROOT
 

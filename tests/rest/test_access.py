@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -287,13 +286,12 @@ MatrixSlowPath = slow_path(Matrix)
 
 
 class OnOneConnection(SynchronousTestCase):
-    """The fast path caches the headers of a client."""
+    """The fast path caches parsed headers, but nothing that follows from them."""
 
     def setUp(self) -> None:
         self.guarded = Guarded()
         self.server = Server(guard=self.guarded.guard)
         self.talk = self.server.connect()
-        self.fast_path: Any = self.talk.protocol.fast_path
 
     def say(self, line: str, *more: str, body: str = "") -> int:
         length = [f"Content-Length: {len(body)}"] if body else []
@@ -302,23 +300,16 @@ class OnOneConnection(SynchronousTestCase):
         [reply] = self.talk.replies()
         return reply.status
 
-    def test_authenticated_requests_use_the_fast_path(self) -> None:
+    def test_requests_with_credentials_use_the_fast_path(self) -> None:
         reader = "Authorization: " + basic("reader", "reader")
         writer = "authorization: " + basic("writer", "writer")
         self.assertEqual(self.say("PUT /app/k", writer, body="v"), 204)
-        self.assertEqual(self.fast_path.cached, 0)  # the slow path authenticated it
-        self.assertEqual(self.say("PUT /app/k", writer, body="v"), 204)
-        self.assertEqual(self.fast_path.cached, 1)
-        for _ in range(3):
-            self.assertEqual(self.say("GET /app/k", reader), 200)
-        self.assertEqual(self.fast_path.cached, 2)
-        taken = self.talk.protocol._plain_count
-        self.assertEqual(taken, 3)
-        # With the cached headers, but beyond the rights of the client.
+        self.assertEqual(self.say("GET /app/k", reader), 200)
+        # With the same headers, but beyond the rights of the client.
         self.assertEqual(self.say("GET /other", reader), 403)
         self.assertEqual(self.say("PUT /app/k", reader, body="v"), 403)
         self.assertEqual(self.say("GET /app/k", writer), 403)
-        self.assertEqual(self.talk.protocol._plain_count, taken)
+        self.assertEqual(self.talk.protocol._plain_count, 5)
 
     def test_different_headers_are_not_confused(self) -> None:
         reader = "Authorization: " + basic("reader", "reader")
@@ -355,7 +346,7 @@ class OnOneConnection(SynchronousTestCase):
             self.assertEqual(self.say("GET /app/k"), 401)
         self.guarded.guard.replace(access('"reader"'))
         self.assertEqual(self.say("GET /app/k"), 404)
-        self.assertEqual(self.talk.protocol._plain_count, 1)
+        self.assertEqual(self.talk.protocol._plain_count, 3)
         self.assertEqual(self.say("PUT /app/k", body="v"), 401)
 
     def test_a_reloaded_access_file_applies_immediately(self) -> None:
@@ -363,13 +354,4 @@ class OnOneConnection(SynchronousTestCase):
         for _ in range(2):
             self.assertEqual(self.say("GET /app/k", reader), 404)
         self.guarded.guard.replace(parse_access(b""))
-        self.assertEqual(self.fast_path.cached, 0)
         self.assertEqual(self.say("GET /app/k", reader), 401)
-
-    def test_the_cache_is_bounded(self) -> None:
-        reader = "Authorization: " + basic("reader", "reader")
-        self.say("GET /app/k", reader)
-        for number in range(1100):
-            self.say("GET /app/k", reader, f"User-Agent: {number}")
-            self.assertLessEqual(self.fast_path.cached, 512)
-            self.assertEqual(len(self.fast_path._principals), self.fast_path.cached)

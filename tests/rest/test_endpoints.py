@@ -7,9 +7,10 @@ import re
 import pytest
 
 from kvdb.client.network.addresses import key_path
+from kvdb.rest.context import RestSettings
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
-from kvdb.rest.routes import API, label_of
+from kvdb.rest.routes import app, label_of
 from tests.rest.addresses import address
 from tests.support import ROOT
 from tests.support.local_database import Server
@@ -56,7 +57,31 @@ def test_no_header_that_changes_a_write_is_ignored(row: Endpoint) -> None:
 
 
 def test_no_route_passes_by_the_table() -> None:
-    assert [rule.endpoint for rule in API.app.url_map.iter_rules()] == ["respond"]
+    routed = {
+        (method, rule.rule)
+        for rule in app.url_map.iter_rules()
+        if rule.rule != "/"  # keys
+        for method in rule.methods - {"HEAD"}
+    }
+    assert routed == {(row.method, row.rule) for row in ENDPOINTS if row.label != "key"}
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "status"),
+    [
+        ("GET", "/_/status/", 200),
+        ("GET", "/_/%73tatus", 200),
+        ("GET", "/_/status//", 404),
+        ("GET", "/_//status", 404),
+        ("get", "/_/status", 405),
+        ("DELETE", "/_/members//2", 400),
+        ("DELETE", "/_/members/%0A%FF", 400),
+        ("PUT", "//_/status", 204),  # a key
+    ],
+)
+def test_klein_does_not_normalize_a_request(method, target, status):
+    server = Server(RestSettings(has_fast_path=False))
+    assert server.ask(method, target).status == status
 
 
 def test_all_endpoints_are_documented() -> None:

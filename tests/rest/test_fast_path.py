@@ -1,4 +1,4 @@
-"""The fast path sends the same responses as the slow path."""
+"""The fast path reacts to every request as twisted.web does."""
 
 from __future__ import annotations
 
@@ -9,19 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted.web import http
 
 from kvdb.database import NoSpace, OutcomeUnknown, Unavailable
+from kvdb.http import heads
 from kvdb.http.connection import MAX_PIPELINED_BYTES
-from kvdb.http.web_pages import Origins
+from kvdb.http.heads import MAX_CACHED_HEADS, MAX_HEAD_BYTES, MAX_HEAD_FIELDS
+from kvdb.http.web_pages import Hosts, Origins
 from kvdb.rest.context import RestSettings
-from kvdb.rest.fast_path import (
-    MAX_CACHED_HEADS,
-    MAX_HEAD_BYTES,
-    NOT_PLAIN,
-    KeyFastPath,
-    body_length,
-)
-from kvdb.store.commands import Outcome, OutcomeStatus, Reason
-from kvdb.telemetry.limits import LimitHits
-from tests.support.local_database import LocalDatabase, Server, undated
+from tests.support.both_paths import assert_same
+from tests.support.local_database import Server
 
 HOST = "Host: n"
 PUT = b"PUT /k HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\nv"
@@ -29,20 +23,66 @@ GET = b"GET /k HTTP/1.1\r\nHost: n\r\n\r\n"
 STALE = b"GET /k?consistency=stale HTTP/1.1\r\nHost: n\r\n\r\n"
 DELETE = b"DELETE /k HTTP/1.1\r\nHost: n\r\n\r\n"
 
-PLAIN_LINES = ["Accept: */*", "User-Agent: curl/8", "content-type:text/plain"]
-ODD_LINES = [
-    'If-None-Match: "1"',
+LINES = [
+    "Accept: */*",
+    "Accept: text/html",
+    "Accept: a\tb \t",
+    "Accept-Encoding: gzip",
+    "content-type:text/plain",
+    "Content-Type:",
+    "X-Forwarded-For: 192.0.2.7",
+    'If-None-Match: "2"',
+    "If-None-Match: *",
     "If-Match: *",
+    'If-Match: "2"',
     "Idempotency-Key: one",
+    "Range: bytes=0-1",
     "Origin: http://evil",
-    "Expect: 100-continue",
+    "Origin: http://n",
     "Host: b:ad host",
     "Connection: keep-alive",
-    "X-Any: thing",
-    "Content-Type:",
-    "Accept: a\tb",
+    "Connection: Close",
+]
+UNUSUAL_LINES = [
+    "Content-Length: 1",  # a second one
+    "Content-Length: 0",
+    "Content-Length: +1",
+    "Content-Length: 1, 1",
+    "Content-Length: 1 1",
+    "Content-Length:",
+    "Content-Length: \xb2",
+    "Content-Length: 00000000001",
+    "Content-Length : 1",
+    "Transfer-Encoding: chunked",
+    "transfer-encoding:\tCHUNKED",
+    "Transfer-Encoding: identity",
+    "Transfer-Encoding: gzip, chunked",
+    "Transfer-Encoding : chunked",
+    "X-Any: 1\r\n Transfer-Encoding: chunked",
+    "X-Any: 1\nTransfer-Encoding: chunked",
+    "X-Any: 1\rTransfer-Encoding: chunked",
+    "X-Any: 1\r\n\tfolded",
+    " Content-Length: 1",
+    "X-Any: \x00",
+    "X-Any: \x0b1",
+    "X-Any: \x7f",
+    "X-Any: \x85",
+    ": no name",
     "no header",
-    " folded",
+    "Expect: 100-continue",
+    "Connection: keep-alive, close",
+    "Connection: Upgrade\r\nUpgrade: h2c",
+    "Host: n",
+    "X-Long: " + "a" * MAX_HEAD_BYTES,
+    "\r\n".join(["A:"] * MAX_HEAD_FIELDS),
+]
+"""Header lines that leave a PUT with a Host and a Content-Length to twisted.web."""
+
+BODIES = [
+    b"1\r\nv\r\n0\r\n\r\n",
+    b"0\r\n\r\n" + DELETE,
+    b'{"ttl": 9, "id": "ab"}',
+    b'{"if": [{"key": "/k", "exists": true}], "then": [{"delete": "/k"}]}',
 ]
 TARGETS = [
     "/k",
@@ -52,6 +92,22 @@ TARGETS = [
     "/k?consistency=stale",
     "/k?consistency=linearizable",
     "/k?what=ever",
+    "/k?revision=2",
+    "/k?ttl=5",
+    "/k?lease=ab",
+    "/k?",
+    "/k%",
+    "/%5F/kv/k",
+    "/_/key/%2Fk",
+    "/_/key/",
+    "/_/kv?prefix=/&limit=1",
+    "/_/kv/?prefix=+",
+    "/_/kv?prefix=a+b",
+    "/_/txn",
+    "/_/txn/",
+    "/_/leases",
+    "/_/leases/ab",
+    "/k\xe9",
     "/7",
     "/",
     "/_/kv/k",
@@ -71,37 +127,22 @@ TARGETS = [
 @st.composite
 def requests(draw: st.DrawFn) -> bytes:
     """A request, often plain, sometimes hardly valid."""
-    method = draw(
-        st.sampled_from(["GET", "PUT", "GET", "PUT", "DELETE", "HEAD", "get"])
-    )
+    methods = ["GET", "PUT", "GET", "PUT", "POST", "DELETE", "HEAD", "get", "OPTIONS"]
+    method = draw(st.sampled_from(methods))
     target = draw(st.sampled_from(["/k", *TARGETS]))
-    version = draw(st.sampled_from(["HTTP/1.1"] * 9 + ["HTTP/1.0"]))
-    lines = draw(st.lists(st.sampled_from(PLAIN_LINES), max_size=2, unique=True))
-    if draw(st.integers(0, 3)) == 0:
-        lines.append(draw(st.sampled_from(ODD_LINES)))
+    version = draw(st.sampled_from(["HTTP/1.1"] * 12 + ["HTTP/1.0", "HTTP/1.2"]))
+    lines = draw(st.lists(st.sampled_from(LINES), max_size=2))
+    if draw(st.integers(0, 4)) == 0:
+        lines.append(draw(st.sampled_from(UNUSUAL_LINES)))
     if draw(st.integers(0, 9)):
         lines.insert(0, HOST)
     body = b""
-    if method == "PUT" or draw(st.integers(0, 9)) == 0:
-        body = draw(st.binary(max_size=12))
-        lines.append(f"Content-Length: {len(body)}")
+    if method in ("PUT", "POST") or draw(st.integers(0, 9)) == 0:
+        body = draw(st.binary(max_size=12) | st.sampled_from(BODIES))
+        if draw(st.integers(0, 9)):
+            lines.append(f"Content-Length: {len(body)}")
     head = "\r\n".join([f"{method} {target} {version}", *lines, "", ""])
-    return head.encode() + body
-
-
-def answers(has_fast_path: bool, pieces: list[bytes]) -> tuple[bytes, bool]:
-    """All responses of a connection, without dates, and whether it was closed."""
-    limits = RestSettings(
-        max_key_bytes=16, max_value_bytes=8, has_fast_path=has_fast_path
-    )
-    talk = Server(limits).connect()
-    for piece in pieces:
-        if not talk.transport.disconnecting:
-            talk.say(piece)
-    said = undated(talk.transport.value())
-    closed = bool(talk.transport.disconnecting)
-    talk.hang_up()
-    return said, closed
+    return draw(st.sampled_from([b""] * 15 + [b"\r\n"])) + head.encode("latin-1") + body
 
 
 def cut(data: bytes, places: list[int]) -> list[bytes]:
@@ -112,109 +153,106 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
     return [piece for piece in pieces if piece]
 
 
-class SameAsSlowPath(SynchronousTestCase):
-    """The same input gives the same output on both paths."""
+@pytest.mark.slow
+@settings(max_examples=400, deadline=None, derandomize=True)
+@given(st.lists(requests(), min_size=1, max_size=6), st.lists(st.integers(0, 4096)))
+def test_any_requests_in_pieces_of_any_size(asked, places):
+    assert_same(cut(b"".join(asked), places))
 
-    @settings(max_examples=400, deadline=None)
-    @given(st.lists(requests(), min_size=1, max_size=6), st.lists(st.integers(0, 4096)))
-    @pytest.mark.slow
-    def test_any_requests_in_pieces_of_any_size(
-        self, asked: list[bytes], places: list[int]
-    ) -> None:
-        pieces = cut(b"".join(asked), places)
-        self.assertEqual(answers(True, pieces), answers(False, pieces))
 
-    def test_errors_are_the_same(self) -> None:
+@pytest.mark.parametrize("line", UNUSUAL_LINES, ids=lambda line: repr(line[:40]))
+def test_an_unusual_head_is_left_to_twisted_web(line):
+    body = b"0\r\n\r\n" + DELETE  # a request in disguise, if the body is read as chunks
+    head = f"PUT /k HTTP/1.1\r\n{HOST}\r\nContent-Length: 5\r\n{line}\r\n\r\n"
+    request = head.encode("latin-1") + body
+    assert heads.parse_head(request) is None
+    assert_same([PUT + request + GET])
+
+
+class SameErrors(SynchronousTestCase):
+    def test_errors_of_the_database(self) -> None:
         for error in (
             Unavailable("no leader", "Try again."),
             OutcomeUnknown("late"),
             NoSpace("full"),
             RuntimeError("secret"),
         ):
-            said = []
-            for has_fast_path in (True, False):
-                server = Server(RestSettings(has_fast_path=has_fast_path))
-                server.database.failure = error
-                talk = server.connect()
-                talk.say(PUT + GET)
-                value = talk.transport.value()
-                said.append(undated(value))
-            self.assertEqual(said[0], said[1])
-            self.assertEqual(said[0].count(b"HTTP/1.1 "), 2)
+            said = assert_same([PUT + GET], failure=error)
+            self.assertEqual(said.count(b"HTTP/1.1 5"), 2)
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 4)
 
-    def test_headers_for_caches_are_the_same(self) -> None:
-        said = []
-        for has_fast_path in (True, False):
-            allowed = Origins(["https://app.example.org"])
-            talk = Server(
-                RestSettings(has_fast_path=has_fast_path, origins=allowed)
-            ).connect()
-            talk.say(PUT + GET + GET.replace(b"/k", b"/none"))
-            said.append(undated(talk.transport.value()))
-        self.assertEqual(said[0], said[1])
-        self.assertEqual(said[0].count(b"\r\nVary: "), 3)
 
-    def test_outcomes_are_the_same(self) -> None:
-        # Most of them are only possible for a command with a condition or a token.
-        server = Server()
-        fast_path = KeyFastPath(
-            server.database, server.clock, 16, 16, LimitHits(server.clock)
-        )
-        for outcome in (
-            Outcome(OutcomeStatus.DONE, 7),
-            Outcome(OutcomeStatus.NOT_FOUND),
-            Outcome(OutcomeStatus.CONDITION_FAILED, 7),
-            Outcome(OutcomeStatus.CONDITION_FAILED),
-            Outcome(OutcomeStatus.REFUSED, reason=Reason.OTHER_REQUEST),
-        ):
-            long_way = Server(RestSettings(has_fast_path=False))
-            long_way.database.hold = True
-            talk = long_way.connect()
-            talk.say(PUT)
-            long_way.database.held[0].callback(outcome)
-            self.assertEqual(
-                undated(fast_path.written(outcome)),
-                undated(talk.transport.value()),
-            )
+def request(line, *headers, body=b"", version="HTTP/1.1"):
+    length = [f"Content-Length: {len(body)}"] if body else []
+    head = [f"{line} {version}", HOST, *headers, *length, "", ""]
+    return "\r\n".join(head).encode() + body
 
 
-class FastPathRequests(SynchronousTestCase):
-    """Which requests take the fast path."""
+def test_headers_for_browsers_and_caches_are_the_same():
+    origin = "Origin: https://app.example.org"
+    allowed = RestSettings(origins=Origins([origin[8:]]), hosts=Hosts(["n"]))
+    said = assert_same(
+        [
+            request("PUT /k", origin, body=bytes(3000)),
+            request("GET /_/kv", origin, "Accept-Encoding: gzip"),
+            request("GET /none"),
+            request("PUT /k", "Origin: https://other.example.org"),
+            GET.replace(b"Host: n", b"Host: other"),
+        ],
+        allowed,
+    )
+    assert said.count(b"\r\nVary: ") == 5
+    for part in (b"Content-Encoding: gzip", b" 403 ", b" 421 "):
+        assert part in said
 
-    def test_plain_requests_create_no_request_object(self) -> None:
-        talk = Server().connect()
-        made: list[object] = []
-        talk.protocol.requestFactory = lambda *args: made.append(args)
-        talk.say(PUT + GET + STALE)
-        self.assertEqual([r.status for r in talk.replies()], [204, 200, 200])
-        self.assertEqual(made, [])
 
-    def test_header_sections(self) -> None:
-        for section, length in (
-            (b"", NOT_PLAIN),
-            (b"\r\nHost: n\r\nContent-Length: 12", 12),
-            (b"\r\nhost: n\r\nConnection: Keep-Alive", 0),
-            (b"\r\nHost: n\r\nConnection: close", NOT_PLAIN),
-            (b"\r\nHost: n\r\nConnection: upgrade, keep-alive", NOT_PLAIN),
-            (b"\r\nHost: n\r\nTransfer-Encoding: chunked", NOT_PLAIN),
-            (b"\r\nHost: n\r\nContent-Length: 1\r\nContent-Length: 1", NOT_PLAIN),
-            (b"\r\nHost: n\r\nContent-Length: +1", NOT_PLAIN),
-            (b"\r\nHost: n\r\nContent-Length: 1234567890", NOT_PLAIN),
-            (b"\r\nHost: n\r\n folded", NOT_PLAIN),
-            (b"\r\nHost : n", NOT_PLAIN),
-            (b"\r\nHost: n\r\nAuthorization: secret", NOT_PLAIN),
-            (b"\r\nHost: n\r\nAccept: " + b"a" * MAX_HEAD_BYTES, NOT_PLAIN),
-        ):
-            self.assertEqual(body_length(section), length, section)
+ORDINARY = [
+    (request("POST /_/leases", body=BODIES[2]), 201),
+    (request("PUT /k?lease=ab", "Idempotency-Key: 1", body=b"v"), 204),
+    (request("PUT /_/key/%2Fk", 'If-Match: "2"', body=b"w"), 204),
+    (request("PUT /k", "If-None-Match: *", body=b"w"), 412),
+    (request("GET /k", "X-Forwarded-For: a", "X-Forwarded-For: b", "b3: 1"), 200),
+    (request("GET /k?consistency=stale", 'If-None-Match: "3"'), 304),
+    (request("GET /user%3A1", "Authorization: Bearer a.b"), 404),
+    (request("GET /_/kv?prefix=%2F&limit=5"), 200),
+    (request("POST /_/leases/ab"), 200),
+    (request("POST /_/txn", body=BODIES[3]), 200),
+    (request("DELETE /k"), 404),
+    (request("DELETE /_/leases/ab"), 204),
+]
 
-    def test_the_cache_is_bounded(self) -> None:
-        clock = Server().clock
-        fast_path = KeyFastPath(LocalDatabase(), clock, 16, 16, LimitHits(clock))
-        for number in range(2 * MAX_CACHED_HEADS + 10):
-            fast_path.match(b"GET /k HTTP/1.1\r\nHost: n%d\r\n\r\n" % number)
-            fast_path.match(b"GET /k HTTP/1.1\r\nHost: n\r\nX-Odd: %d\r\n\r\n" % number)
-        self.assertEqual(fast_path.cached, 10)
+
+@pytest.mark.parametrize(
+    "last",
+    [request("GET /_/kv", "Connection: close"), b"GET /_/kv HTTP/1.0\r\n\r\n"],
+    ids=["close", "HTTP/1.0"],
+)
+def test_ordinary_requests_bypass_twisted_web(last):
+    pipelined = b"".join(data for data, _ in ORDINARY) + last + DELETE
+    server = Server()
+    talk = server.connect()
+    talk.protocol.requestFactory = None
+    talk.say(pipelined)
+    assert [one.status for one in talk.replies()] == [*dict(ORDINARY).values(), 200]
+    assert talk.transport.disconnecting
+    assert_same([pipelined], RestSettings())
+
+
+def test_the_cache_of_heads_is_bounded():
+    for number in range(2 * MAX_CACHED_HEADS):
+        assert heads.parse_head(request("GET /k", f"X-Request-Id: {number}"))
+    assert heads._parse_fields.cache_info().currsize == MAX_CACHED_HEADS
+
+
+def test_a_request_that_waits_for_its_turn_ends_with_its_connection():
+    server = Server()
+    talk = server.connect()
+    turns = talk.protocol.site.turns
+    turns.shorten(0)
+    talk.say(request("GET /_/kv"))
+    assert len(turns._waiting) == 1
+    talk.hang_up()
+    assert not turns._waiting
 
 
 class Pipelining(SynchronousTestCase):

@@ -15,7 +15,8 @@ from attrs import evolve, fields_dict
 from kvdb.access.rights import Right
 from kvdb.database import BackupStatus, MemberStatus, NodeStatus
 from kvdb.http.checks import check_query
-from kvdb.rest import routes
+from kvdb.rest import dispatch, over_twisted
+from kvdb.rest.context import RestSettings
 from kvdb.rest.endpoints import ENDPOINTS, openapi_document
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
@@ -50,6 +51,9 @@ class RecordedQuery(dict):
     def __init__(self):
         self.names = set()
 
+    def __bool__(self):
+        return True  # handlers skip an empty query
+
     def get(self, name, default=None):
         self.names.add(name.decode())
         return default
@@ -62,19 +66,18 @@ class RecordedQuery(dict):
 def test_the_query_parameters_are_those_of_the_handler(row, monkeypatch):
     # A handler accepts the names that it passes to `check_query`.  The health checks
     # ignore unknown parameters instead, so the names that they look up count too.
-    query, convert = RecordedQuery(), routes.api_request
+    query, convert = RecordedQuery(), over_twisted.api_request
     for name, module in list(sys.modules.items()):
         if name.startswith("kvdb.") and vars(module).get("check_query") is check_query:
             monkeypatch.setattr(
                 module, "check_query", lambda _, known: query.names.update(known)
             )
     monkeypatch.setattr(
-        routes, "api_request", lambda raw: evolve(convert(raw), args=query)
+        over_twisted, "api_request", lambda raw: evolve(convert(raw), args=query)
     )
-    monkeypatch.setattr(routes, "asks_for_stale_data", lambda _: False)
+    monkeypatch.setattr(dispatch, "asks_for_stale_data", lambda _: False)
     method = "HEAD" if row.method == "GET" else row.method  # a stream does not end
-    # The query keeps the request off the fast path, and is replaced above.
-    Server().ask(method, address(row) + "?replaced=1")
+    Server(RestSettings(has_fast_path=False)).ask(method, address(row))
     assert query.names == described(row, "query")
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 from google.protobuf.message import Message
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -195,7 +195,8 @@ class Gateway:
         method = method_at(request.path)
         if method is None:
             raise Problem(404, "address not found", more=_NOT_FOUND)
-        done: Deferred[Any] = request.read().addCallback(self._call, method, request)
+        done: Deferred[Any] = maybeDeferred(request.read)
+        done.addCallback(self._call, method, request)
         return done.addErrback(_error_response, self.limit_hits, request.action)
 
     def _call(self, body: bytes, method: Method, request: ApiRequest) -> Any:

@@ -8,7 +8,7 @@ Rule: the responses are those that the member gives when it serves the request i
 from __future__ import annotations
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import ANY_ROLE
@@ -16,6 +16,7 @@ from kvdb.access.rules import Principal
 from kvdb.http.checks import check_modifiers, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import Steps
 from kvdb.queries.renewal_codec import CredentialKind, RenewalResult, Verdict
 from kvdb.rest.authorization import credentials_in
@@ -43,7 +44,7 @@ class _Waiting:
         self.done.errback(failure)
 
 
-@inlineCallbacks
+@Stepwise
 def renew_at_leader(
     context: Context, request: ApiRequest, endpoint: Endpoint
 ) -> Steps[Response | None]:

@@ -7,13 +7,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from attrs import evolve
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.http.body_quota import SHORT_BODY_BYTES
-from kvdb.http.checks import IF_MATCH, check_query
+from kvdb.http.checks import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import TURN_SECONDS, Steps
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.leases import check_leases, grant
@@ -39,14 +39,16 @@ from kvdb.store.commands import (
     Record,
 )
 
+_ETAG = b'"%d"'
 _TEXT = b"text/plain; charset=utf-8"
 _BYTES = b"application/octet-stream"
 _CONTROLS = bytes(set(range(32)) - {9, 10, 13})
+_WITHOUT_CONTROLS = bytes.maketrans(_CONTROLS, b" " * len(_CONTROLS))
 
 
 def etag(revision: int) -> bytes:
     """Return the ETag header for a revision: its number in double quotes."""
-    return b'"%d"' % revision
+    return _ETAG % revision
 
 
 def content_type(value: bytes) -> bytes:
@@ -55,25 +57,20 @@ def content_type(value: bytes) -> bytes:
     browsers display it, and otherwise binary.  It is never HTML, which browsers would
     execute.
     """
-    if value.translate(None, _CONTROLS) != value:
+    if value.translate(_WITHOUT_CONTROLS) != value:
         return _BYTES
-    try:
-        value.decode()
-    except UnicodeDecodeError:
-        return _BYTES
+    if not value.isascii():
+        try:
+            value.decode()
+        except UnicodeDecodeError:
+            return _BYTES
     return _TEXT
 
 
 def found(record: Record) -> Response:
     """Return the 200 response to a GET of an existing key, with its value and ETag."""
-    return Response(
-        200,
-        record.value,
-        {
-            b"content-type": content_type(record.value),
-            b"etag": etag(record.mod_revision),
-        },
-    )
+    value, tag = record.value, _ETAG % record.mod_revision
+    return Response(200, value, {b"content-type": content_type(value), b"etag": tag})
 
 
 def written(outcome: Outcome) -> Response:
@@ -102,17 +99,18 @@ def _changed(revision: int) -> Problem:
     )
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET` and `HEAD` of a key: return its value, now or at a past revision."""
-    check_query(request.args, ("consistency", "revision"))
-    linearizable = consistency_of(request.args)
-    revision = revision_of(request.args)
+    linearizable, revision = True, None
+    if args := request.args:
+        check_query(args, ("consistency", "revision"))
+        linearizable, revision = consistency_of(args), revision_of(args)
     key = key_of(request.path, context.settings.max_key_bytes)
     if linearizable:
-        yield context.database.read_barrier()
+        yield context.barrier(request)
     store, lane = context.database.store, context.turns.reads
-    if revision is not None or not store.is_quick_to_read(key):
+    if lane.is_over() and not (revision is None and store.is_quick_to_read(key)):
         yield lane.turn()
     try:
         record = store.get(key, revision)
@@ -120,42 +118,41 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         raise Problem(400, str(error)) from error
     if record is None:
         raise Problem(404, "key not found")
-    if not is_expected(request.header(IF_MATCH), record.mod_revision):
-        raise _changed(record.mod_revision)
-    if not_modified(request.header("if-none-match"), record.mod_revision):
-        return Response(304, headers={b"etag": etag(record.mod_revision)})
+    headers, changed_at = request.headers, record.mod_revision
+    if IF_MATCH in headers and not is_expected(headers[IF_MATCH], changed_at):
+        raise _changed(changed_at)
+    if IF_NONE_MATCH in headers and not_modified(headers[IF_NONE_MATCH], changed_at):
+        return Response(304, headers={b"etag": etag(changed_at)})
     if len(record.value) > SHORT_BODY_BYTES:
         lane.shorten(TURN_SECONDS)  # long values are bulk work
     return found(record)
 
 
-@inlineCallbacks
+@Stepwise
 def put(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `PUT` of a key.  The query parameter `ttl` attaches the key to a new lease,
     and `lease` attaches it to an existing one.
     """
-    check_query(request.args, ("lease", "ttl"))
-    lease, ttl = _lease_in(request.args), number_of(request.args, "ttl", 1, MAX_TTL)
-    if lease and ttl:
-        raise Problem(400, "lease and ttl cannot be combined")
+    lease, ttl, headers = 0, None, request.headers
+    if args := request.args:
+        check_query(args, ("lease", "ttl"))
+        lease, ttl = _lease_in(args), number_of(args, "ttl", 1, MAX_TTL)
+        if lease and ttl:
+            raise Problem(400, "lease and ttl cannot be combined")
     key = key_of(request.path, context.settings.max_key_bytes)
-    condition = condition_of(
-        request.header("if-match"), request.header("if-none-match")
-    )
-    token = idempotency_key_of(request.header("idempotency-key"))
+    condition = condition_of(headers.get(IF_MATCH), headers.get(IF_NONE_MATCH))
+    token = idempotency_key_of(headers.get(IDEMPOTENCY_KEY))
     value = yield request.read()
     if lease:
-        yield check_leases(context, request, lease)
+        yield from check_leases.steps(context, request, lease)
     command = Put(key, value, condition, token, lease)
     if ttl:
-        response = yield _put_with_lease(context, request, command, ttl)
-        return response  # type: ignore[no-any-return]
-    outcome = yield context.database.write(command)
+        return (yield from _put_with_lease(context, request, command, ttl))
+    outcome = yield context.write(command)
     return written(outcome)
 
 
-@inlineCallbacks
 def _put_with_lease(
     context: Context, request: ApiRequest, command: Put, ttl: int
 ) -> Steps[Response]:
@@ -164,10 +161,10 @@ def _put_with_lease(
     the lease's id in the header `X-Kvdb-Lease`.
     """
     token = command.idempotency_key
-    lease_id, is_new = yield grant(context, ttl, token)
+    lease_id, is_new = yield from grant.steps(context, ttl, token)
     if not is_new:
-        yield check_leases(context, request, lease_id)
-    outcome = yield context.database.write(evolve(command, lease=lease_id))
+        yield from check_leases.steps(context, request, lease_id)
+    outcome = yield context.write(evolve(command, lease=lease_id))
     try:
         response = written(outcome)
     except Problem:
@@ -184,7 +181,7 @@ def _put_with_lease(
     return evolve(response, headers=headers)
 
 
-@inlineCallbacks
+@Stepwise
 def delete(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `DELETE` of a key, which may be conditional on the key's revision."""
     check_query(request.args, ())
@@ -193,7 +190,7 @@ def delete(context: Context, request: ApiRequest) -> Steps[Response]:
         condition_of(request.header("if-match"), request.header("if-none-match")),
         idempotency_key_of(request.header("idempotency-key")),
     )
-    outcome = yield context.database.write(command)
+    outcome = yield context.write(command)
     return written(outcome)
 
 

@@ -15,8 +15,6 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.access.rights import reads
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.json_fields import text_field
@@ -24,6 +22,7 @@ from kvdb.common.key_range import one_key
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import Steps
 from kvdb.queries.deletion import end_lease
 from kvdb.rest.context import Context
@@ -57,7 +56,7 @@ MAX_ITEMS: Final = 1000
 DEFAULT_ITEMS: Final = 100
 
 
-@inlineCallbacks
+@Stepwise
 def grant(
     context: Context, ttl: int, token: bytes, lease_id: int | None = None
 ) -> Steps[tuple[int, bool]]:
@@ -71,7 +70,7 @@ def grant(
     @raise Problem: a lease with that id exists, or there are too many leases.
     """
     granted_id = lease_id or _id_for(context, token)
-    outcome: Outcome = yield context.database.write(GrantLease(granted_id, ttl))
+    outcome: Outcome = yield context.write(GrantLease(granted_id, ttl))
     if outcome.status is OutcomeStatus.DONE:
         return granted_id, True
     if outcome.reason is Reason.LEASE_EXISTS and token and lease_id is None:
@@ -86,14 +85,14 @@ def _id_for(context: Context, token: bytes) -> int:
     return int.from_bytes(hashlib.sha256(token).digest()[:8], "big") >> 1 or 1
 
 
-@inlineCallbacks
+@Stepwise
 def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET /_/leases`: return a page of leases, ordered by id."""
     check_query(request.args, ("start", "limit"))
     [text] = request.args.get(b"start", [b"1"])
     start = lease_id_of(text)
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
-    yield context.database.read_barrier()
+    yield context.barrier(request)
     yield context.turns.turn()
     found = context.database.store.leases.page(start, limit + 1)
     following = format_lease_id(found[limit].id) if len(found) > limit else None
@@ -111,7 +110,7 @@ def _fields(context: Context, lease: Lease) -> dict[str, Any]:
     }
 
 
-@inlineCallbacks
+@Stepwise
 def create(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/leases`: create a lease from `{"ttl": SECONDS}`, with an optional
@@ -133,11 +132,11 @@ def create(context: Context, request: ApiRequest) -> Steps[Response]:
     wanted = None
     if chosen is not None:
         wanted = lease_id_of(chosen.encode("utf-8", "replace"))
-    lease_id, _ = yield grant(context, ttl, token, wanted)
+    lease_id, _ = yield from grant.steps(context, ttl, token, wanted)
     return json_response(201, {"id": format_lease_id(lease_id), "ttl": ttl})
 
 
-@inlineCallbacks
+@Stepwise
 def show(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET /_/leases/ID`: return the lease and a page of its keys."""
     check_query(request.args, ("start", "limit"))
@@ -147,7 +146,7 @@ def show(context: Context, request: ApiRequest) -> Steps[Response]:
         parameter_of(request.args, "start", context.settings.max_key_bytes + 1) or b""
     )
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
-    yield context.database.read_barrier()
+    yield context.barrier(request)
     yield context.turns.turn()
     lease = context.database.store.leases.by_id.get(lease_id)
     if lease is None:
@@ -162,13 +161,13 @@ def show(context: Context, request: ApiRequest) -> Steps[Response]:
     return json_response(200, fields)
 
 
-@inlineCallbacks
+@Stepwise
 def renew(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `POST /_/leases/ID`: renew the lease, which restarts its time to live."""
     check_query(request.args, ())
     lease_id = _id_in(request)
-    yield check_leases(context, request, lease_id)
-    outcome: Outcome = yield context.database.write(RenewLease(lease_id))
+    yield from check_leases.steps(context, request, lease_id)
+    outcome: Outcome = yield context.write(RenewLease(lease_id))
     lease = context.database.store.leases.by_id.get(lease_id)
     if outcome.status is not OutcomeStatus.DONE or lease is None:
         raise _not_found()
@@ -186,12 +185,12 @@ def renewed(lease_id: int, ttl: int) -> Response:
     return json_response(200, {"id": format_lease_id(lease_id), "ttl": ttl})
 
 
-@inlineCallbacks
+@Stepwise
 def end(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `DELETE /_/leases/ID`: end the lease, and delete its keys."""
     check_query(request.args, ())
     lease_id = _id_in(request)
-    yield check_leases(context, request, lease_id)
+    yield from check_leases.steps(context, request, lease_id)
     outcome: Outcome = yield end_lease(context.database, lease_id)
     if outcome.status is OutcomeStatus.NOT_FOUND:
         raise _not_found()
@@ -200,7 +199,7 @@ def end(context: Context, request: ApiRequest) -> Steps[Response]:
     return Response(204)
 
 
-@inlineCallbacks
+@Stepwise
 def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[None]:
     """
     Fail with an HTTP error, 401 or 403, unless the client may write all keys that are
@@ -208,7 +207,7 @@ def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[N
     """
     principal = request.principal_now() or request.principal
     if leases and not may_use_all(principal):
-        yield context.database.read_barrier()
+        yield context.barrier(request)
         if not (yield may_use(context.database, context.turns, principal, *leases)):
             raise denied(principal, LEASE_RIGHT)
 

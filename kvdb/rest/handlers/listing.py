@@ -13,13 +13,13 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import field, frozen
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import Steps
 from kvdb.queries.deletion import Deletion, DeletionRefused, delete_range
 from kvdb.queries.folded_keys import FoldedPrefix, count_folded, scan_folded
@@ -78,7 +78,7 @@ class _Page:
     prefixes: Sequence[FoldedPrefix] | None = None
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET /_/kv`: return a page of the keys with a prefix, or their number."""
     args = request.args
@@ -100,7 +100,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     if delimiter and reverse:
         raise Problem(400, "delimiter and reverse cannot be combined")
     if linearizable:
-        yield context.database.read_barrier()
+        yield context.barrier(request)
     # A barrier may release many reads in one turn.
     yield context.turns.turn()
     wanted = _range_of(prefix, start, reverse)
@@ -117,10 +117,12 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
             return json_response(200, fields)
         if delimiter:
             folding = len(prefix), delimiter
-            page = yield _read_folded(context, view, wanted, folding, limit, keys_only)
+            page = yield from _read_folded(
+                context, view, wanted, folding, limit, keys_only
+            )
         else:
             read = _read_last if reverse else _read_first
-            page = yield read(context, view, wanted, limit, keys_only)
+            page = yield from read(context, view, wanted, limit, keys_only)
         return _page_response(view.revision, page, keys_only)
     finally:
         view.close()
@@ -158,7 +160,6 @@ def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -
     return _Page(page, None)
 
 
-@inlineCallbacks
 def _read_first(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
@@ -180,7 +181,6 @@ def _read_first(
     return _Page(page, None)
 
 
-@inlineCallbacks
 def _read_last(
     context: Context, view: RangeView, wanted: KeyRange, limit: int, keys_only: bool
 ) -> Steps[_Page]:
@@ -208,7 +208,6 @@ def _read_last(
     return _Page(found, following)
 
 
-@inlineCallbacks
 def _read_folded(
     context: Context,
     view: RangeView,
@@ -248,7 +247,7 @@ def _read_folded(
     return _Page(page, following, counted)
 
 
-@inlineCallbacks
+@Stepwise
 def delete(context: Context, request: ApiRequest) -> Steps[Response]:
     """`DELETE /_/kv?prefix=...`: delete all keys with a prefix."""
     check_query(request.args, ("prefix",))

@@ -17,13 +17,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.activity.action import READ_TRANSACTION, Action, Keys
 from kvdb.common.json_fields import text_field
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
+from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.transaction_reads import TransactionReads
@@ -49,7 +48,7 @@ MAX_READ_BYTES: Final = 4 << 20
 return `"omitted": true` instead of a value."""
 
 
-@inlineCallbacks
+@Stepwise
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/txn`: check permissions, run the transaction, return its results.
@@ -69,12 +68,12 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
         wanted.compares, _changes(wanted.success), _changes(wanted.failure), token
     )
     if wanted.is_read:
-        yield context.database.read_barrier()
+        yield context.barrier(request)
         yield context.turns.turn()
         outcome = context.database.store.evaluate(command)
     else:
-        yield check_leases(context, request, *leases_of(command))
-        outcome = yield context.database.write(command)
+        yield from check_leases.steps(context, request, *leases_of(command))
+        outcome = yield context.write(command)
     if outcome.status is not OutcomeStatus.DONE:
         raise refused(outcome)
     steps = wanted.success if outcome.results[0] else wanted.failure
@@ -84,7 +83,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
             action.keys, action.revision = changed, outcome.revision
     reads = TransactionReads(context.database.store, command, outcome)
     with after_commit(reads.has_changed):
-        results = yield _results(context, steps, reads)
+        results = yield from _results(context, steps, reads)
     fields = {
         "revision": outcome.revision,
         "succeeded": bool(outcome.results[0]),
@@ -93,7 +92,6 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     return json_response(200, fields)
 
 
-@inlineCallbacks
 def _results(
     context: Context, steps: Sequence[Step], reads: TransactionReads
 ) -> Steps[list[Any]]:

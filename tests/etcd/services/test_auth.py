@@ -246,7 +246,7 @@ def revoke(role: bytes) -> ChangeAccounts:
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
-@pytest.mark.parametrize("odd", ["", "X-Odd: 1\r\n"], ids=["fast", "slow"])
+@pytest.mark.parametrize("odd", ["", "X-Odd: 1\r\n folded\r\n"], ids=["fast", "slow"])
 def test_a_member_that_lags_does_not_grant_what_was_revoked(
     member: Member, method: str, odd: str
 ) -> None:
@@ -263,11 +263,9 @@ def test_a_member_that_lags_does_not_grant_what_was_revoked(
     lagging = Lagging(member)
     for _ in range(3):
         assert ask() == (204 if method == "PUT" else 404)
-    assert talk.protocol._plain_count == (0 if odd else 2)  # by the fast path
+    assert talk.protocol._plain_count == (0 if odd else 3)  # by the fast path
     lagging.missing = [revoke(b"ann")]
     before = member.database.store.revision
-    if not odd:
-        assert ask() == 503  # the client retries
     assert ask() == 403
     assert not lagging.missing
     assert member.database.store.revision == before
@@ -295,11 +293,17 @@ def test_without_accounts_nothing_waits() -> None:
     barriers = member.database.barriers
     assert member.guard.is_open
     talk = member.server.connect()
-    member.guard.confirm = None
-    member.guard._changed()
+    member.guard.confirm = None  # a new site has not caught up
     talk.say(b"PUT /a HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\nx")
     assert [reply.status for reply in talk.replies()] == [204]
     assert member.database.barriers == barriers
+
+
+def test_a_read_with_accounts_waits_for_one_barrier(member: Member) -> None:
+    before = member.database.barriers
+    for target in ("/a/1", "/_/kv?prefix=/a/"):
+        assert member.server.ask("GET", target, **basic("root")).status in (200, 404)
+    assert member.database.barriers == before + 2
 
 
 def test_without_a_leader_rights_cannot_be_confirmed(member: Member) -> None:

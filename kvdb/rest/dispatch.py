@@ -1,0 +1,298 @@
+"""
+The checks that every request of the HTTP API passes before its handler is called.
+
+::
+
+    ordinary HTTP/1 on keys and leases --> fast_path ------+
+                                                           +--> Dispatcher --> handler
+    all else --> twisted.web --> Klein --> over_twisted ---+
+
+Rules:
+
+* Even a request that is not in the table of endpoints passes the checks, so that
+  clients without access learn nothing.  Only for the renewal of a lease may a follower
+  leave the check of access to its leader.
+* Every request is reported here, to the audit log and `top` (`kvdb.activity`).
+* `OPTIONS` requires no permission, as its response depends on the table alone.
+* A browser that gets no key at `/` is redirected to the dashboard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvdb.access.guard import Guard
+from kvdb.access.rules import Principal
+from kvdb.activity.action import UNKNOWN_OPERATION, Action
+from kvdb.http.checks import READS, check_expect, check_host, check_modifiers
+from kvdb.http.compression import MIN_BYTES, Compression
+from kvdb.http.request import ApiRequest
+from kvdb.http.responses import Problem, Response, error_response
+from kvdb.http.streaming import StreamingResponse
+from kvdb.http.tasks import Stepwise
+from kvdb.http.turns import Steps
+from kvdb.rest import actions
+from kvdb.rest.authorization import (
+    asks_for_stale_data,
+    check_access,
+    check_right,
+    credentials_in,
+)
+from kvdb.rest.context import Context
+from kvdb.rest.endpoints import KEY_ROUTE, PROBES, Endpoint
+from kvdb.rest.handlers import leases
+from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
+from kvdb.rest.handlers.probes import is_etcd_probe
+from kvdb.rest.parsing import is_reserved
+from kvdb.rest.routes import allow, methods_of
+
+_JAVA_ACCEPTS: Final = "text/html, image/gif, image/jpeg,"
+"""The start of the default `Accept` header of Java's `HttpURLConnection`.  That client
+asks for HTML but is no browser, so it must not be redirected to the dashboard."""
+
+
+class Dispatcher:
+    """
+    Validates the requests to one member's HTTP API, and calls their handlers.
+
+    @ivar guard: checks access; None without access control.
+    """
+
+    def __init__(self, context: Context, guard: Guard | None) -> None:
+        self.context = context
+        self.guard = guard
+        self.compression = Compression(context.turns)
+        # Clients nearly always send the same Host, so its checks are not repeated.
+        self._accepted_host = ""
+
+    def observe(
+        self, request: ApiRequest, endpoint: Endpoint | None, size: int
+    ) -> None:
+        """
+        Give `request` the action that describes it to the audit log and `top`.  Call
+        this before `serve`, while requests are observed.
+
+        @param size: the length of the request's body.
+        """
+        request.action = Action(
+            self.context.activity.finished,
+            "http",
+            UNKNOWN_OPERATION,
+            request.address,
+            size=size,
+            credentials=credentials_in(request),
+        )
+        if endpoint is not None:
+            actions.describe(request.action, endpoint, request)
+
+    def serve(
+        self,
+        request: ApiRequest,
+        endpoint: Endpoint | None,
+        transport: Any,
+        may_last: bool = True,
+    ) -> Steps[Response | StreamingResponse]:
+        """
+        Return the response of the request's handler, or an error response.
+
+        @param endpoint: None if the request addresses no endpoint.
+        @param transport: knows the server's address and the client's certificate.
+        @param may_last: false if the body has arrived, and the response is no stream.
+        """
+        context, guard, headers = self.context, self.guard, request.headers
+        response: Any = None
+        try:
+            # For speed, a check is called only if its header is present.
+            if "expect" in headers:
+                check_expect(headers["expect"])
+            if headers.get("host") != self._accepted_host:
+                self._check_host(headers.get("host"), endpoint, transport)
+            if "origin" in headers:
+                context.settings.origins.check(request)
+            if guard is not None and guard.certificates_are_optional:
+                self._note_certificate(request, transport)
+            if endpoint is None:
+                response = yield from self._serve_unlisted(request)
+            elif endpoint.handler is leases.renew:
+                # The leader checks access, since a check here would wait for this
+                # member's log.  Without its response, this member serves the request.
+                response = yield from renew_at_leader.steps(context, request, endpoint)
+            if response is None:
+                assert endpoint is not None, "a request without a handler"
+                if guard is not None:
+                    # This is `not guard.is_open`, without the cost of a property.
+                    if guard.access is not None or guard.confirm is not None:
+                        yield from self._authorize(guard, request, endpoint)
+                    generation = guard.generation
+                    if may_last:
+                        self._follow_rules(guard, request, endpoint)
+                check_modifiers(request, endpoint.heeds)
+                if request.args and asks_for_stale_data(request):
+                    context.database.begin_stale_read()
+                handler = endpoint.handler
+                try:
+                    if type(handler) is Stepwise:
+                        response = yield from handler.steps(context, request)
+                    else:
+                        response = yield handler(context, request)
+                except Problem as problem:  # it may reveal whether a key exists
+                    response = self._refusal(request, problem)
+                if guard is not None and guard.generation != generation:
+                    yield from self._check_response(guard, request, endpoint, response)
+        except Exception as error:
+            response = self._refusal(request, error)
+        if request.action is not None:
+            actions.finish(request.action, response)
+        if endpoint is not None and endpoint.label != KEY_ROUTE:
+            response = yield from self._compressed(request, response)
+        return response  # type: ignore[no-any-return]
+
+    def _check_host(
+        self, host: str | None, endpoint: Endpoint | None, transport: Any
+    ) -> None:
+        check_host(host)
+        if endpoint is not None and endpoint.label in PROBES:
+            return  # load balancers send probes with any Host
+        if host is None:
+            raise Problem(400, "HTTP/1.1 requires a Host header")
+        settings = self.context.settings
+        try:
+            if settings.hosts is not None:
+                settings.hosts.check(host)
+        except Problem:
+            if settings.restricts_hosts(transport.getHost()):
+                raise
+        else:
+            self._accepted_host = host
+
+    def _note_certificate(self, request: ApiRequest, transport: Any) -> None:
+        """Let the client's optional certificate log `request` in, if it may."""
+        name = getattr(transport, "certificate_name", None)
+        origins = self.context.settings.origins
+        if name is not None and origins.may_use_certificate(request):
+            request.certificate_name = name
+            if request.action is not None:
+                request.action.certificate_name = name
+
+    # Access.
+
+    def _authorize(
+        self, guard: Guard, request: ApiRequest, endpoint: Endpoint | None
+    ) -> Steps[None]:
+        """Check the client's access, and note its permissions for the handler."""
+        health = self.context.database.health
+        principal = yield from check_access.steps(guard, request, endpoint, health)
+        request.principal, request.require = principal, partial(check_right, principal)
+        request.principal_now = _principal_now(guard, request)
+
+    def _follow_rules(
+        self, guard: Guard, request: ApiRequest, endpoint: Endpoint
+    ) -> None:
+        """Make changes of the access rules reach a stream, or a body that is late."""
+        request.principal_now = _principal_now(guard, request)
+        read, generation = request.read, guard.generation
+
+        @Stepwise
+        def read_and_check() -> Steps[bytes]:
+            body: bytes = yield read()
+            if guard.generation != generation:
+                yield from self._authorize(guard, request, endpoint)
+            request.has_passed_barrier = False  # it preceded a part of the request
+            return body
+
+        request.read = read_and_check
+
+    def _check_response(
+        self,
+        guard: Guard,
+        request: ApiRequest,
+        endpoint: Endpoint,
+        response: Response | StreamingResponse,
+    ) -> Steps[None]:
+        """Withhold what was read if access was revoked while the handler waited."""
+        if isinstance(response, Response) and request.method not in READS:
+            return  # the write has been applied, so it must not be reported as refused
+        try:
+            yield from self._authorize(guard, request, endpoint)
+        except Exception:
+            if isinstance(response, StreamingResponse):
+                response.drop()
+            raise
+
+    # Responses.
+
+    def _serve_unlisted(self, request: ApiRequest) -> Steps[Response]:
+        """
+        Respond to `OPTIONS` with the methods of its path, and any CORS headers.  Refuse
+        any other request that matches no endpoint.
+        """
+        settings = self.context.settings
+        if request.method != b"OPTIONS":
+            if self.guard is not None and not self.guard.is_open:
+                yield from self._authorize(self.guard, request, None)
+            raise _no_endpoint(request, settings.has_probes)
+        methods = allow(request.path, settings.has_probes).encode()
+        if not methods:
+            raise Problem(404, "address not found")
+        more = settings.origins.preflight(request, methods)
+        return Response(204, headers={b"allow": methods, **more})
+
+    def _refusal(self, request: ApiRequest, error: Exception) -> Response:
+        """
+        Return the response to a request that has failed.  That is a redirect to the
+        dashboard if a browser asked for `/`, and the key of this name is missing, there
+        is no leader, or credentials are required.
+        """
+        response = error_response(error, self.context.limit_hits)
+        is_root = request.path == b"/" and not request.args and request.method in READS
+        if is_root and response.status in (401, 404, 503):
+            wanted = request.headers.get("accept", "").lower()
+            if wanted.startswith("text/html") and not wanted.startswith(_JAVA_ACCEPTS):
+                # Relative, so that it holds behind a proxy's prefix.
+                return Response(302, headers={b"location": b"_/ui/"})
+        return response
+
+    def _compressed(
+        self, request: ApiRequest, response: Response | StreamingResponse
+    ) -> Steps[Response | StreamingResponse]:
+        """Compress the response with gzip if it is long and the client accepts gzip."""
+        if isinstance(response, Response) and len(response.body) >= MIN_BYTES:
+            accepted = request.headers.get("accept-encoding", "")
+            if self.compression.pays_for(response, accepted):
+                try:
+                    response = yield self.compression.compress(response)
+                except Exception as error:
+                    return error_response(error, self.context.limit_hits)
+        return response
+
+
+def _principal_now(guard: Guard, request: ApiRequest) -> Callable[[], Principal | None]:
+    return partial(guard.known, credentials_in(request), request.certificate_name)
+
+
+def _no_endpoint(request: ApiRequest, has_probes: bool) -> Problem:
+    """
+    Return the error for a request that matches no endpoint: 409 for a write to a path
+    that kvdb reserves, 404 for an unknown path, or 405 for an unsupported method.
+    """
+    path, method = request.path, request.method.decode("latin-1")
+    allowed = allow(path, has_probes)
+    is_write = method in ("PUT", "DELETE")
+    is_known = bool(allowed) and (method == "DELETE" or path.startswith(b"/_/ui"))
+    is_own_address = is_reserved(path) or (has_probes and is_etcd_probe(path))
+    if is_own_address and is_write and not is_known:
+        return Problem(
+            409,
+            "this address is reserved by kvdb",
+            "Use /_/kv/KEY for a key of this name.",
+        )
+    if not methods_of(path):
+        return Problem(404, "address not found")
+    return Problem(
+        405,
+        f"{method} is not allowed at this address",
+        "",
+        {b"allow": allowed.encode()},
+    )
