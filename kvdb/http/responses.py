@@ -38,9 +38,8 @@ from kvdb.telemetry.limits import Limit, LimitHits
 
 NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
 _NAMES: Final = {b"etag": b"ETag", b"www-authenticate": b"WWW-Authenticate"}
-_JSON: Final = json.JSONEncoder(
-    ensure_ascii=False
-)  # `json.dumps` would make one each time
+# `json.dumps` would make an encoder for each call.
+_JSON: Final = json.JSONEncoder(ensure_ascii=False)
 
 VARY: Final = b"Accept-Encoding, Origin"
 """The value of the `Vary` header in every response that depends on a request header.

@@ -28,7 +28,8 @@ each."""
 T = TypeVar("T")
 
 Steps: TypeAlias = Generator[Any, Any, T]
-"""The return type of an `inlineCallbacks` generator whose result is a `T`."""
+"""The return type of a generator whose result is a `T`, and which runs under
+`inlineCallbacks` or as a task (`kvdb.http.tasks`)."""
 
 
 @define(slots=True, eq=False)

@@ -143,6 +143,8 @@ class Dispatcher:
                     yield from self._check_response(guard, request, endpoint, response)
         except Exception as error:
             response = self._refusal(request, error)
+        if may_last:
+            request.read = bytes  # ends the reference cycle that `_follow_rules` makes
         if request.action is not None:
             actions.finish(request.action, response)
         if endpoint is not None and endpoint.label != KEY_ROUTE:

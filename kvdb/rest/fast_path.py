@@ -47,6 +47,10 @@ MAX_BATCH_BYTES: Final = 1 << 20
 while the member completes several requests in a row.  Beyond this amount they are sent
 at once."""
 
+MAX_ENCODED_TARGET_BYTES: Final = 512
+"""The longest target with a query or a percent sign that the fast path serves.  It
+decodes a target outside any lane, and the longest would take milliseconds."""
+
 SAMPLE_EVERY: Final = 64
 """Of the fast path's GETs of one key, one in this many has its duration measured, under
 the route label `key, plain`.  Measuring all would add too much to their CPU time."""
@@ -94,6 +98,8 @@ class KeyFastPath:
         method, target, fields, size = head
         path, args = target, _NO_ARGS
         if _QUESTION_MARK in target or PERCENT in target:
+            if len(target) > MAX_ENCODED_TARGET_BYTES:
+                return None
             query = target.partition(b"?")[2]
             try:
                 check_plus(method, query)

@@ -244,6 +244,17 @@ def test_the_cache_of_heads_is_bounded():
     assert heads._parse_fields.cache_info().currsize == MAX_CACHED_HEADS
 
 
+@pytest.mark.parametrize("target", ["/k?" + "%61&" * 2000, "/" + "%61" * 1000], ids=len)
+def test_a_target_that_is_slow_to_decode_waits_for_its_lane(target):
+    server = Server()
+    talk = server.connect()
+    talk.protocol.site.turns.requests.shorten(0)
+    talk.say(request(f"GET {target}"))
+    assert talk.replies() == []
+    server.clock.advance(0)
+    assert len(talk.replies()) == 1
+
+
 def test_a_request_that_waits_for_its_turn_ends_with_its_connection():
     server = Server()
     talk = server.connect()

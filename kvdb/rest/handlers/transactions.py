@@ -95,7 +95,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
 def _results(
     context: Context, steps: Sequence[Step], reads: TransactionReads
 ) -> Steps[list[Any]]:
-    """Fire with the JSON result of each operation in the branch that was applied."""
+    """Return the JSON result of each operation in the branch that was applied."""
     results: list[Any] = []
     size, store = 0, context.database.store
     for step in steps:
