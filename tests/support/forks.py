@@ -29,7 +29,6 @@ MODULES: Final = [
     "kvdb.http2.authority",
     "kvdb.node.node",
     "kvdb.rest.endpoints",
-    "kvdb.rest.fast_path",
     "kvdb.server.metrics.exposition",
     "kvdb.server.config.options",
     "kvdb.server.storage_services",
