@@ -1,4 +1,4 @@
-# A member in a container: docs/operating/containers.md
+# A member in a container: docs/guides/containers.md
 FROM docker.io/library/python:3.13-slim AS build
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./

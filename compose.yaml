@@ -2,7 +2,7 @@
 #
 #   docker compose up --build --wait
 #
-# See docs/operating/containers.md.
+# See docs/guides/containers.md.
 name: kvdb
 
 x-member: &member

@@ -1,5 +1,5 @@
 """
-The suites that compare kvdb's rates with etcd's for docs/operating/performance.md.
+The suites that compare kvdb's rates with etcd's for docs/reference/performance.md.
 
 * B{tls} uses a cluster as programs do: TLS on every connection, requests to all
   members, values of 2 KB, and seven shapes of request.

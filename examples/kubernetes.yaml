@@ -1,5 +1,5 @@
 # Three members.  Before you apply it, build the image from Containerfile, push it to a
-# registry, and set its name below.  See docs/operating/containers.md.
+# registry, and set its name below.  See docs/guides/containers.md.
 
 # One configuration file for each pod, named after the pod.
 apiVersion: v1

@@ -1,4 +1,4 @@
-# Alerts for a cluster with the job name "kvdb"; see docs/operating/monitoring.md.
+# Alerts for a cluster with the job name "kvdb"; see docs/guides/monitoring.md.
 #
 #   rule_files: [prometheus-alerts.yml]
 groups:

@@ -1,7 +1,7 @@
 # Prometheus configuration for a cluster, with the alerts in this directory.
 #
 # With TLS, add scheme: https and tls_config: {ca_file: ...}.  With an access file, add
-# authorization: {credentials_file: ...}; see docs/operating/security.md.
+# authorization: {credentials_file: ...}; see docs/reference/security.md.
 global:
   scrape_interval: 15s
 

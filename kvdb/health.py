@@ -11,7 +11,7 @@ Rules:
 * `kvdb.node.health.health_monitor` alone decides which conditions hold.  Everything
   else asks `Health` for an ability, and does not look at the disk, the engine or the
   Raft core.
-* Every condition has a row in `EFFECTS`.  docs/using/guarantees.md shows the same
+* Every condition has a row in `EFFECTS`.  docs/reference/guarantees.md shows the same
   table, and tests/node/health/test_health.py checks it against every consumer.
 """
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Creates a certificate authority and a certificate for each host, as described in
-# docs/operating/security.md.  Requires only openssl.
+# docs/reference/security.md.  Requires only openssl.
 #
 #     sh scripts/certificates.sh DIRECTORY HOST...
 #
@@ -30,7 +30,7 @@ if [ ! -f ca.key ]; then
     rm ca.csr ca.ext
 elif ! openssl x509 -in ca.crt -noout -text | grep -q "Certificate Sign"; then
     echo "warning: $directory/ca.crt has no keyUsage, so Python 3.13 and later refuse" \
-        "it; see docs/operating/security.md" >&2
+        "it; see docs/reference/security.md" >&2
 fi
 
 for host in "$@"; do

@@ -16,7 +16,7 @@ from tests.support import ROOT
 
 
 def page(name: str) -> str:
-    return (ROOT / "docs/operating" / name).read_text()
+    return (ROOT / "docs/guides" / name).read_text()
 
 
 def rows_under(name: str, heading: str, columns: int) -> list[list[str]]:
@@ -36,7 +36,7 @@ def test_each_option_is_listed_once_with_its_default() -> None:
     """A default in backticks is literal; any other text describes a computed one."""
     shown = [
         (name, default if default == "off" else re.sub(r"^[^`].*|`", "", default))
-        for names, default, _ in rows_under("configuration.md", "Options", 3)
+        for names, default, _ in rows_under("../reference/options.md", "Options", 3)
         for name in quoted(names)
     ]
     expected = [(f"--{row[0]}", row[2] or "") for row in Options.optParameters]
@@ -71,7 +71,9 @@ users of tests/etcd/test_rights.py, besides root, who may call its etcd methods.
 def test_the_table_of_permissions_has_each_http_endpoint() -> None:
     shown = [
         (request, PERMISSIONS[permission][0])
-        for permission, requests, _ in rows_under("security.md", "Permissions", 3)
+        for permission, requests, _ in rows_under(
+            "../reference/security.md", "Permissions", 3
+        )
         for request in quoted(requests)
     ]
     expected = {
@@ -87,7 +89,9 @@ def test_the_table_of_permissions_has_each_etcd_method() -> None:
     """tests/etcd/test_rights.py checks `USERS` by calling every served method."""
     shown = [
         (method, PERMISSIONS[permission][1])
-        for permission, _, methods in rows_under("security.md", "Permissions", 3)
+        for permission, _, methods in rows_under(
+            "../reference/security.md", "Permissions", 3
+        )
         for method in quoted(methods)
     ]
     assert dict(shown) == {method: " ".join(who) for method, who in USERS.items()}

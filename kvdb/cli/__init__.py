@@ -1,5 +1,5 @@
 """
-`kvdbctl`, the command line of kvdb.  See docs/using/kvdbctl.md.
+`kvdbctl`, the command line of kvdb.  See docs/reference/kvdbctl.md.
 Begin with `commands`, and then read `keys/basic.py`.  Each section of `kvdbctl --help`
 has a folder.
 

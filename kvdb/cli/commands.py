@@ -218,7 +218,7 @@ class _Tree(LazyGroup):
     outermost=True,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="The options can also follow a command.  set stands for put, ls and keys for"
-    " list, rm and del for delete.  See docs/using/kvdbctl.md.",
+    " list, rm and del for delete.  See docs/reference/kvdbctl.md.",
 )
 @click.version_option(__version__, prog_name=NAME, message="%(prog)s %(version)s")
 def tree() -> None:

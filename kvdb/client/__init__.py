@@ -1,5 +1,5 @@
 """
-The Python client library of kvdb.  See docs/using/python-client.md.
+The Python client library of kvdb.  See docs/guides/python-client.md.
 
 Begin with `client`, and then read `network/calls.py`.
 

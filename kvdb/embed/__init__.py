@@ -1,5 +1,5 @@
 """
-A member that belongs to a Python application.  See docs/using/embedding.md.
+A member that belongs to a Python application.  See docs/guides/embedding.md.
 
 ::
 

@@ -26,7 +26,7 @@ REMEDIES: Final[dict[type, str]] = {
         "Only one can be right, so a majority of the members has lost durable data: a"
         " data directory was restored from an older copy, or a disk lost what it had"
         " confirmed.  Keep {log} and the store beside it unchanged, stop the other"
-        " members, and see docs/operating/troubleshooting.md,"
+        " members, and see docs/guides/troubleshooting.md,"
         " 'Conflicting members'"
     ),
     AcknowledgedLost: (

@@ -37,7 +37,7 @@ log = Logger(namespace="kvdb.limits")
 @unique
 class Limit(Enum):
     """
-    A limit of docs/operating/limits.md.  Its value says what a member does when the
+    A limit of docs/reference/limits.md.  Its value says what a member does when the
     limit is hit, for the log.
     """
 

@@ -1,5 +1,5 @@
 """
-Real members for the tests of applications.  See docs/using/testing-with-pytest.md.
+Real members for the tests of applications.  See docs/guides/testing-with-pytest.md.
 
 The pytest fixtures `kvdb_cluster` and `kvdb_member` provide these classes.  For members
 in memory, which start faster but do not run Raft, see `kvdb.client.testing`.

@@ -66,7 +66,7 @@ def main() -> None:
         name=f"{project['name']}-client",
         version=run_path(str(ROOT / "kvdb/common/version.py"))["__version__"],
         description="The Python client of kvdb, a key-value store replicated by Raft",
-        long_description=(ROOT / "docs/using/python-client.md").read_text("utf-8"),
+        long_description=(ROOT / "docs/guides/python-client.md").read_text("utf-8"),
         long_description_content_type="text/markdown",
         license_expression=project["license"],
         license_files=["LICENSE"],

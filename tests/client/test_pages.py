@@ -1,5 +1,5 @@
 """
-The examples in docs/using/python-client.md and docs/using/kvdbctl.md work as shown, and
+The examples in docs/guides/python-client.md and docs/using/kvdbctl.md work as shown, and
 the arguments, options and defaults on those pages are those of the code.
 """
 
@@ -31,7 +31,7 @@ from tests.support import ROOT
 from tests.support.pages import PROGRAMS, python_blocks, section
 from tests.support.shell import Shell
 
-DOCS = ROOT / "docs/using"
+DOCS = ROOT / "docs/guides"
 CLIENT_PAGE = "python-client.md"
 
 
@@ -127,9 +127,12 @@ def test_the_errors_of_the_client_are_documented():
         (CLIENT_PAGE, f"`KVDB_ENDPOINTS` (by default `{DEFAULT_ENDPOINTS}`)"),
         (CLIENT_PAGE, f"sends nothing for {SILENT_SECONDS:g} seconds"),
         (CLIENT_PAGE, f"`ttl` seconds ({LOCK_SECONDS} by default)"),
-        ("etcd-compatibility.md", f"reports the version {ETCD_VERSION} in"),
-        ("kvdbctl.md", f"Default: `{options.DEFAULT_ENDPOINTS}`."),
-        ("kvdbctl.md", f"including all retries. Default: {COMMAND_SECONDS:g}."),
+        ("etcd/differences.md", f"reports the version {ETCD_VERSION} in"),
+        ("../reference/kvdbctl.md", f"Default: `{options.DEFAULT_ENDPOINTS}`."),
+        (
+            "../reference/kvdbctl.md",
+            f"including all retries. Default: {COMMAND_SECONDS:g}.",
+        ),
     ],
 )
 def test_a_default_on_a_page_is_that_of_the_code(page, words):
@@ -138,7 +141,7 @@ def test_a_default_on_a_page_is_that_of_the_code(page, words):
 
 def test_examples_of_kvdbctl() -> None:
     shell = Shell(at_procfile_addresses(FakeCluster()))
-    text = (DOCS / "kvdbctl.md").read_text()
+    text = (DOCS / "../reference/kvdbctl.md").read_text()
     shown = re.findall(r"^    \$ kvdbctl (.*)\n((?:    [^$].*\n)*)", text, re.MULTILINE)
     assert len(shown) > 15
     for line, expected in shown:
@@ -166,7 +169,7 @@ def commands(
 
 
 def test_all_commands_and_options_are_documented() -> None:
-    text = (DOCS / "kvdbctl.md").read_text()
+    text = (DOCS / "../reference/kvdbctl.md").read_text()
     found = commands(tree)
     assert len(found) > 12
     for words, command in found:
@@ -188,14 +191,14 @@ def options_of(command):
 
 
 def test_every_option_on_the_page_of_kvdbctl_exists():
-    text = (DOCS / "kvdbctl.md").read_text()
+    text = (DOCS / "../reference/kvdbctl.md").read_text()
     # Of a locked job, and of the server.
     of_other_programs = {"--all", "--join", "--peer-url"}
     known = {name for _, command in commands(tree) for name in options_of(command)}
     shown = set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", text))
     assert shown - of_other_programs <= {*known, "--help"}
     common = set(options_of(tree)) - {"--version"}
-    assert set(table("kvdbctl.md", "Common options")) == common
+    assert set(table("../reference/kvdbctl.md", "Common options")) == common
 
 
 @pytest.mark.parametrize(
@@ -210,7 +213,9 @@ def test_every_option_on_the_page_of_kvdbctl_exists():
 )
 def test_the_default_of_an_option_is_that_of_the_code(command, option, words):
     default = options_of(dict(commands(tree))[command])[option].default
-    assert words.format(default) in " ".join((DOCS / "kvdbctl.md").read_text().split())
+    assert words.format(default) in " ".join(
+        (DOCS / "../reference/kvdbctl.md").read_text().split()
+    )
 
 
 def test_the_help_of_a_restore_gives_the_default_revision_step_of_recover():
@@ -222,7 +227,9 @@ def test_the_help_of_a_restore_gives_the_default_revision_step_of_recover():
 
 
 def test_all_exit_statuses_are_documented() -> None:
-    text = (DOCS / "kvdbctl.md").read_text().partition("## Exit statuses")[2]
+    text = (
+        (DOCS / "../reference/kvdbctl.md").read_text().partition("## Exit statuses")[2]
+    )
     rows = re.findall(r"^\| ([0-9, ]+) \|", text, re.MULTILINE)
     told = {int(number) for row in rows for number in row.split(",")}
     there = {status for _, status in STATUSES} | {console.DONE, console.USAGE}

@@ -1,4 +1,4 @@
-"""The examples in docs/using/recipes.md, as shown there."""
+"""The examples in docs/guides/recipes.md, as shown there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The code of docs/using/embedding.md, run as the page says."""
+"""The code of docs/guides/embedding.md, run as the page says."""
 
 import contextlib
 import os

@@ -28,7 +28,7 @@ from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
 KUBERNETES = ROOT / "examples/kubernetes.yaml"
-PAGE = ROOT / "docs/operating/containers.md"
+PAGE = ROOT / "docs/guides/containers.md"
 IMAGE = re.sub(r"^#.*\n|\\\n", "", (ROOT / "Containerfile").read_text(), flags=re.M)
 """The instructions of the image, each on a line."""
 

@@ -1,4 +1,4 @@
-"""The commands of docs/using/export-and-import.md, typed against a real member."""
+"""The commands of docs/guides/export-and-import.md, typed against a real member."""
 
 import pytest
 
@@ -10,4 +10,4 @@ from tests.support.processes import PATIENCE
 @pytest.mark.slow
 def test_the_page_can_be_typed(kvdb_member, tmp_path):
     environment = {"KVDB_ENDPOINTS": kvdb_member.url, "KVDB_TIMEOUT": str(PATIENCE)}
-    type_page(Shell(tmp_path, {}, environment), "docs/using/export-and-import.md")
+    type_page(Shell(tmp_path, {}, environment), "docs/guides/export-and-import.md")

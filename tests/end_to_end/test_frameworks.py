@@ -1,5 +1,5 @@
 """
-The programs in docs/using/python-client.md with real members: each continues when the
+The programs in docs/guides/python-client.md with real members: each continues when the
 member that it talks to, the leader, is killed.
 """
 

@@ -141,7 +141,7 @@ def use_the_fixtures(programs: Path, directory: Path) -> None:
 def add_and_remove_the_client(programs: Path, directory: Path) -> None:
     """Install the client from a git URL beside the full package, and remove it."""
     repository = directory / "repository"
-    for name in ("kvdb", "scripts", "docs/using"):
+    for name in ("kvdb", "scripts", "docs/guides"):
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, repository / name, ignore=ignore)
     for name in ("LICENSE", "pyproject.toml"):

@@ -1,5 +1,5 @@
 """
-The commands of docs/using/moving-from-etcd.md work as shown, and what clients hold from
+The commands of docs/guides/etcd/move.md work as shown, and what clients hold from
 before a move is still valid after it.
 """
 
@@ -17,7 +17,7 @@ import pytest
 from tests.support.console_docs import Shell, steps_of
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
-PAGE = "docs/using/moving-from-etcd.md"
+PAGE = "docs/guides/etcd/move.md"
 
 SHORT_TTL = 15
 """Seconds; long enough that the lease does not expire before the move is compared."""

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/backup-and-recovery.md work when typed in order."""
+"""The commands of docs/guides/backup.md work when typed in order."""
 
 from __future__ import annotations
 
@@ -7,4 +7,4 @@ from tests.support.console_docs import Shell
 
 
 def test_backup_restore_and_recovery(shell: Shell) -> None:
-    type_page(shell, "docs/operating/backup-and-recovery.md")
+    type_page(shell, "docs/guides/backup.md")

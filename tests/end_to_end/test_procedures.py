@@ -12,15 +12,15 @@ from tests.support.console_docs import Shell, Step, matches
 
 
 def test_running_a_cluster(shell: Shell) -> None:
-    type_page(shell, "docs/operating/cluster.md")
+    type_page(shell, "docs/guides/members.md")
 
 
 def test_a_forgotten_password(shell: Shell) -> None:
-    type_page(shell, "docs/operating/troubleshooting.md")
+    type_page(shell, "docs/guides/troubleshooting.md")
 
 
 def test_every_operating_page_with_commands_is_typed() -> None:
-    pages = sorted((ROOT / "docs/operating").glob("*.md"))
+    pages = sorted((ROOT / "docs/guides").glob("*.md"))
     assert [page.name for page in pages if typed_headings(str(page))] == [
         "backup-and-recovery.md",  # by test_operations.py
         "cluster.md",

@@ -1,4 +1,4 @@
-"""The configurations of docs/operating/proxies.md, in real nginx and HAProxy."""
+"""The configurations of docs/guides/proxies.md, in real nginx and HAProxy."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class Proxy:
 
 def configuration(kind: str, members: list[int], port: int, pair: str) -> str:
     """The block of the page, with the addresses and files of this test."""
-    page = (ROOT / "docs/operating/proxies.md").read_text()
+    page = (ROOT / "docs/guides/proxies.md").read_text()
     found = re.findall(rf"^```{kind}\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     assert len(found) == 1
     text = str(found[0])

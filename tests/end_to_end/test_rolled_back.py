@@ -88,7 +88,7 @@ def test_a_contradicted_member_stops(
         one.start()
         assert one.wait() == 1
         assert "the node stops: the leader's log has" in one.log
-        assert "docs/operating/troubleshooting.md" in one.log
+        assert "docs/guides/troubleshooting.md" in one.log
         assert "Traceback" not in one.log
         # Its log must not be overwritten: it stops again, with its data intact.
         one.start()

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/security.md work when typed in order."""
+"""The commands of docs/reference/security.md work when typed in order."""
 
 from __future__ import annotations
 
@@ -13,4 +13,4 @@ def test_the_tutorial_and_the_rotation_of_a_ca(shell: Shell) -> None:
         "kvdbctl init": f"kvdbctl init --port {port} --peer-port {peer_port}",
         "127.0.0.1:12380": f"127.0.0.1:{port}",
     }
-    type_page(shell, "docs/operating/security.md")
+    type_page(shell, "docs/reference/security.md")

@@ -17,7 +17,7 @@ from tests.support.console_docs import Shell, Step, matches, steps_of
 from tests.support.grpc_methods import method
 from tests.support.processes import until
 
-PAGE = "docs/using/tour.md"
+PAGE = "docs/start/tour.md"
 
 
 def any_figures(text: str) -> str:

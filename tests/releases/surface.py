@@ -30,7 +30,7 @@ from tests.support.processes import PATIENCE, ask, local_cluster
 
 FILE = Path(__file__).with_name("surface.txt")
 
-PAGE = ROOT / "docs/using/public-interfaces.md"
+PAGE = ROOT / "docs/reference/public-interfaces.md"
 MODULES = {
     module: re.findall(r"`(\w+)`", names)
     for module, names in re.findall(

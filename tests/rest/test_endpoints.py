@@ -86,7 +86,9 @@ def test_klein_does_not_normalize_a_request(method, target, status):
 
 def test_all_endpoints_are_documented() -> None:
     page = (
-        (ROOT / "docs/using/http-api.md").read_text().partition("## All endpoints")[2]
+        (ROOT / "docs/reference/http-api.md")
+        .read_text()
+        .partition("## All endpoints")[2]
     )
     shown = re.findall(r"^\| `(\w+) (/\S*)` \| `(\w+)` \|", page, re.MULTILINE)
     expected = [(row.method, row.path, row.label) for row in ENDPOINTS]

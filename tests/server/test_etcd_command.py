@@ -435,7 +435,7 @@ def test_every_flag_of_the_installed_etcd_is_known():
     [("Supported", Translated), ("Refused", Refused), ("Ignored", Ignored)],
 )
 def test_the_manual_lists_each_flag(heading, treatment):
-    page = (ROOT / "docs/operating/etcd-command.md").read_text()
+    page = (ROOT / "docs/guides/etcd/command.md").read_text()
     section = page.partition(f"### {heading} flags\n")[2].partition("\n#")[0]
     rows = [row.split(" | ") for row in re.findall(r"(?m)^\| (`.*) \|$", section)]
     flags = {k: one for k, one in ETCD_FLAGS.items() if isinstance(one, treatment)}

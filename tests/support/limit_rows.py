@@ -6,7 +6,7 @@ import re
 
 from tests.support import ROOT
 
-PAGES = ("docs/operating/limits.md", "docs/internals/bounds.md")
+PAGES = ("docs/reference/limits.md", "docs/internals/bounds.md")
 ROWS = [
     line.strip("| ").split(" | ")
     for page in PAGES

@@ -20,16 +20,16 @@ PROGRAMS: Final = (
 
 
 def section(name: str, heading: str) -> str:
-    """The text below a heading of a page in docs/using/, up to the next heading."""
-    text = (ROOT / "docs/using" / name).read_text()
+    """The text below a heading of a page in docs/guides/, up to the next heading."""
+    text = (ROOT / "docs/guides" / name).read_text()
     _, *parts = re.split(r"^##+ (.+)\n", text, flags=re.MULTILINE)
     return dict(zip(parts[::2], parts[1::2], strict=True))[heading]
 
 
 def python_blocks(name: str, *headings: str) -> list[str]:
-    """The Python blocks of a page in docs/using/, or only of the given sections."""
+    """The Python blocks of a page in docs/guides/, or only of the given sections."""
     if headings:
         text = "".join(section(name, heading) for heading in headings)
     else:
-        text = (ROOT / "docs/using" / name).read_text()
+        text = (ROOT / "docs/guides" / name).read_text()
     return re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE)

@@ -1,5 +1,5 @@
 """
-Each row of docs/operating/limits.md that refuses or closes something on a member is
+Each row of docs/reference/limits.md that refuses or closes something on a member is
 counted under a name.
 """
 

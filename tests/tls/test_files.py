@@ -193,7 +193,7 @@ SCRIPT = ROOT / "scripts" / "certificates.sh"
 
 
 def test_certificate_script(tmp_path: Path) -> None:
-    """scripts/certificates.sh creates what docs/operating/security.md describes."""
+    """scripts/certificates.sh creates what docs/reference/security.md describes."""
     subprocess.run(
         ["sh", str(SCRIPT), str(tmp_path), "127.0.0.1", "db2.example.org"],
         check=True,

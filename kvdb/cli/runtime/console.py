@@ -34,7 +34,7 @@ NOT_WRITTEN: Final = 9
 INTERRUPTED: Final = 130
 PIPE_CLOSED: Final = 141
 TERMINATED: Final = 143
-"""The exit status after SIGTERM. docs/using/kvdbctl.md lists all exit statuses."""
+"""The exit status after SIGTERM. docs/reference/kvdbctl.md lists all exit statuses."""
 
 
 def note(errors: TextIO, text: str, as_json: bool = False, **more: object) -> None:

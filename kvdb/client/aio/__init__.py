@@ -1,5 +1,5 @@
 """
-The kvdb client for asyncio programs.  See docs/using/python-client.md.
+The kvdb client for asyncio programs.  See docs/guides/python-client.md.
 
 Import the classes of errors and results from `kvdb.client`.
 """

@@ -44,7 +44,7 @@ class _GatewayAttempts(Attempts):
             raise Refused(
                 "the limit on users, roles or a role's permissions is reached",
                 endpoint=response.endpoint,
-                hint="Delete some; see docs/operating/limits.md.",
+                hint="Delete some; see docs/reference/limits.md.",
             )
         if any(text in response.body for text in _MAY_BE_APPLIED):
             response = response._replace(status=504)

@@ -1,6 +1,6 @@
 """
 The blocking kvdb client, for Flask, Django and scripts.  See
-docs/using/python-client.md.
+docs/guides/python-client.md.
 
 Import the classes of errors and results from `kvdb.client`.
 """

@@ -222,7 +222,7 @@ class Admission(PumpObserver):
             RefusalCode.UNSUPPORTED_VERSION,
             f"member {node_id} runs release 0.1.0 or an earlier one, and member"
             f" {self.identity.node_id} has data that a later release began: see"
-            " docs/operating/upgrades.md, 'New clusters'",
+            " docs/guides/upgrade.md, 'New clusters'",
         )
 
     def cluster_learned(self, cluster_id: int) -> None:

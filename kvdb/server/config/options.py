@@ -232,7 +232,7 @@ class Options(usage.Options):
             "sync-interval",
             "0",
             "Milliseconds by which writes may be acknowledged before they are synced."
-            "  Faster on slow disks, but see docs/operating/configuration.md."
+            "  Faster on slow disks, but see docs/reference/options.md."
             "  0: never.",
             amount_parser(0, MAX_SYNC_INTERVAL, "ms"),
         ),
@@ -375,7 +375,7 @@ class Options(usage.Options):
             "allowed-hosts",
             None,
             "Host names in URLs of clients: NAME, *.NAME or *, separated by commas."
-            "  [default: all, or only local ones, see docs/operating/proxies.md]",
+            "  [default: all, or only local ones, see docs/guides/proxies.md]",
             list_parser(parse_host),
         ),
         _option(

@@ -1,5 +1,5 @@
 """
-The table of a member's metrics (docs/operating/monitoring.md#metrics).
+The table of a member's metrics (docs/guides/monitoring.md#metrics).
 
 The other packages count in plain attributes and do not import this module, whose rows
 read them on each scrape.

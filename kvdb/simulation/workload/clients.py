@@ -4,7 +4,7 @@ HTTP clients of a simulated cluster that use single keys, each on its own machin
 After a timeout the result of an operation is unknown.  A write with an idempotency key
 is retried, on any member, until its outcome is known.
 
-Status codes are interpreted as in docs/using/http-api.md: after 503 and 507 nothing
+Status codes are interpreted as in docs/reference/http-api.md: after 503 and 507 nothing
 was done; after 504 or a lost connection the outcome is unknown.
 """
 

@@ -1,6 +1,6 @@
 """
 Requests as they are sent, and their responses: in JSON over HTTP/1.1
-(docs/using/http-api.md), and as messages of etcd's API over gRPC.
+(docs/reference/http-api.md), and as messages of etcd's API over gRPC.
 
 Rules: every status that is not listed here is an error of the server.
 """

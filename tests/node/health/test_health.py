@@ -31,7 +31,7 @@ MIB = 1 << 20
 
 def table_of_the_manual():
     """The rows of the table of conditions by name, each with its cells by heading."""
-    page = (ROOT / "docs/using/guarantees.md").read_text()
+    page = (ROOT / "docs/reference/guarantees.md").read_text()
     table = re.search(r"^\| condition \| ready \|.*?\n\n", page + "\n", re.M | re.S)[0]
     heads, _, *rows = [
         [cell.strip(" `") for cell in line.strip("|").split("|")]

@@ -43,7 +43,7 @@ HOLDING = [
 
 
 def test_each_metric_is_on_the_page():
-    page = (ROOT / "docs/operating/monitoring.md").read_text()
+    page = (ROOT / "docs/guides/monitoring.md").read_text()
     rows = METRICS + ETCD_METRICS
     names = {row.name + "_total" * (row.kind == COUNTER) for row in rows}
     assert names == set(re.findall(r"`((?:kvdb|etcd|grpc_server)_\w+)`", page))
