@@ -24,7 +24,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	etcd-judges machines bench screenshots release format clean
+	etcd-judges machines bench reference screenshots release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -160,6 +160,9 @@ machines: $(ALL)  ## Install and maintain clusters under real systemd: make mach
 
 mutants: $(ALL)  ## Insert small bugs and check that the tests find each.
 	@$(BIN)/python -m tests.mutants
+
+reference: $(QUICK)  ## Update the generated parts of docs/reference.
+	@$(BIN)/python -m cogapp -r -I . --verbosity=1 $$(find docs/reference -name '*.md')
 
 screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requires Chromium).
 	@$(BIN)/python -m tests.dashboard.screenshots docs/images

@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from cogapp import Cog
 
 from tests.support import ROOT
 
@@ -55,10 +56,17 @@ def test_no_port_is_one_that_outgoing_connections_get(page: Path) -> None:
     assert [port for port in ports if int(port) >= 32768] == []
 
 
+def test_the_generated_reference_is_current(monkeypatch, capsys) -> None:
+    monkeypatch.chdir(ROOT)
+    pages = [identify(page) for page in (ROOT / "docs/reference").rglob("*.md")]
+    status = Cog().main(["cog", "--check", "-I", ".", "--verbosity=1", *pages])
+    assert status == 0, f"run make reference\n{capsys.readouterr()}"
+
+
 def test_the_list_of_pages_has_each_page_once() -> None:
     index = ROOT / "docs" / "README.md"
-    listed = re.findall(r"\]\((\w+/[\w-]+\.md)\)", index.read_text())
-    pages = (ROOT / "docs").glob("*/*.md")
+    listed = re.findall(r"\]\((\w[\w/]*/[\w-]+\.md)\)", index.read_text())
+    pages = (ROOT / "docs").glob("*/**/*.md")
     assert sorted(listed) == sorted(str(p.relative_to(ROOT / "docs")) for p in pages)
 
 
