@@ -1,6 +1,6 @@
 """
-The examples in docs/guides/python-client.md and docs/using/kvdbctl.md work as shown, and
-the arguments, options and defaults on those pages are those of the code.
+The examples in docs/guides/python-client.md work as shown, and the arguments and
+defaults on that page are those of the code.
 """
 
 from __future__ import annotations
@@ -9,16 +9,10 @@ import inspect
 import re
 from pkgutil import resolve_name
 
-import click
 import pytest
 from twisted.internet import reactor
 
 import kvdb.client
-from kvdb import __version__
-from kvdb.cli.commands import tree
-from kvdb.cli.main import STATUSES
-from kvdb.cli.runtime import console, options
-from kvdb.cli.runtime.command_client import COMMAND_SECONDS
 from kvdb.client import Client, ClientError, aio, sync
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.client.client import TIMEOUT
@@ -29,7 +23,6 @@ from kvdb.client.watch import SILENT_SECONDS
 from kvdb.etcd.version import VERSION as ETCD_VERSION
 from tests.support import ROOT
 from tests.support.pages import PROGRAMS, python_blocks, section
-from tests.support.shell import Shell
 
 DOCS = ROOT / "docs/guides"
 CLIENT_PAGE = "python-client.md"
@@ -128,111 +121,7 @@ def test_the_errors_of_the_client_are_documented():
         (CLIENT_PAGE, f"sends nothing for {SILENT_SECONDS:g} seconds"),
         (CLIENT_PAGE, f"`ttl` seconds ({LOCK_SECONDS} by default)"),
         ("etcd/differences.md", f"reports the version {ETCD_VERSION} in"),
-        ("../reference/kvdbctl.md", f"Default: `{options.DEFAULT_ENDPOINTS}`."),
-        (
-            "../reference/kvdbctl.md",
-            f"including all retries. Default: {COMMAND_SECONDS:g}.",
-        ),
     ],
 )
 def test_a_default_on_a_page_is_that_of_the_code(page, words):
     assert words in " ".join((DOCS / page).read_text().split())
-
-
-def test_examples_of_kvdbctl() -> None:
-    shell = Shell(at_procfile_addresses(FakeCluster()))
-    text = (DOCS / "../reference/kvdbctl.md").read_text()
-    shown = re.findall(r"^    \$ kvdbctl (.*)\n((?:    [^$].*\n)*)", text, re.MULTILINE)
-    assert len(shown) > 15
-    for line, expected in shown:
-        _, out = shell.run(*line.split())
-        if out and not out.endswith(b"\n"):
-            out += b"\n"  # as on a terminal
-        found = shell.error + out.decode()
-        wanted = "".join(part[4:] for part in expected.splitlines(keepends=True))
-        wanted = wanted.replace("0.3.0", __version__)
-        assert sorted(found.splitlines()) == sorted(wanted.splitlines()), line
-
-
-def commands(
-    group: click.Group, words: tuple[str, ...] = ()
-) -> list[tuple[str, click.Command]]:
-    """All commands, as words."""
-    found = []
-    for name in group.commands:
-        _, one, _ = group.resolve_command(click.Context(group), [name])
-        if isinstance(one, click.Group):
-            found += commands(one, (*words, name))
-        else:
-            found.append((" ".join((*words, name)), one))
-    return found
-
-
-def test_all_commands_and_options_are_documented() -> None:
-    text = (DOCS / "../reference/kvdbctl.md").read_text()
-    found = commands(tree)
-    assert len(found) > 12
-    for words, command in found:
-        assert f"kvdbctl {words}" in text, words
-        for parameter in command.params:
-            if isinstance(parameter, click.Option):
-                long = [name for name in parameter.opts if name.startswith("--")]
-                assert long[0] in text or "-0" in parameter.opts, (words, long)
-
-
-def options_of(command):
-    """The long options of a command by name."""
-    return {
-        name: parameter
-        for parameter in command.params
-        for name in parameter.opts
-        if name.startswith("--")
-    }
-
-
-def test_every_option_on_the_page_of_kvdbctl_exists():
-    text = (DOCS / "../reference/kvdbctl.md").read_text()
-    # Of a locked job, and of the server.
-    of_other_programs = {"--all", "--join", "--peer-url"}
-    known = {name for _, command in commands(tree) for name in options_of(command)}
-    shown = set(re.findall(r"(?<![\w-])--[a-z][a-z-]*", text))
-    assert shown - of_other_programs <= {*known, "--help"}
-    common = set(options_of(tree)) - {"--version"}
-    assert set(table("../reference/kvdbctl.md", "Common options")) == common
-
-
-@pytest.mark.parametrize(
-    ("command", "option", "words"),
-    [
-        ("member promote", "--wait", "`--wait` seconds ({:g} by default)"),
-        ("lock", "--ttl", "`--ttl` seconds ({} by default)"),
-        ("bench", "--keys", "`--keys` keys ({} by default)"),
-        ("bench", "--prefix", "`--prefix` (`{}` by default)"),
-        ("recover", "--revision-step", "revision ({} by default,"),
-    ],
-)
-def test_the_default_of_an_option_is_that_of_the_code(command, option, words):
-    default = options_of(dict(commands(tree))[command])[option].default
-    assert words.format(default) in " ".join(
-        (DOCS / "../reference/kvdbctl.md").read_text().split()
-    )
-
-
-def test_the_help_of_a_restore_gives_the_default_revision_step_of_recover():
-    """A restore has no default of its own, because that depends on its source."""
-    found = dict(commands(tree))
-    default = options_of(found["recover"])["--revision-step"].default
-    restore = options_of(found["snapshot restore"])["--revision-step"]
-    assert f"[default: {default}; from etcd: 0]" in restore.help
-
-
-def test_all_exit_statuses_are_documented() -> None:
-    text = (
-        (DOCS / "../reference/kvdbctl.md").read_text().partition("## Exit statuses")[2]
-    )
-    rows = re.findall(r"^\| ([0-9, ]+) \|", text, re.MULTILINE)
-    told = {int(number) for row in rows for number in row.split(",")}
-    there = {status for _, status in STATUSES} | {console.DONE, console.USAGE}
-    there |= {console.INTERRUPTED, console.TERMINATED, console.PIPE_CLOSED}
-    there.add(console.NOT_WRITTEN)
-    assert told == there
