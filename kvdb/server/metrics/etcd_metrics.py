@@ -80,7 +80,7 @@ ETCD_METRICS: Final = (
         "etcd_debugging_lease_revoked",
         COUNTER,
         lambda s: s.node.store.leases.removed,
-        "Number of leases that were revoked or have expired since then.",
+        "Number of leases that have ended since this member opened its store.",
     ),
     Row(
         "etcd_server_quota_backend_bytes",
@@ -135,6 +135,7 @@ ETCD_METRICS: Final = (
         _OWN["grpc_calls"],
         name="grpc_server_handled",
         read=_handled,
+        help="Number of completed gRPC calls.",
         labels=(*_GRPC, "grpc_code"),
     ),
     evolve(

@@ -1,5 +1,5 @@
 """
-The table of a member's metrics (docs/guides/monitoring.md#metrics).
+The table of a member's metrics (docs/reference/metrics.md).
 
 The other packages count in plain attributes and do not import this module, whose rows
 read them on each scrape.
@@ -9,7 +9,8 @@ Rules:
 * Labels are bounded: routes have names, peers are members, and methods and statuses are
   those of HTTP.
 * A scrape changes nothing, except that the first one begins the count of keys.
-* A help text states by itself what the metric measures and its unit.
+* A help text states by itself what the metric measures and its unit.  The manual
+  is generated from the help texts.
 """
 
 from __future__ import annotations
@@ -410,14 +411,14 @@ METRICS: Final = (
         "kvdb_http_requests",
         COUNTER,
         lambda s: dict(s.site.counted()),
-        "Number of HTTP requests answered.",
+        "Number of completed HTTP requests.",
         ["route", "method", "status"],
     ),
     Row(
         "kvdb_http_request_duration_seconds",
         HISTOGRAM,
         lambda s: dict(s.site.durations()),
-        "Seconds to answer HTTP requests; of plain reads and writes 1 in 64.",
+        "Seconds to respond to HTTP requests; plain GETs of one key are sampled.",
         ["route"],
     ),
     Row(
@@ -449,14 +450,14 @@ METRICS: Final = (
         "kvdb_grpc_calls",
         COUNTER,
         lambda s: s.calls.counts,
-        "Number of gRPC calls that have ended.",
+        "Number of completed gRPC calls, by method and numeric status code.",
         ["method", "code"],
     ),
     Row(
         "kvdb_grpc_call_duration_seconds",
         HISTOGRAM,
         lambda s: dict(s.calls.durations()),
-        "Seconds to answer gRPC calls that have one response.",
+        "Seconds to respond to unary gRPC calls, except Lock and Campaign.",
         ["method"],
     ),
 )
