@@ -53,7 +53,9 @@ decodes a target outside any lane, and the longest would take milliseconds."""
 
 SAMPLE_EVERY: Final = 64
 """Of the fast path's GETs of one key, one in this many has its duration measured, under
-the route label `key, plain`.  Measuring all would add too much to their CPU time."""
+the route label `SAMPLED_ROUTE`.  Measuring all would add too much to their CPU time."""
+
+SAMPLED_ROUTE: Final = "key, plain"
 
 _NO_ARGS: Final[Mapping[bytes, Sequence[bytes]]] = MappingProxyType({})
 _QUESTION_MARK: Final = ord("?")
@@ -214,7 +216,7 @@ class _Exchange(Task[Any]):
         connection.site.counts[label, method.decode(), result.status] += 1
         if self._begun is not None:
             if self._endpoint.handler is keys.get:
-                label = "key, plain"
+                label = SAMPLED_ROUTE
             seconds = fast_path.context.clock.seconds() - self._begun
             connection.site.histograms[label].observe(seconds)
         if fast_path.origins.names:

@@ -29,11 +29,12 @@ from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
-from kvdb.rest.fast_path import KeyFastPath
+from kvdb.rest.fast_path import SAMPLED_ROUTE, KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.over_twisted import API, RawPathResource
 from kvdb.rest.routes import label_of, routed_path
 from kvdb.rights.accounts import EnforcedAccounts
+from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import LimitHits
 
 
@@ -118,7 +119,7 @@ def make_site(
         database.add_batch_listener(http2)
         return http2
 
-    return Site(
+    site = Site(
         fast_path,
         turns,
         settings.max_connections,
@@ -140,6 +141,8 @@ def make_site(
         calls=calls,
         make_http2=make_http2,
     )
+    site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample
+    return site
 
 
 def _is_urgent(has_probes: bool, target: bytes) -> bool:

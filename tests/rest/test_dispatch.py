@@ -1,4 +1,4 @@
-"""What a request leaves behind once the dispatcher has served it."""
+"""Requests that wait in the dispatcher, and what they leave behind."""
 
 import gc
 
@@ -32,3 +32,20 @@ def test_requests_are_freed_without_the_garbage_collector(has_fast_path):
         assert requests_in_memory() == before
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("target", [b"/k?", b"/_/kv?prefix=/&"])
+def test_a_postponed_stale_read_is_prepared_when_it_reads(target):
+    """Otherwise it could show a state that a restart would take back."""
+    server = Server()
+    talk, prepared = server.connect(), []
+    server.database.begin_stale_read = lambda: prepared.append(True)
+    turns = talk.protocol.site.turns
+    turns.shorten(0)
+    turns.reads.shorten(0)
+    talk.say(b"GET %bconsistency=stale HTTP/1.1\r\nHost: n\r\n\r\n" % target)
+    assert talk.replies() == []
+    prepared.clear()
+    server.clock.advance(0)
+    assert len(talk.replies()) == 1
+    assert prepared

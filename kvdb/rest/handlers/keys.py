@@ -112,6 +112,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     store, lane = context.database.store, context.turns.reads
     if lane.is_over() and not (revision is None and store.is_quick_to_read(key)):
         yield lane.turn()
+        if not linearizable:
+            context.database.begin_stale_read()  # the store has moved on meanwhile
     try:
         record = store.get(key, revision)
     except ValueError as error:

@@ -103,6 +103,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         yield context.barrier(request)
     # A barrier may release many reads in one turn.
     yield context.turns.turn()
+    if not linearizable:
+        context.database.begin_stale_read()  # the store may have moved on meanwhile
     wanted = _range_of(prefix, start, reverse)
     if revision is None and not (count_only or reverse or delimiter):
         # For speed, the usual list reads the store directly, without opening a view.
