@@ -47,6 +47,9 @@ COMPILE = $(BIN)/python -c 'import kvdb.server.service' & $(BIN)/python -c \
 PYTEST = $(BIN)/python -m pytest -q --dist worksteal $(if $(filter true 1,$(CI)),--fail-on-skip) \
 	$(if $(COVERAGE),--cov --cov-append --cov-report=)
 
+# Runs a command, and records for "make release" that it has passed, if its size is the full one.
+LONG_CHECK = $(BIN)/python scripts/long_checks.py $@
+
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' || \
 		{ echo "kvdb requires Python 3.11 to 3.14: make PYTHON=python3.12 ..."; exit 1; }
@@ -129,7 +132,7 @@ conformance: $(ALL)  ## Run the test cases of etcd-io/raft: make conformance RAF
 	@$(BIN)/python -m tests.raft.datadriven $(RAFT)
 
 sim: $(ALL)  ## Simulate clusters with faults in virtual time: make sim SEEDS=1000 SEED=1.
-	@$(BIN)/python -m kvdb.simulation --seeds $(SEEDS) --seed $(SEED)
+	@$(LONG_CHECK) "$(SEEDS)" $(BIN)/python -m kvdb.simulation --seeds $(SEEDS) --seed $(SEED)
 
 mixed-python: $(ALL)  ## Apply one history with every installed Python and compare the states.
 	@$(BIN)/python scripts/mixed_python.py
@@ -146,20 +149,20 @@ crashes: $(ALL)  ## Test crash recovery of the log and the storage engine at len
 	@$(BIN)/python -m tests.store.kills --times 500 --power
 
 chaos: $(ALL)  ## Run real nodes under faults: make chaos MINUTES=30 SEED=1.
-	@$(BIN)/python -m tests.chaos --minutes $(MINUTES) --seed $(SEED)
+	@$(LONG_CHECK) "$(MINUTES)" $(BIN)/python -m tests.chaos --minutes $(MINUTES) --seed $(SEED)
 
 leases: MINUTES = 5
 leases: $(ALL)  ## Hold 10,000 leases while leaders are killed: make leases MINUTES=5 SEED=1.
 	@$(BIN)/python -m tests.chaos.leases --minutes $(MINUTES) --seed $(SEED)
 
 etcd-judges: $(ALL)  ## Run clients and tests of etcd against kvdb: make etcd-judges ONLY=etcdctl.
-	@$(BIN)/python -m tests.judges --only "$(ONLY)"
+	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.judges --only "$(ONLY)"
 
 machines: $(ALL)  ## Install and maintain clusters under real systemd: make machines ONLY=renew.
-	@$(BIN)/python -m tests.machines $(ONLY)
+	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.machines $(ONLY)
 
 mutants: $(ALL)  ## Insert small bugs and check that the tests find each.
-	@$(BIN)/python -m tests.mutants
+	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.mutants --only "$(ONLY)"
 
 reference: $(QUICK)  ## Update the generated parts of docs/reference.
 	@$(BIN)/python -m cogapp -r -I . --verbosity=1 $$(find docs/reference -name '*.md')
@@ -168,15 +171,16 @@ screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requi
 	@$(BIN)/python -m tests.dashboard.screenshots docs/images
 
 bench: $(ALL)  ## Benchmark kvdb and other stores: make bench BENCH="--quick".
-	@$(BIN)/python -m benchmarks $(BENCH)
+	@$(LONG_CHECK) "$(BENCH)" $(BIN)/python -m benchmarks $(BENCH)
 
-release: $(ALL)  ## Build the wheels and the source distribution in dist/, and check them.
+release: $(ALL)  ## Build and check the distributions in dist/, and name the long checks that are due.
 	@rm -rf dist
 	@$(INSTALL) -e '.[release]'
 	@$(BIN)/python scripts/build_release.py dist
 	@$(BIN)/python -m twine check --strict dist/*
 	@RELEASE=dist $(BIN)/python -m pytest -q -n 2 tests/end_to_end/test_install.py \
 		tests/end_to_end/test_mixed_versions.py tests/releases/test_*.py tests/releases/from_git.py
+	@$(BIN)/python scripts/long_checks.py
 
 format: $(ALL)  ## Format the code.
 	@$(BIN)/ruff format .
