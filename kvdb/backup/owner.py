@@ -82,7 +82,7 @@ def claim(storage: Storage, owner: Owner, layout: int = 1) -> None:
             f"{storage.url} holds the backups of another cluster{same}"
             f" ({known.cluster_id:016x}): name an empty place.  Only a cluster that"
             " was restored or recovered from that one may share it, once all its"
-            " members run a release after 0.3.0"
+            " members run release 0.4.0 or a later one"
         )
     if not owner.instances <= known.instances:
         merged = Owner(owner.cluster_id, known.instances | owner.instances)

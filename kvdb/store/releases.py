@@ -9,9 +9,9 @@ The numbers below are those versions::
     3      release 0.1.0
     4      transactions, leases, users, alarms, names of members
     5      release 0.2.0: revisions that are advanced
-    6      many leases renewed together, longer compares
-    7      renewals through the leader, long frames in parts, layout 2 of continuous
-           backups; no new command or store format
+    6      release 0.3.0: many leases renewed together, longer compares
+    7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
+           continuous backups; no new command or store format
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
