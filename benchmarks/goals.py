@@ -13,7 +13,7 @@ from typing import Final
 from attrs import frozen
 
 from benchmarks import counts, footprint, http_costs, python_client
-from benchmarks.load import Kind
+from benchmarks.load import Kind, Load
 from benchmarks.rounds import (
     Measurement,
     Results,
@@ -27,11 +27,14 @@ from benchmarks.slow import cells
 from benchmarks.systems.etcd import EtcdGrpc
 from benchmarks.systems.kvdb import BASELINES, KvdbGrpc
 
-MEAN_RATE: Final = 1.0
+MEAN_RATE: Final = 1.2
 """The least geometric mean of kvdb's rates in the suite tls, divided by etcd's."""
 
 EVERY_RATE: Final = 0.7
 """The least rate of any load in the suite tls, divided by etcd's."""
+
+LONE_CALLER_RATE: Final = 0.85
+"""The least rate of a load with one caller in the suite tls, divided by etcd's."""
 
 PAGE_RATE: Final = 2.0
 """The least rate of pages, divided by etcd's."""
@@ -112,8 +115,14 @@ def _rates(results: Results) -> Iterator[Goal]:
         yield Goal(f"tls: geometric mean: rate / {etcd}", mean, MEAN_RATE)
     for measured in _points(results):
         if measured[0].suite in ("tls", "small-pages"):
-            is_page = measured[0].point.load.kind is Kind.PAGE
-            yield _rate_goal(measured, ours, etcd, PAGE_RATE if is_page else EVERY_RATE)
+            yield _rate_goal(measured, ours, etcd, _least_rate(measured[0].point.load))
+
+
+def _least_rate(load: Load) -> float:
+    if load.kind is Kind.PAGE:
+        return PAGE_RATE
+    callers = load.callers or load.connections
+    return LONE_CALLER_RATE if callers == 1 else EVERY_RATE
 
 
 def _growth(results: Results, settings: Settings) -> Iterator[Goal]:

@@ -18,8 +18,8 @@ from benchmarks.systems.etcd import EtcdGrpc, installed_etcd
 from benchmarks.systems.kvdb import KvdbGrpc, baseline_of
 
 
-def rates(suite, kind, by_system, open_rate=None):
-    point = Point(kind.value, Load(kind, 1, 64, 100, rate=open_rate))
+def rates(suite, kind, by_system, open_rate=None, callers=32):
+    point = Point(kind.value, Load(kind, 1, 64, 100, rate=open_rate, callers=callers))
     return [
         Measurement(suite, system, point, 1, Figures(rate, 1.0, Latency(1, 1, 1, 1)))
         for system, rate in by_system.items()
@@ -42,10 +42,22 @@ def test_pages_have_a_higher_goal_than_other_loads():
         + rates("grpc", Kind.GET, {"kvdb-grpc": 1, "etcd-grpc": 100})
     )
     assert verdicts(results, "--suites", "tls,small-pages,renewals,grpc") == [
-        ("tls: geometric mean: rate / etcd-grpc", 1.15, "met"),
+        ("tls: geometric mean: rate / etcd-grpc", 1.15, "missed"),
         ("tls: put: rate / etcd-grpc", 0.7, "met"),
         ("tls: page: rate / etcd-grpc", 1.9, "missed"),
         ("small-pages: page: rate / etcd-grpc", 2.0, "met"),
+    ]
+
+
+def test_a_lone_caller_has_a_higher_goal_than_many_callers():
+    results = Results(
+        rates("tls", Kind.PUT, {"kvdb-grpc": 84, "etcd-grpc": 100}, callers=1)
+        + rates("tls", Kind.GET, {"kvdb-grpc": 180, "etcd-grpc": 100}, callers=1)
+    )
+    assert verdicts(results, "--suites", "tls") == [
+        ("tls: geometric mean: rate / etcd-grpc", 1.23, "met"),
+        ("tls: put: rate / etcd-grpc", 0.84, "missed"),
+        ("tls: get: rate / etcd-grpc", 1.8, "met"),
     ]
 
 
