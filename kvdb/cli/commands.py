@@ -216,7 +216,7 @@ class _Tree(LazyGroup):
     cls=_Tree,
     later=COMMANDS,
     outermost=True,
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings={"help_option_names": ["-h", "--help"], "show_default": True},
     epilog="The options can also follow a command.  set stands for put, ls and keys for"
     " list, rm and del for delete.  See docs/reference/kvdbctl.md.",
 )

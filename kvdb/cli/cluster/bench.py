@@ -144,7 +144,9 @@ class Written:
     "--keys", type=Count(1, MAX_BENCH_KEYS), default=1000, help="Number of keys."
 )
 @click.option("--prefix", default="/bench/", help="Prefix of the keys.")
-@click.option("--stale", is_flag=True, help="Read without a quorum.")
+@click.option(
+    "--stale", is_flag=True, help="Measure stale reads, not linearizable ones."
+)
 @click.option("--keep", is_flag=True, help="Do not delete the keys at the end.")
 def bench(
     seconds: float,

@@ -99,7 +99,10 @@ _PORT_OPTION: Final = click.option(
 @member.command("add")
 @click.argument("first", metavar="[ID] URL", callback=_id_or_url)
 @click.argument("url", metavar="", required=False, callback=_peer_url)
-@click.option("--idempotency-key", help="Requests with this key are applied once.")
+@click.option(
+    "--idempotency-key",
+    help="A token that makes the command safe to repeat: it is applied once.",
+)
 @_PORT_OPTION
 def add(
     first: int | str, url: str | None, idempotency_key: str | None, port: int | None
@@ -228,7 +231,7 @@ def remove(node: int) -> Job:
     default=600.0,
     show_default=True,
     metavar="SECONDS",
-    help="Timeout.",
+    help="Give up after this time.",
 )
 @reactor_job
 async def promote(session: Session, node: int, wait: float) -> int:

@@ -80,7 +80,11 @@ async def transfer(session: Session, node: int | None) -> None:
 @click.command("status", cls=Command)
 @short_job
 async def status(session: Session) -> int:
-    """Print the state of all members, with alarms and warnings."""
+    """
+    Print the state of all members, with alarms and warnings.
+
+    The exit status is 1 if the cluster has no leader.
+    """
     members = await session.client.members(of_leader=True)
     views = await _views(session, members)
     leads = any(one.role == "leader" for one in members)
@@ -196,7 +200,7 @@ async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
     type=Amount(0),
     default=0.0,
     metavar="SECONDS",
-    help="How long to wait until all can.",
+    help="How long to wait until all endpoints are healthy.",
 )
 def health(wait: float) -> Job:
     """

@@ -38,12 +38,25 @@ def check() -> None:
     "--seconds",
     type=click.FloatRange(0.1, 3600),
     default=disk.SECONDS,
-    help="Duration.",
+    help="The duration of the measurement.",
 )
-@click.option("--tick", type=click.IntRange(5, 60_000), default=_TICK_MS)
-@click.option("--election-ticks", type=click.IntRange(2, 1000), default=_ELECTION_TICKS)
 @click.option(
-    "--heartbeat-ticks", type=click.IntRange(1, 999), default=_HEARTBEAT_TICKS
+    "--tick",
+    type=click.IntRange(5, 60_000),
+    default=_TICK_MS,
+    help="The member's --tick, in milliseconds.",
+)
+@click.option(
+    "--election-ticks",
+    type=click.IntRange(2, 1000),
+    default=_ELECTION_TICKS,
+    help="The member's --election-ticks.",
+)
+@click.option(
+    "--heartbeat-ticks",
+    type=click.IntRange(1, 999),
+    default=_HEARTBEAT_TICKS,
+    help="The member's --heartbeat-ticks.",
 )
 @json_option
 @offline_command
@@ -58,8 +71,7 @@ def check_disk(
     """
     Measure how long the disk under DIRECTORY takes to make a write durable.
 
-    The exit status is 1 if the disk is too slow for the election timeout.  Use the
-    --tick, --election-ticks and --heartbeat-ticks of the node.
+    The exit status is 1 if the disk is too slow for the election timeout.
     """
     if not os.path.isdir(directory):
         raise UnusableDirectory(f"{directory} is not a directory")

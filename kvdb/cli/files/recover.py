@@ -37,7 +37,7 @@ from kvdb.wal.unsynced import this_boot
     "--to",
     "target",
     type=FILE_NAME,
-    help="The new data directory.  [DATA-DIR-recovered]",
+    help="The new data directory; by default, the old name with -recovered appended.",
 )
 @click.option("--id", "node", type=NODE_ID, required=True, help="Id of the new member.")
 @cluster_option

@@ -94,7 +94,10 @@ def get(key: str, stale: bool, revision: int | None, prefix: bool) -> Job:
     callback=lease_argument,
     help="Delete the key when this lease ends.",
 )
-@click.option("--idempotency-key", help="Requests with this key are applied once.")
+@click.option(
+    "--idempotency-key",
+    help="A token that makes the command safe to repeat: it is applied once.",
+)
 def put(
     key: str,
     value: str | None,
@@ -146,7 +149,10 @@ def put(
     "--if-revision", type=Count(1), help="Only if last changed at this revision."
 )
 @click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY.")
-@click.option("--idempotency-key", help="Requests with this key are applied once.")
+@click.option(
+    "--idempotency-key",
+    help="A token that makes the command safe to repeat: it is applied once.",
+)
 def delete(
     key: str, if_revision: int | None, prefix: bool, idempotency_key: str | None
 ) -> Job:

@@ -60,14 +60,18 @@ _DELETE_NEEDS_PREFIX: Final = (
     "--format",
     "format_name",
     type=click.Choice([one.value for one in Format]),
-    help="By default, it is recognized by the name and the content.",
+    help="The format of SOURCE; by default, its name and content decide.",
 )
 @click.option("--dry-run", is_flag=True, help="Show the changes, and make none.")
 @click.option("--prefix", help="Copy only keys that begin with this.")
 @click.option(
     "--dest-prefix", help="Write the keys under this prefix, in place of --prefix."
 )
-@click.option("--leased", is_flag=True, help="Copy keys with a lease too, without it.")
+@click.option(
+    "--leased",
+    is_flag=True,
+    help="Also copy keys that have a lease, as permanent keys.",
+)
 @click.option(
     "--delete",
     is_flag=True,
@@ -78,14 +82,22 @@ _DELETE_NEEDS_PREFIX: Final = (
     is_flag=True,
     help="Do not advance the revision beyond etcd's, which discards the history.",
 )
-@click.option("--source-cacert", type=FILE_NAME, help="Trusted CA certificates, PEM.")
-@click.option("--source-cert", type=FILE_NAME, help="Client certificate, PEM.")
 @click.option(
-    "--source-key", type=FILE_NAME, help="Its private key, if not in the same file."
+    "--source-cacert", type=FILE_NAME, help="The CA certificates of etcd, PEM."
 )
-@click.option("--source-user", help="User name; requires a password.")
 @click.option(
-    "--source-password-file", type=FILE_NAME, help="A file with the password."
+    "--source-cert", type=FILE_NAME, help="A client certificate for etcd, PEM."
+)
+@click.option(
+    "--source-key",
+    type=FILE_NAME,
+    help="The private key of --source-cert, if that file lacks it.",
+)
+@click.option("--source-user", help="A user of etcd; requires a password.")
+@click.option(
+    "--source-password-file",
+    type=FILE_NAME,
+    help="A file with the password of --source-user.",
 )
 @click.option(
     "--revision",

@@ -39,7 +39,7 @@ _TTL = click.option(
     default=LOCK_SECONDS,
     show_default=True,
     metavar="SECONDS",
-    help="Time after which it is free if this process fails.",
+    help="How long others must wait if this process dies.",
 )
 
 

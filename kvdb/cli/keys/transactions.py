@@ -20,14 +20,17 @@ from kvdb.common.saved_text import syntax_hint
 
 @click.command("txn", cls=Command)
 @click.argument("file", default="-", type=FILE_NAME)
-@click.option("--idempotency-key", help="Requests with this key are applied once.")
+@click.option(
+    "--idempotency-key",
+    help="A token that makes the command safe to repeat: it is applied once.",
+)
 @short_job
 async def txn(session: Session, file: str, idempotency_key: str | None) -> int:
     """
     Execute the transaction in FILE, by default from standard input.
 
     It is in JSON, as in the HTTP API: {"if": [...], "then": [...], "else": [...]}.  The
-    exit status is 3 if the compares do not hold; then "else" was executed.
+    exit status is 3 if the conditions do not hold; then "else" was executed.
     """
     try:
         document = parse_json(read_input(session, file))

@@ -39,14 +39,22 @@ VALID_DAYS: Final = Count(1, MAX_VALID_DAYS)
 _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
 
 
-@click.command("init", context_settings={"show_default": True})
+@click.command("init")
 @click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
 @click.option(
-    "--output-dir", type=FILE_NAME, default=USUAL_OUTPUT_DIR, help="A new directory."
+    "--output-dir",
+    type=FILE_NAME,
+    default=USUAL_OUTPUT_DIR,
+    help="A new or empty directory.",
 )
-@click.option("--port", type=_UNPRIVILEGED_PORT, default=12380, help="For clients.")
 @click.option(
-    "--peer-port", type=_UNPRIVILEGED_PORT, default=12379, help="For members."
+    "--port", type=_UNPRIVILEGED_PORT, default=12380, help="The port for clients."
+)
+@click.option(
+    "--peer-port",
+    type=_UNPRIVILEGED_PORT,
+    default=12379,
+    help="The port for other members.",
 )
 @click.option(
     "--listen-host",

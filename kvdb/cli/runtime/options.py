@@ -124,11 +124,21 @@ _SECONDS: Final = Amount()
 
 _OPTIONS: Final[list[tuple[str, str | None, str, Any]]] = [
     ("profile", "KVDB_PROFILE", "A file with defaults for these options.", FILE_NAME),
-    ("endpoints", "KVDB_ENDPOINTS", "Members, separated by commas.", str),
-    ("timeout", "KVDB_TIMEOUT", "Timeout, including retries.", _SECONDS),
+    (
+        "endpoints",
+        "KVDB_ENDPOINTS",
+        "The members to contact, separated by commas.",
+        str,
+    ),
+    (
+        "timeout",
+        "KVDB_TIMEOUT",
+        "The time limit for a request, including retries.",
+        _SECONDS,
+    ),
     ("cacert", "KVDB_CACERT", "Trusted CA certificates, PEM.", FILE_NAME),
     ("cert", "KVDB_CERT", "Client certificate, PEM.", FILE_NAME),
-    ("key", "KVDB_KEY", "Its private key, if not in the same file.", FILE_NAME),
+    ("key", "KVDB_KEY", "The private key of --cert, if that file lacks it.", FILE_NAME),
     (
         "token-file",
         "KVDB_TOKEN_FILE",

@@ -73,7 +73,9 @@ _DELIMITER: Final = _query(
     "delimiter",
     string("Fold the keys that have this text after the prefix.", minLength=1),
 )
-_START: Final = _query("start", string("The `next` field of the previous page."))
+_START: Final = _query(
+    "start", string("The first key: the `next` of the previous page.")
+)
 _KEY_LIMIT: Final = _limit(listing.DEFAULT_KEYS, listing.MAX_KEYS)
 _LEASE_LIMIT: Final = _limit(leases.DEFAULT_ITEMS, leases.MAX_ITEMS)
 _LEASE: Final = parameter("path", "id", LEASE_ID)
@@ -102,7 +104,9 @@ _IF_MATCH: Final = (
 )
 _READ_HEADERS: Final = (
     _condition("If-Match", _IF_MATCH, _ANY_TAGS),
-    _condition("If-None-Match", "The `ETag` of a value that is cached.", _ANY_TAGS),
+    _condition(
+        "If-None-Match", "Return `304` if the value has this `ETag`.", _ANY_TAGS
+    ),
 )
 _WRITE_HEADERS: Final = (
     _condition("If-Match", _IF_MATCH, rf"\*|{_TAG}"),
@@ -142,8 +146,12 @@ def _key_operations(
             {204: response("The key is written.", None, _ETAG | new_lease)},
             (
                 key,
-                _query("ttl", TTL | {"description": "Delete it after these seconds."}),
-                _query("lease", LEASE_ID | {"description": "Attach it to this lease."}),
+                _query(
+                    "ttl", TTL | {"description": "Delete the key after these seconds."}
+                ),
+                _query(
+                    "lease", LEASE_ID | {"description": "Attach the key to this lease."}
+                ),
                 *_WRITE_HEADERS,
             ),
             {"application/octet-stream": _BYTES},
@@ -232,7 +240,10 @@ _KEYS: Final[dict[Row, Operation]] = {
         (
             _query(
                 "prefix",
-                string("Encode a space as `%20`, because `+` is refused.", minLength=1),
+                string(
+                    "The prefix.  Encode a space as `%20`, because `+` is refused.",
+                    minLength=1,
+                ),
                 required=True,
             ),
             _IDEMPOTENCY_KEY,
@@ -323,7 +334,12 @@ _LEASES: Final[dict[Row, Operation]] = {
         "leases",
         "List the leases",
         {200: _json("A page of leases.", "LeasePage")},
-        (_query("start", LEASE_ID), _LEASE_LIMIT),
+        (
+            _query(
+                "start", LEASE_ID | {"description": "The `next` of the previous page."}
+            ),
+            _LEASE_LIMIT,
+        ),
     ),
     ("POST", "/_/leases"): Operation(
         "createLease",

@@ -115,24 +115,35 @@ _KEYS: Final[dict[str, Json]] = {
         "The data of a watch's `put` or `delete` event.",
         {
             **_CHANGED,
-            "previous_revision": integer("0 if the key did not exist before."),
+            "previous_revision": integer(
+                "The revision of the key's previous change; 0 if the key is new."
+            ),
             "time": number("Unix time; 0 if it is unknown."),
         },
         _KEY
         | _VALUE
         | _CREATION
         | text_or_base64(
-            "previous_value", nullable(string("Null if the key did not exist."))
+            "previous_value",
+            nullable(
+                string("The value before the change, with `previous`; null if new.")
+            ),
         ),
     ),
-    "Revision": record("A revision of the store.", {"revision": integer()}),
+    "Revision": record(
+        "A revision of the store.", {"revision": integer("The revision.")}
+    ),
     "TimedRevision": record(
         "A revision with the time at which it was proposed.",
         {**_CHANGED, "time": nullable(number("Unix time; null for the empty store."))},
     ),
     "Compaction": record(
         "A request to discard the history before a revision.",
-        {"revision": integer(minimum=1, maximum=MAX_REVISION)},
+        {
+            "revision": integer(
+                "The oldest revision to keep.", minimum=1, maximum=MAX_REVISION
+            )
+        },
         {
             "advance": boolean(
                 "Allow a future revision of up to 2^52, to which the store then jumps."
@@ -279,6 +290,9 @@ _LEASES: Final[dict[str, Json]] = {
 }
 
 _ROLES: Final = ["leader", "follower", "candidate", "learner"]
+_TERM: Final = integer("The Raft term.")
+_APPLIED_INDEX: Final = integer("The index of the last applied log entry.")
+_STORE_BYTES: Final = integer("The size of the store.")
 
 _MEMBERS: Final[dict[str, Json]] = {
     "MemberAddress": record(
@@ -300,16 +314,24 @@ _MEMBERS: Final[dict[str, Json]] = {
             "url": PEER_URL,
             "role": string(enum=[*_ROLES, "unknown"]),
             "started": boolean("Whether the member is known to have ever run."),
-            "connected": nullable(boolean("Null for the responding member itself.")),
-            "match_index": nullable(integer("Only the leader knows it.")),
-            "lag": nullable(integer("Entries behind the leader, which alone knows.")),
-            "client_url": nullable(string()),
-            "term": nullable(integer()),
-            "last_index": nullable(integer()),
-            "applied_index": nullable(integer()),
-            "revision": nullable(integer()),
+            "connected": nullable(
+                boolean("Whether the responding member reaches it; null for itself.")
+            ),
+            "match_index": nullable(
+                integer("Its last known log index, which only the leader knows.")
+            ),
+            "lag": nullable(
+                integer(
+                    "The entries by which it is behind, which only the leader knows."
+                )
+            ),
+            "client_url": nullable(string("The URL at which it serves clients.")),
+            "term": nullable(_TERM),
+            "last_index": nullable(integer("The index of the last log entry.")),
+            "applied_index": nullable(_APPLIED_INDEX),
+            "revision": nullable(_REVISION["revision"]),
             "version": nullable(string("The release of kvdb.")),
-            "store_bytes": nullable(integer()),
+            "store_bytes": nullable(_STORE_BYTES),
             "links": nullable(array(integer(), "The ids of connected members.")),
             "conditions": nullable(_CONDITIONS),
             "age_seconds": nullable(number("The age of the report.")),
@@ -321,11 +343,19 @@ _RANGE: Final = (
     _KEY
     | _PREFIX
     | text_or_base64("start", string("The first key."))
-    | text_or_base64("end", nullable(string("Excluded; null for no end.")))
+    | text_or_base64(
+        "end", nullable(string("The first key after the range; null for no end."))
+    )
 )
-_COUNTS: Final = {"reads": integer(), "writes": integer(), "bytes": integer()}
+_COUNTS: Final = {
+    "reads": integer("The number of reads."),
+    "writes": integer("The number of writes."),
+    "bytes": integer(
+        "The bytes of requests and responses, without the events of watches."
+    ),
+}
 _CLIENT: Final = {
-    "user": nullable(string("Null for an anonymous client.")),
+    "user": nullable(string("The user's name; null for an anonymous client.")),
     "address": string("The client's IP address."),
 }
 
@@ -338,13 +368,13 @@ _STATUS: Final[dict[str, Json]] = {
             "version": string("The release of kvdb."),
             "role": string(enum=_ROLES),
             "leader": nullable(integer("The leader's id; null if none is known.")),
-            "term": integer(),
-            "commit_index": integer(),
-            "applied_index": integer(),
+            "term": _TERM,
+            "commit_index": integer("The index of the last committed log entry."),
+            "applied_index": _APPLIED_INDEX,
             **_REVISION,
             "compacted_revision": integer("The oldest revision that can be read."),
-            "log_bytes": integer(),
-            "store_bytes": integer(),
+            "log_bytes": integer("The size of the log."),
+            "store_bytes": _STORE_BYTES,
             "members": array(ref("Member")),
             "conditions": _CONDITIONS,
             "alarms": array(string(), "Problems that require action."),
@@ -369,11 +399,11 @@ _STATUS: Final[dict[str, Json]] = {
     "Identity": record(
         "The client's user and permissions.",
         {
-            "user": nullable(string("Null without credentials.")),
-            "read": array(ref("KeyRange")),
-            "write": array(ref("KeyRange")),
-            "admin": boolean(),
-            "metrics": boolean(),
+            "user": nullable(string("The user's name; null without credentials.")),
+            "read": array(ref("KeyRange"), "The keys that the client may read."),
+            "write": array(ref("KeyRange"), "The keys that the client may write."),
+            "admin": boolean("Whether the client has the permission `admin`."),
+            "metrics": boolean("Whether the client has the permission `metrics`."),
         },
     ),
     "KeyRange": record(
