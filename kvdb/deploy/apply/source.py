@@ -85,7 +85,7 @@ def read_release(source: str, base: Path, extras: Sequence[str]) -> Release:
     else:
         raise DeployError(
             f"the source {source} is not a wheel of kvdb-raft, a checkout or a URL like"
-            " git+https://HOST/PATH@TAG: name one with --source"
+            " git+https://HOST/PATH@COMMIT: name one with --source"
         )
     module = files.get("sources/kvdb/common/version.py", b"").decode(errors="replace")
     version = re.search(r'(?:__version__.*= "|raft-)(\d+(?:\.\d+)*)', module or target)
