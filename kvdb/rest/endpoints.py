@@ -4,8 +4,8 @@ The table of endpoints: everything that the API offers.
 A row defines the method, the route in Klein's notation, the permission, the label in
 metrics, and the handler.  Klein's routes (`kvdb.rest.routes`), the `Allow` headers and
 the OpenAPI description are all made from the rows, so a new row needs only its prose in
-`kvdb.rest.openapi.operations`.  docs/reference/http-api.md and the client library are
-checked against the table (tests/rest/test_endpoints.py).
+`kvdb.rest.openapi.operations`.  docs/reference/http-api.md is generated from both, and
+the client library is checked against the table (tests/rest/test_endpoints.py).
 
 Rules: a request that is not in the table is refused, and the reason is given only to
 clients with `admin`; permissions are checked for the decoded key, not for the path as

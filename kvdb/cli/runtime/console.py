@@ -21,20 +21,51 @@ keep_former_names(__name__)
 
 NAME: Final = "kvdbctl"
 
+# The exit statuses.  Their docstrings become a table in docs/reference/kvdbctl.md.
 DONE: Final = 0
+"""The command succeeded."""
 FAILED: Final = 1
+"""
+A key, lease, member, user or role does not exist, a lease or lock was lost, a check
+failed, a wait ran out, or you declined a confirmation.
+"""
 USAGE: Final = 2
+"""
+The command line is invalid, an input cannot be read, or a file cannot be written.  The
+command changed nothing.
+"""
 CONFLICT: Final = 3
+"""The condition of a write does not hold, so that write changed nothing."""
 REFUSED: Final = 4
+"""
+The cluster refused a request, for example because it is invalid or its revision was
+compacted.  That request changed nothing.
+"""
 NOT_ALLOWED: Final = 5
+"""
+The credentials are missing or wrong, or the user lacks a permission.  The request
+changed nothing.
+"""
 UNAVAILABLE: Final = 6
+"""No member that could serve the request responded in time.  It changed nothing."""
 UNKNOWN: Final = 7
+"""
+The outcome of a write is unknown.  The message shows the `--idempotency-key` with which
+you can retry safely.
+"""
 UNEXPECTED: Final = 8
+"""The response did not come from kvdb."""
 NOT_WRITTEN: Final = 9
+"""
+The cluster has completed the request, but the output cannot be written, for example
+because the disk is full.
+"""
 INTERRUPTED: Final = 130
+"""The command was interrupted with Ctrl-C."""
 PIPE_CLOSED: Final = 141
+"""The program that was reading the output closed the pipe."""
 TERMINATED: Final = 143
-"""The exit status after SIGTERM. docs/reference/kvdbctl.md lists all exit statuses."""
+"""The command was terminated with SIGTERM."""
 
 
 def note(errors: TextIO, text: str, as_json: bool = False, **more: object) -> None:

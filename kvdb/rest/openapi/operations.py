@@ -340,6 +340,7 @@ _LEASES: Final[dict[Row, Operation]] = {
             ),
             _LEASE_LIMIT,
         ),
+        description="The client needs `read` on the whole store.",
     ),
     ("POST", "/_/leases"): Operation(
         "createLease",
