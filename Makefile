@@ -8,6 +8,7 @@ RUNS := $(ENV)/.runs
 QUICK := $(ENV)/.quick
 TESTS := $(ENV)/.tests
 ALL := $(ENV)/.has-all
+DOCS := $(ENV)/.docs
 N ?=
 SEEDS ?= 1000
 SEED ?= 1
@@ -24,7 +25,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	etcd-judges machines bench reference screenshots release format clean
+	etcd-judges machines bench docs reference screenshots release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -78,6 +79,11 @@ $(ALL): pyproject.toml | $(BIN)/python
 	@$(INSTALL) pip -e '.[dev]'
 	@$(COMPILE)
 	@touch $(RUNS) $(QUICK) $(TESTS) $@
+
+$(DOCS): pyproject.toml | $(BIN)/python
+	@echo "Installing what builds the manual in $(ENV)/ (once, about 20 seconds)."
+	@$(INSTALL) pip -e '.[docs]'
+	@touch $(RUNS) $@
 
 env: $(RUNS)  ## Install kvdb in .venv/, without starting anything.
 
@@ -163,6 +169,10 @@ machines: $(ALL)  ## Install and maintain clusters under real systemd: make mach
 
 mutants: $(ALL)  ## Insert small bugs and check that the tests find each.
 	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.mutants --only "$(ONLY)"
+
+docs: $(DOCS)  ## Build the manual as a site in build/site; a broken link fails.
+	@$(BIN)/python -m scripts.site build/site
+	@echo "To read it: python3 -m http.server -b 127.0.0.1 -d build/site"
 
 reference: $(QUICK)  ## Update the generated parts of docs/reference.
 	@$(BIN)/python -m cogapp -r -I . --verbosity=1 $$(find docs/reference -name '*.md')
