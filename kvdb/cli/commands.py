@@ -16,6 +16,7 @@ import click
 
 from kvdb.cli.runtime.console import NAME
 from kvdb.cli.runtime.options import Group, is_json
+from kvdb.common.manual import manual_page
 from kvdb.common.version import __version__
 
 COMMANDS: Final = {
@@ -218,7 +219,8 @@ class _Tree(LazyGroup):
     outermost=True,
     context_settings={"help_option_names": ["-h", "--help"], "show_default": True},
     epilog="The options can also follow a command.  set stands for put, ls and keys for"
-    " list, rm and del for delete.  See docs/reference/kvdbctl.md.",
+    " list, rm and del for delete.  For details, see"
+    f" {manual_page('reference/kvdbctl.md')}.",
 )
 @click.version_option(__version__, prog_name=NAME, message="%(prog)s %(version)s")
 def tree() -> None:

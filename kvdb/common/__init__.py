@@ -14,6 +14,7 @@ client's wheel contains them too.
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work
+    manual           how messages refer to a page of the manual
     portable         calls that only Linux has, with fallbacks for other systems
     recorded_times   maps a time to a revision, or finds that it is ambiguous
     version          the version of this release

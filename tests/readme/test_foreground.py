@@ -42,7 +42,7 @@ def test_help_version_and_invalid_options(tmp_path: Path) -> None:
     assert run([*KVDB, "--version"], tmp_path) == (0, f"kvdb {__version__}\n", "")
     status, output, errors = run([*KVDB, "--help"], tmp_path)
     assert (status, errors) == (0, "")
-    assert output.startswith("Usage: kvdb --id ID --cluster URL")
+    assert output.startswith("Usage: kvdb [OPTIONS]\n\n  Run one member")
     assert "twistd" not in output
     status, output, errors = run([*KVDB, "--wrong"], tmp_path)
     assert (status, output) == (1, "")

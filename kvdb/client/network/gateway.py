@@ -16,6 +16,7 @@ from kvdb.client.errors import Refused, UnexpectedResponse
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.json_fields import parse_json
+from kvdb.common.manual import manual_page
 
 Effect = Literal["read", "repeatable", "once"]
 """What a call does: it only reads, it may be applied twice, or it must not be."""
@@ -44,7 +45,7 @@ class _GatewayAttempts(Attempts):
             raise Refused(
                 "the limit on users, roles or a role's permissions is reached",
                 endpoint=response.endpoint,
-                hint="Delete some; see docs/reference/limits.md.",
+                hint=f"Delete some; see {manual_page('reference/limits.md')}.",
             )
         if any(text in response.body for text in _MAY_BE_APPLIED):
             response = response._replace(status=504)

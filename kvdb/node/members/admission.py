@@ -24,6 +24,7 @@ from typing import Final
 from attrs import define, evolve, field
 from twisted.logger import Logger
 
+from kvdb.common.manual import manual_page
 from kvdb.node.members.peer_starts import PeerStarts
 from kvdb.node.pump import PumpObserver
 from kvdb.peer.handshake import (
@@ -222,7 +223,7 @@ class Admission(PumpObserver):
             RefusalCode.UNSUPPORTED_VERSION,
             f"member {node_id} runs release 0.1.0 or an earlier one, and member"
             f" {self.identity.node_id} has data that a later release began: see"
-            " docs/guides/upgrade.md, 'New clusters'",
+            f" {manual_page('reference/earlier-releases.md')}",
         )
 
     def cluster_learned(self, cluster_id: int) -> None:

@@ -2,8 +2,9 @@
 The command line: `twistd kvdb --id N --cluster URL,URL,... --port P [--join]`.
 
 This module has the table of options, checks the options that depend on each other, and
-turns them into `Settings`.  `option_parsers` parses single values, and `option_sources`
-merges the command line, the environment and the configuration file.
+turns them into `Settings`.  `option_parsers` parses single values, `option_sources`
+merges the command line, the environment and the configuration file, and `option_help`
+lays out the help.
 
 Rules: an error is one line that names the option, the variable, or the file and line.
 """
@@ -15,6 +16,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -32,6 +34,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.peer.addresses import is_secured
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config import listen_urls, own_id
+from kvdb.server.config.option_help import DESCRIPTION, Option, help_text
 from kvdb.server.config.option_parsers import (
     MAX_MEMBER_NAME,
     amount_parser,
@@ -98,18 +101,425 @@ command line, in the environment and in the configuration file.
 
 _TLS_FILES: Final = ("cert", "key", "trusted-ca")
 
+GROUPS: Final = {
+    "Member and cluster": (
+        Option("config", "FILE", "Read options from this TOML file."),
+        Option(
+            "id",
+            "ID",
+            "The id of this member in --cluster.  It is not needed with --peer-url.",
+            number_parser(1, MAX_MEMBER_ID),
+            default="1",
+        ),
+        Option(
+            "cluster",
+            "URLS",
+            "The peer URLs of the members, at which they reach each other: in the"
+            " order of their ids (1, 2, ...), or each as ID=URL.",
+            parse_cluster,
+            default="http://127.0.0.1:12379",
+        ),
+        Option(
+            "peer-url",
+            "URL",
+            "The peer URL of this member, by which it finds its id: in --cluster, or"
+            " with --join from the running cluster.",
+            own_id.parse_peer_url_option,
+            otherwise="its URL in --cluster",
+        ),
+        Option("join", "", "Join a running cluster instead of creating a new one."),
+        Option(
+            "cluster-token",
+            "TEXT",
+            "A text that all members of a new cluster share.  It keeps them apart from"
+            " other clusters with the same --cluster.",
+            parse_name,
+        ),
+    ),
+    "Addresses": (
+        Option(
+            "port",
+            "PORT",
+            "The port for clients.  With 0, the system chooses a free one.",
+            number_parser(0, MAX_PORT),
+            default="12380",
+        ),
+        Option(
+            "listen-host",
+            "HOST",
+            "The address at which to listen for clients.  '*' means all IPv4 and IPv6"
+            " addresses.",
+            parse_listen_host,
+            otherwise="the host of the peer URL",
+        ),
+        Option(
+            "listen-client-urls",
+            "URLS",
+            "Listen for clients at these URLs, instead of --listen-host and --port."
+            "  Their schemes are http and https, or unix and unixs for Unix sockets.",
+            lambda text: listen_urls.client_listeners(split_list(text)),
+        ),
+        Option(
+            "advertise-client-url",
+            "URL",
+            "The URL at which clients reach this member, for example through a proxy.",
+            parse_client_url,
+            otherwise="where it listens",
+        ),
+        Option(
+            "listen-peer-host",
+            "HOST",
+            "The address at which to listen for members.",
+            parse_listen_host,
+            otherwise="the host of the peer URL",
+        ),
+        Option(
+            "listen-peer-port",
+            "PORT",
+            "The port at which to listen for members.",
+            number_parser(0, MAX_PORT),
+            otherwise="the port of the peer URL",
+        ),
+    ),
+    "Storage": (
+        Option(
+            "data-dir",
+            "DIRECTORY",
+            "The directory of this member's data.",
+            otherwise="data/kvdb-ID, or data/kvdb-HOST-PORT to join without --id",
+        ),
+        Option(
+            "history",
+            "AMOUNT",
+            "How many past revisions to keep, or for how long, such as 24h.  0 keeps"
+            " all until a client compacts them, and none keeps only current values.",
+            parse_history,
+            default="100000",
+        ),
+        Option(
+            "history-bytes",
+            "BYTES",
+            "The size beyond which the oldest history is discarded, unless --history"
+            " is 0.",
+            amount_parser(0, 10**15, "B"),
+            default=str(1 << 30),
+        ),
+        Option(
+            "low-space",
+            "MIB",
+            "Raise an alarm below this much free disk space.  0 turns the alarm off.",
+            amount_parser(0, 10**9, "MiB"),
+            default="256",
+        ),
+        Option(
+            "snapshot-count",
+            "N",
+            "The number of entries that are applied between two compactions of the"
+            " Raft log.",
+            number_parser(10, 10**9),
+            default="10000",
+        ),
+        Option(
+            "sync-interval",
+            "MS",
+            "For how long an acknowledged write may remain unsynced.  More than 0 is"
+            " faster on slow disks, but after a power loss the member must be"
+            " replaced, and if a majority loses power, writes can be lost.",
+            amount_parser(0, MAX_SYNC_INTERVAL, "ms"),
+            default="0",
+        ),
+    ),
+    "Continuous backup": (
+        Option(
+            "backup-url",
+            "URL",
+            "Back up continuously to this directory, or to s3://BUCKET/PREFIX with the"
+            " credentials in the AWS_* variables.",
+            parse_backup_url,
+        ),
+        Option(
+            "backup-interval",
+            "SECONDS",
+            "The time between uploads of the latest changes.",
+            parse_seconds,
+            default="3",
+        ),
+        Option(
+            "backup-full-interval",
+            "TIME",
+            "The time between full backups, with a unit.",
+            parse_long_time,
+            default="6h",
+        ),
+        Option(
+            "backup-retention",
+            "TIME",
+            "For how long past states can be restored, with a unit.",
+            parse_long_time,
+            default="7d",
+        ),
+        Option(
+            "backup-recipient",
+            "KEYS",
+            "Encrypt the backup to these public keys of age (age1...).",
+            parse_recipients,
+        ),
+    ),
+    "TLS": (
+        Option(
+            "cert-file",
+            "FILE",
+            "The certificate of the client port (PEM).  With it, clients must use TLS.",
+        ),
+        Option("key-file", "FILE", "The private key of --cert-file (PEM)."),
+        Option(
+            "trusted-ca-file",
+            "FILE",
+            "The CAs that sign the clients' certificates (PEM).",
+        ),
+        Option("client-cert-auth", "", "Require a certificate from each client."),
+        Option(
+            "peer-cert-file",
+            "FILE",
+            "The certificate that this member presents to other members (PEM), if peer"
+            " URLs use https.",
+        ),
+        Option("peer-key-file", "FILE", "The private key of --peer-cert-file (PEM)."),
+        Option(
+            "peer-trusted-ca-file",
+            "FILE",
+            "The CAs that sign the members' certificates (PEM).",
+        ),
+        Option(
+            "peer-client-cert-auth",
+            "",
+            "Require each member that connects to present a certificate for the host"
+            " of its peer URL.",
+        ),
+        Option(
+            "tls-min-version",
+            "VERSION",
+            f"The lowest version of TLS on all ports: {TLS_12} or {TLS_13}.",
+            parse_tls_version,
+            default=TLS_12,
+        ),
+        Option(
+            "cipher-suites",
+            "NAMES",
+            "The cipher suites that are allowed with TLS 1.2.",
+            list_parser(parse_cipher_suite),
+            otherwise="those of ECDHE with AES-GCM or ChaCha20",
+        ),
+    ),
+    "Access": (
+        Option(
+            "initial-accounts",
+            "FILE",
+            "The users and roles (TOML) with which a new cluster enables accounts.",
+        ),
+        Option(
+            "access-file",
+            "FILE",
+            "Take users and roles from this file (TOML or JSON), instead of accounts.",
+        ),
+        Option(
+            "token-ttl",
+            "TIME",
+            "The time after which a login token of etcd's API expires, such as 10m.",
+            parse_long_time,
+            otherwise="never",
+        ),
+        Option(
+            "audit-log",
+            "FILE",
+            "Append a JSON line to this file for each write and each refused request.",
+        ),
+        Option(
+            "allowed-hosts",
+            "NAMES",
+            "The host names that clients may use in URLs, besides localhost and IP"
+            " addresses: NAME, *.NAME or *.",
+            list_parser(parse_host),
+            otherwise="all, but none on loopback without TLS or an access file",
+        ),
+        Option(
+            "allowed-origins",
+            "URLS",
+            "Other origins whose web pages may read and write: https://HOST[:PORT] or"
+            " *.",
+            list_parser(parse_origin),
+        ),
+    ),
+    "Limits": (
+        Option(
+            "max-key-bytes",
+            "BYTES",
+            "The maximum length of a key.",
+            amount_parser(1, MAX_KEY_BYTES, "B"),
+            default="4096",
+        ),
+        Option(
+            "max-value-bytes",
+            "BYTES",
+            "The maximum length of a value in the HTTP API.",
+            amount_parser(1, MAX_VALUE_BYTES, "B"),
+            default=str(1 << 20),
+        ),
+        Option(
+            "max-request-bytes",
+            "BYTES",
+            "The maximum size of all keys and values in a request to etcd's API.",
+            amount_parser(1, MAX_STORED_BYTES, "B"),
+            default=str(MAX_REQUEST_BYTES),
+        ),
+        Option(
+            "max-txn-ops",
+            "N",
+            "The maximum number of compares in a transaction of etcd's API, and of"
+            " operations in each branch.",
+            number_parser(1, MAX_ALL_OPERATIONS),
+            default=str(MAX_OPERATIONS),
+        ),
+        Option(
+            "max-connections",
+            "N",
+            "The maximum number of client connections.",
+            number_parser(1, MAX_CONNECTIONS_LIMIT),
+            default=str(MAX_CONNECTIONS),
+        ),
+    ),
+    "Timing": (
+        Option(
+            "tick",
+            "MS",
+            "The length of a tick, the unit of Raft's timers.",
+            amount_parser(5, 60_000, "ms"),
+            default="100",
+        ),
+        Option(
+            "election-ticks",
+            "N",
+            "The minimum number of ticks without a leader before an election.  The"
+            " actual wait is random, up to twice as long.",
+            number_parser(2, 1000),
+            default="10",
+        ),
+        Option(
+            "heartbeat-ticks",
+            "N",
+            "The number of ticks between the leader's heartbeats.",
+            number_parser(1, 999),
+            default="1",
+        ),
+        Option(
+            "request-timeout",
+            "SECONDS",
+            "The time after which a request times out.",
+            parse_seconds,
+            default="7",
+        ),
+        Option(
+            "idle-timeout",
+            "SECONDS",
+            "The time after which an idle client connection is closed.",
+            amount_parser(1, MAX_IDLE_SECONDS, "s"),
+            default=str(SERVER_IDLE_SECONDS),
+        ),
+        Option(
+            "watch-progress-interval",
+            "SECONDS",
+            "The time between progress notifications to a watch.",
+            parse_seconds,
+            default="10",
+        ),
+    ),
+    "Monitoring": (
+        Option(
+            "log-format",
+            "FORMAT",
+            "The format of the log: text or json.",
+            choice_parser(*FORMATS),
+            otherwise="text",
+        ),
+        Option(
+            "log-level",
+            "LEVEL",
+            "The lowest level that is logged: debug, info, warn, error or critical.",
+            choice_parser(*LEVELS),
+            otherwise="info",
+        ),
+        Option(
+            "listen-metrics-urls",
+            "URLS",
+            "Also listen at these URLs, and serve only /livez, /readyz, /health and"
+            " /metrics there, without TLS or credentials.",
+            lambda text: listen_urls.metrics_listeners(split_list(text)),
+        ),
+    ),
+    "Compatibility with etcd": (
+        Option(
+            "name",
+            "NAME",
+            "The name under which etcd's clients see this member.",
+            parse_name,
+            otherwise="member-ID",
+        ),
+        Option(
+            "etcd-version",
+            "VERSION",
+            "The version of etcd that this member reports to clients.  It changes"
+            " nothing else.",
+            parse_version,
+            default=VERSION,
+        ),
+        Option(
+            "strict-version",
+            "",
+            "Give only etcd's fields at /version, for clients that refuse others.",
+        ),
+        Option(
+            "etcd-metrics", "", "Also export metrics under the names that etcd uses."
+        ),
+        Option(
+            "etcd-probes",
+            "",
+            "Serve the probes /livez and /readyz on the client port, where those paths"
+            " are otherwise keys.",
+        ),
+    ),
+}
+"""The options that `--help` lists, by the heading of their group."""
+
+OBSOLETE: Final = (
+    *(
+        Option(old, "HOST", f"The former name of --{new}.", parse_listen_host)
+        for old, new in FORMER_NAMES.items()
+    ),
+    Option(
+        "log-namespaces",
+        "RELEASE",
+        "Log under the namespaces of an earlier release.",
+        choice_parser(*FORMER_NAMESPACES),
+    ),
+)
+"""The options that work for the sake of earlier releases, and that `--help` omits."""
+
+_ALL: Final = (*chain.from_iterable(GROUPS.values()), *OBSOLETE)
+
+_HELP: Final = {
+    "Help": (
+        Option("help", "", "Print this help and exit."),
+        Option("version", "", "Print kvdb's version and exit."),
+    )
+}
+"""The options that print a text instead of starting a member."""
+
 
 def _coerce(name: str, parse: Callable[[str], Any], text: str) -> Any:
     try:
         return parse(text if parse in (parse_path, parse_name) else unquoted(text))
     except ValueError as error:
         raise usage.UsageError(f"--{name}: {error}{lookalike_hint(text)}") from None
-
-
-def _option(
-    name: str, default: str | None, doc: str, parse: Callable[[str], Any] = parse_path
-) -> list[Any]:
-    return [name, None, default, doc, partial(_coerce, name, parse)]
 
 
 class Options(usage.Options):
@@ -120,319 +530,20 @@ class Options(usage.Options):
         those of this process.
     """
 
-    synopsis = "--id ID --cluster URL[,URL...] --port PORT [--join]"
-    longdesc = (
-        "Run one member of a replicated key-value store; without options, the only"
-        " one.  Clients use HTTP on --port of any member.  Options can also be set in"
-        " the environment (KVDB_DATA_DIR for --data-dir) and in a file, see --config."
-        "  To use etcd's flags instead, see kvdb etcd --help."
-    )
-    optParameters = [
-        _option(
-            "id",
-            "1",
-            "Id of this member in --cluster.  Not needed with --peer-url.",
-            number_parser(1, MAX_MEMBER_ID),
-        ),
-        _option(
-            "peer-url",
-            None,
-            "Peer URL of this member, by which it finds its id: in --cluster, or with"
-            " --join from the running cluster.",
-            own_id.parse_peer_url_option,
-        ),
-        _option(
-            "name",
-            None,
-            "Name of this member for clients of etcd.  [default: member-ID]",
-            parse_name,
-        ),
-        _option(
-            "cluster",
-            "http://127.0.0.1:12379",
-            "Peer URLs of the members, by position (1, 2, ...) or as ID=URL.",
-            parse_cluster,
-        ),
-        _option("port", "12380", "Port for clients.", number_parser(0, MAX_PORT)),
-        _option(
-            "listen-host",
-            None,
-            "Address at which to listen for clients.  [default: host of the peer URL]",
-            parse_listen_host,
-        ),
-        _option(
-            "listen-client-urls",
-            None,
-            "URLs at which to listen for clients, instead of --listen-host and --port:"
-            " http://HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH.",
-            lambda text: listen_urls.client_listeners(split_list(text)),
-        ),
-        _option(
-            "listen-metrics-urls",
-            None,
-            "URLs that serve only /livez, /readyz, /health and /metrics, without TLS"
-            " and credentials.",
-            lambda text: listen_urls.metrics_listeners(split_list(text)),
-        ),
-        _option(
-            "listen-peer-host",
-            None,
-            "Address at which to listen for members.  [default: host of the peer URL]",
-            parse_listen_host,
-        ),
-        _option(
-            "listen-peer-port",
-            None,
-            "Port at which to listen for members.  [default: port of the peer URL]",
-            number_parser(0, MAX_PORT),
-        ),
-        _option(
-            "cluster-token",
-            None,
-            "Text that keeps a new cluster apart from others with the same --cluster.",
-            parse_name,
-        ),
-        _option(
-            "advertise-client-url",
-            None,
-            "URL at which clients reach this member, if not where it listens.",
-            parse_client_url,
-        ),
-        _option(
-            "data-dir",
-            None,
-            "Data directory.  [default: data/kvdb-ID, or data/kvdb-HOST-PORT to join"
-            " without --id]",
-        ),
-        _option(
-            "snapshot-count",
-            "10000",
-            "Entries applied between compactions of the log.",
-            number_parser(10, 10**9),
-        ),
-        _option(
-            "tick",
-            "100",
-            "Length of a tick in milliseconds.",
-            amount_parser(5, 60_000, "ms"),
-        ),
-        _option(
-            "election-ticks",
-            "10",
-            "Least number of ticks without a leader before an election.",
-            number_parser(2, 1000),
-        ),
-        _option(
-            "heartbeat-ticks",
-            "1",
-            "Ticks between a leader's heartbeats.",
-            number_parser(1, 999),
-        ),
-        _option(
-            "sync-interval",
-            "0",
-            "Milliseconds by which writes may be acknowledged before they are synced."
-            "  Faster on slow disks, but see docs/reference/options.md."
-            "  0: never.",
-            amount_parser(0, MAX_SYNC_INTERVAL, "ms"),
-        ),
-        _option(
-            "request-timeout", "7", "Timeout of requests in seconds.", parse_seconds
-        ),
-        _option(
-            "watch-progress-interval",
-            "10",
-            "Seconds between progress notifications to a watch.",
-            parse_seconds,
-        ),
-        _option(
-            "max-key-bytes",
-            "4096",
-            "Longest key in bytes.",
-            amount_parser(1, MAX_KEY_BYTES, "B"),
-        ),
-        _option(
-            "max-value-bytes",
-            str(1 << 20),
-            "Longest value in bytes.",
-            amount_parser(1, MAX_VALUE_BYTES, "B"),
-        ),
-        _option(
-            "max-request-bytes",
-            str(MAX_REQUEST_BYTES),
-            "Largest request to etcd's API, in bytes of keys and values.",
-            amount_parser(1, MAX_STORED_BYTES, "B"),
-        ),
-        _option(
-            "max-txn-ops",
-            str(MAX_OPERATIONS),
-            "Most compares, and most operations in each branch, of a transaction in"
-            " etcd's API.",
-            number_parser(1, MAX_ALL_OPERATIONS),
-        ),
-        _option(
-            "history",
-            "100000",
-            "Number of past revisions to keep, or a time such as 1h; 0: all, until they"
-            " are compacted on request; none: only current values.",
-            parse_history,
-        ),
-        _option(
-            "history-bytes",
-            str(1 << 30),
-            "Limit of the history in bytes, if --history allows more and is not 0.",
-            amount_parser(0, 10**15, "B"),
-        ),
-        _option(
-            "etcd-version",
-            VERSION,
-            "Release of etcd that this member reports to its clients.",
-            parse_version,
-        ),
-        _option(
-            "low-space",
-            "256",
-            "Free disk space in MiB below which an alarm is raised.  0: never.",
-            amount_parser(0, 10**9, "MiB"),
-        ),
-        _option(
-            "backup-url",
-            None,
-            "Back up continuously to this directory or to s3://BUCKET/PREFIX.",
-            parse_backup_url,
-        ),
-        _option(
-            "backup-interval",
-            "3",
-            "Seconds between uploads of the latest changes to --backup-url.",
-            parse_seconds,
-        ),
-        _option(
-            "backup-full-interval",
-            "6h",
-            "Time between full backups to --backup-url.",
-            parse_long_time,
-        ),
-        _option(
-            "backup-retention",
-            "7d",
-            "Time for which past states can be restored from --backup-url.",
-            parse_long_time,
-        ),
-        _option(
-            "backup-recipient",
-            None,
-            "Encrypt what goes to --backup-url to these public keys of age (age1...).",
-            parse_recipients,
-        ),
-        _option("cert-file", None, "Certificate for the client port (PEM)."),
-        _option("key-file", None, "Private key for the client port (PEM)."),
-        _option("trusted-ca-file", None, "CA of client certificates (PEM)."),
-        _option(
-            "peer-cert-file", None, "Certificate of this member for its peers (PEM)."
-        ),
-        _option(
-            "peer-key-file", None, "Private key of this member for its peers (PEM)."
-        ),
-        _option("peer-trusted-ca-file", None, "CA of the members' certificates (PEM)."),
-        _option(
-            "tls-min-version",
-            TLS_12,
-            f"Lowest version of TLS, for clients and peers: {TLS_12} or {TLS_13}.",
-            parse_tls_version,
-        ),
-        _option(
-            "cipher-suites",
-            None,
-            "Cipher suites for TLS 1.2, separated by commas.  [default: those of ECDHE"
-            " with AES-GCM or ChaCha20]",
-            list_parser(parse_cipher_suite),
-        ),
-        _option(
-            "access-file",
-            None,
-            "Users and roles (TOML or JSON).  [default: no access control]",
-        ),
-        _option(
-            "initial-accounts",
-            None,
-            "Users (TOML) with which a new cluster enables accounts.",
-        ),
-        _option(
-            "token-ttl",
-            None,
-            "Time after which a login token of etcd's API expires, such as 10m."
-            "  [default: never]",
-            parse_long_time,
-        ),
-        _option(
-            "audit-log",
-            None,
-            "File that gets a JSON line for each write and each refused request."
-            "  [default: no audit log]",
-        ),
-        _option(
-            "allowed-hosts",
-            None,
-            "Host names in URLs of clients: NAME, *.NAME or *, separated by commas."
-            "  [default: all, or only local ones, see docs/guides/proxies.md]",
-            list_parser(parse_host),
-        ),
-        _option(
-            "allowed-origins",
-            None,
-            "Other origins whose web pages may read and write: https://HOST[:PORT]"
-            " or *, separated by commas.  [default: none]",
-            list_parser(parse_origin),
-        ),
-        _option(
-            "idle-timeout",
-            str(SERVER_IDLE_SECONDS),
-            "Seconds after which an idle client connection is closed.",
-            amount_parser(1, MAX_IDLE_SECONDS, "s"),
-        ),
-        _option(
-            "max-connections",
-            str(MAX_CONNECTIONS),
-            "Limit of open client connections.",
-            number_parser(1, MAX_CONNECTIONS_LIMIT),
-        ),
-        _option("config", None, "File with options by name (TOML)."),
-        _option(
-            "log-format",
-            None,
-            "Log format: text or json.  [default: text]",
-            choice_parser(*FORMATS),
-        ),
-        _option(
-            "log-level",
-            None,
-            "Lowest level of events to log.  [default: info]",
-            choice_parser(*LEVELS),
-        ),
-        _option(
-            "log-namespaces",
-            None,
-            f"Use those of an earlier release: {' or '.join(FORMER_NAMESPACES)}.",
-            choice_parser(*FORMER_NAMESPACES),
-        ),
-        *(
-            _option(old, None, f"The former name of --{new}.", parse_listen_host)
-            for old, new in FORMER_NAMES.items()
-        ),
-    ]
-    optFlags = [
-        ["join", None, "Join an existing cluster."],
-        ["strict-version", None, "Give only etcd's fields at /version."],
-        ["etcd-metrics", None, "Give metrics under the names of etcd too."],
-        ["etcd-probes", None, "Serve /livez and /readyz to clients, instead of keys."],
-        ["client-cert-auth", None, "Require certificates from clients."],
+    synopsis = "[OPTIONS]"
+    longdesc = DESCRIPTION
+    optParameters: list[list[Any]] = [
         [
-            "peer-client-cert-auth",
+            one.name,
             None,
-            "Require certificates from members that connect.",
-        ],
+            one.default,
+            one.meaning,
+            partial(_coerce, one.name, one.parse),
+        ]
+        for one in _ALL
+        if one.value
     ]
+    optFlags = [[one.name, None, one.meaning] for one in _ALL if not one.value]
 
     def __init__(self, environment: Mapping[str, str] | None = None) -> None:
         super().__init__()
@@ -577,6 +688,10 @@ class Options(usage.Options):
                 cipher_suites=tuple(self["cipher-suites"] or ()),
             ),
         )
+
+    def getUsage(self, width: int | None = None) -> str:
+        """Return the output of `--help` after its first line, whatever the `width`."""
+        return help_text({**GROUPS, **_HELP})
 
     def opt_version(self) -> NoReturn:
         """Print kvdb's version and exit."""
