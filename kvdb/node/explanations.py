@@ -10,6 +10,7 @@ from typing import Final
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.manual import manual_page
 from kvdb.database import NoLeader, TimedOut, Unavailable
 from kvdb.node.storage.log_writer import LogWriter
 from kvdb.node.writes.write_gate import WriteGate
@@ -26,14 +27,13 @@ REMEDIES: Final[dict[type, str]] = {
         "Only one can be right, so a majority of the members has lost durable data: a"
         " data directory was restored from an older copy, or a disk lost what it had"
         " confirmed.  Keep {log} and the store beside it unchanged, stop the other"
-        " members, and see docs/guides/troubleshooting.md,"
-        " 'Conflicting members'"
+        " members, and see "
+        + manual_page("guides/troubleshooting.md", "Conflicting members")
     ),
     AcknowledgedLost: (
         "{log} has lost entries that this member had acknowledged: it was restored"
         " from an older copy, or its disk lost what it had confirmed.  Start this"
-        " member with its original directory; or remove it, and add it under a new id"
-        " with an empty data directory"
+        " member with its original directory; or replace it (kvdbctl member replace)"
     ),
 }
 """Advice for the operator, by the type of the error that showed a loss of durable data.

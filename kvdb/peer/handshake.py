@@ -374,10 +374,8 @@ def _wrong_instance(peer: MemberIdentity) -> Refusal:
         RefusalCode.WRONG_INSTANCE,
         f"member {peer.node_id} was known with another data directory; a member that"
         " lost its data may have forgotten a vote, so it cannot rejoin under its old"
-        " id: start it with its original directory, or run kvdbctl member replace"
-        f" {peer.node_id}; or remove it (DELETE /{peer.node_id}), add it under a new id"
-        f" (POST /ID with the body {peer.url}) and start it with that --id, --join and"
-        " an empty --data-dir",
+        " id: start it with its original directory, or replace it"
+        f" (kvdbctl member replace {peer.node_id})",
     )
 
 
@@ -389,7 +387,6 @@ def _rolled_back(
         f"the data directory of member {peer.node_id} is an older copy of itself:"
         f" member {local.node_id} has seen its start {last_seen.start.number},"
         " which is not recorded there.  Votes and writes that it acknowledged since are"
-        " lost, so it cannot rejoin: start it with its original directory, or remove it"
-        f" (DELETE /{peer.node_id}), add it under a new id (POST /ID with the body"
-        f" {peer.url}) and start it with that --id, --join and an empty --data-dir",
+        " lost, so it cannot rejoin: start it with its original directory, or replace"
+        f" it (kvdbctl member replace {peer.node_id})",
     )

@@ -200,8 +200,8 @@ class NodeService(Service):
         except ValueError as error:  # an earlier release may have accepted it
             raise StartupError(
                 f"invalid peer URL of member {own.node_id} in its data: {error}. "
-                " Remove the member, and add it under a new id with another URL and an"
-                " empty data directory"
+                " Replace the member with one at another URL (kvdbctl member replace"
+                f" {own.node_id} NEW_PEER_URL)"
             ) from error
         security = self._security
         address, port = self._settings.peer_listen_address(address, port)
@@ -596,8 +596,8 @@ class Kvdb(MultiService):
             raise StartupError(
                 f"the data of member {identity.node_id} has diverged from the other"
                 " members', or is an older copy.  If it is a copy, start the member"
-                " with its original directory; otherwise remove it, and add it under a"
-                " new id with an empty data directory"
+                " with its original directory; otherwise replace it"
+                f" (kvdbctl member replace {identity.node_id})"
             )
         if not identity.removed:
             return False

@@ -27,9 +27,8 @@ _TEXT_BYTES: Final = 17
 
 INSTANCE_REMEDY: Final = (
     "Mount or restore the matching part.  If it is lost: in a cluster of several"
-    " members, remove this one and add it under a new id with an empty data directory;"
-    " in a cluster of one, restore a backup into an empty data directory (kvdbctl"
-    " snapshot restore)"
+    " members, replace this one (kvdbctl member replace); in a cluster of one, restore"
+    " a backup into an empty data directory (kvdbctl snapshot restore)"
 )
 
 

@@ -62,9 +62,8 @@ class CorruptLog(Exception):
     def __init__(self, path: str, offset: int, why: str) -> None:
         super().__init__(
             f"{path} is corrupt at offset {offset} ({why}).  The disk lost data that"
-            " it had confirmed: check it.  If the other members are healthy, remove"
-            " this one from the cluster and add it under a new id with an empty data"
-            " directory; otherwise restore a backup"
+            " it had confirmed: check it.  If the other members are healthy, replace"
+            " this one (kvdbctl member replace); otherwise restore a backup"
         )
         self.path = path
         self.offset = offset

@@ -38,8 +38,8 @@ LOST: Final = (
 )
 
 REMEDY: Final = (
-    "remove the member, and add it under a new id with an empty data directory; if a"
-    " majority is in this state, see kvdbctl recover"
+    "replace the member (kvdbctl member replace); if a majority is in this state, see"
+    " kvdbctl recover"
 )
 
 

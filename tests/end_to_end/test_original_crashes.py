@@ -231,7 +231,7 @@ def test_a_member_without_its_data_is_refused(tmp_path: Path) -> None:
             three.options += more
             three.start()
             assert three.wait() == 1
-            assert "DELETE /3" in three.log
+            assert "member replace 3" in three.log
             assert "Traceback" not in three.log
             three.start()
             three.wait()

@@ -35,5 +35,5 @@ def test_sync_interval_survives_kills_but_not_power_loss(tmp_path: Path) -> None
         assert (
             "while this member acknowledged writes before they were on disk" in one.log
         )
-        assert "under a new id" in one.log
+        assert "member replace" in one.log
         assert "Traceback" not in one.log

@@ -1305,7 +1305,7 @@ class Membership(SynchronousTestCase):
         cluster.until(lambda: machine.node is None)
         why, status = machine.stopped[0]
         self.assertEqual(status, 1)
-        self.assertIn(f"DELETE /{lost}", why)
+        self.assertIn(f"member replace {lost}", why)
         self.assertIn(
             RefusalCode.WRONG_INSTANCE,
             [refusal.code for _, refusal in cluster.refusals],

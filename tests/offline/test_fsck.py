@@ -108,7 +108,7 @@ def test_unsynced_writes_of_an_earlier_boot(member: Path) -> None:
     finding = only(checked)
     assert (finding.is_error, checked.findings.errors) == (True, 1)
     assert "so the last of them may be lost" in finding.what
-    assert "under a new id" in finding.remedy
+    assert "member replace" in finding.remedy
 
 
 # The log.

@@ -85,7 +85,7 @@ class Refused(SynchronousTestCase):
         self.a.instances[2] = 6
         logged = self.check(b, RefusalCode.WRONG_INSTANCE)
         self.assertTrue(any("refuses this node" in w for w in logged), logged)
-        self.assertTrue(any("DELETE /2" in w for w in logged), logged)
+        self.assertTrue(any("member replace 2" in w for w in logged), logged)
         self.assertEqual({r.sender for _, r in b.refusals}, {self.a.identity})
 
     def test_a_peer_is_dialled_back_by_its_instance_id(self) -> None:

@@ -202,8 +202,7 @@ class Admission(SynchronousTestCase):
                 RefusalCode.ROLLED_BACK,
                 "an older copy of itself",
                 "has seen its start 2",
-                "DELETE /2",
-                "http://h2:1",
+                "kvdbctl member replace 2",
             )
 
     def test_starts_of_other_directories_and_members_are_ignored(self) -> None:
@@ -260,10 +259,7 @@ class Admission(SynchronousTestCase):
         self.assert_refused(
             self.judge(hello),
             RefusalCode.WRONG_INSTANCE,
-            "DELETE /2",
-            "POST /ID",
-            PEER.url,
-            "--join",
+            "kvdbctl member replace 2",
         )
 
     def test_a_joining_node_is_refused_before_it_is_added(self) -> None:

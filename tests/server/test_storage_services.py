@@ -108,7 +108,7 @@ def refused(member: Member) -> str:
     assert f"{member.data}/log" in texts[0]
     assert f"{member.data}/store" in texts[0]
     assert "in a cluster of one, restore a backup" in texts[0]
-    assert "in a cluster of several members, remove this one" in texts[0]
+    assert "in a cluster of several members, replace this one" in texts[0]
     return texts[0]
 
 

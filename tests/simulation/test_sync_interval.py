@@ -68,7 +68,7 @@ def test_a_member_that_lost_power_refuses_to_start() -> None:
     [(why, status)] = ends
     assert status == 1
     assert "--sync-interval" in why
-    assert "remove the member" in why
+    assert "member replace" in why
 
 
 @pytest.mark.logs_errors
@@ -104,7 +104,7 @@ def test_a_member_with_a_failed_sync_refuses_to_start() -> None:
     cluster.run_until(lambda: bool(ends), 10.0)
     why = ends.pop()[0]
     assert why.startswith("the disk could not sync")
-    assert "remove the member" in why
+    assert "member replace" in why
     assert "start this member again" not in why
     victim.filesystem.sync_fails = False
     cluster.start(victim)
@@ -112,7 +112,7 @@ def test_a_member_with_a_failed_sync_refuses_to_start() -> None:
     [(why, status)] = ends
     assert status == 1
     assert "its disk failed while this member acknowledged" in why
-    assert "remove the member" in why
+    assert "member replace" in why
 
 
 def test_a_member_with_a_failed_sync_at_its_start_refuses_to_start() -> None:

@@ -31,7 +31,7 @@ def test_a_mark_of_another_boot_refuses_the_directory() -> None:
     filesystem = disk()
     UnsyncedMarker(filesystem, "/data/log", "that boot").begin()
     filesystem.crash()
-    with pytest.raises(PowerWasLost, match=r"/data/log/unsynced.*under a new id"):
+    with pytest.raises(PowerWasLost, match=r"/data/log/unsynced.*member replace"):
         UnsyncedMarker(filesystem, "/data/log", "this boot").check()
 
 

@@ -231,6 +231,5 @@ class HealthMonitor(PumpObserver):
                 f"{self._missing_file} was deleted or moved, so this member no longer"
                 " takes part in the cluster.  If it is the only member, save its data"
                 " before you stop it (GET /_/snapshot?consistency=stale), and restore"
-                " that backup.  Otherwise remove it, and add it under a new id with an"
-                " empty data directory",
+                " that backup.  Otherwise replace it (kvdbctl member replace)",
             )

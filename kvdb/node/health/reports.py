@@ -277,13 +277,13 @@ class Reports:
             self.diverged(
                 f"the data of member {self.pump.node_id} has diverged from that of"
                 f" members {_names(right)} at index {index}: its memory, disk or"
-                " release is faulty.  Remove it from the cluster, and add it under a"
-                " new id with an empty data directory, on a healthy machine"
+                " release is faulty.  Replace it with a member on a healthy machine"
+                f" (kvdbctl member replace {self.pump.node_id} NEW_PEER_URL)"
             )
         else:
             self._raise_alarm(
                 f"the data of member {_names(others)} has diverged from the majority"
-                f" at index {index}, and it stops: replace it",
+                f" at index {index}, and it stops: replace it (kvdbctl member replace)",
                 others,
             )
 

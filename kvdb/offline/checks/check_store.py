@@ -268,7 +268,8 @@ class StoreCheck:
                 self.directory,
                 None,
                 f"member {own.node_id} was removed from the cluster",
-                "add it under a new id, with an empty data directory",
+                "to add it again, run kvdbctl member add, and use an empty data"
+                " directory",
             )
         elif member is None:
             self.findings.warning(
@@ -282,7 +283,8 @@ class StoreCheck:
                 self.directory,
                 None,
                 f"member {own.node_id} is registered with another data directory",
-                "start it with that one, or remove it and add it under a new id",
+                "start it with that one, or replace it (kvdbctl member replace"
+                f" {own.node_id})",
             )
 
 

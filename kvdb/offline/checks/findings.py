@@ -15,8 +15,8 @@ MAX_FINDINGS: Final = 100
 """The most errors and warnings that `kvdbctl fsck` lists; the rest are only counted."""
 
 REPLACE: Final = (
-    "check the disk; if the other members are healthy, remove this one and add it under"
-    " a new id with an empty data directory; otherwise restore a backup"
+    "check the disk; if the other members are healthy, replace this one"
+    " (kvdbctl member replace); otherwise restore a backup"
 )
 
 LATER: Final = "a later release wrote it: start that release"

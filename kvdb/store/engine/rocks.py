@@ -426,12 +426,13 @@ def _engine_error(path: str, error: Exception) -> Exception:
         return EngineError(
             f"RocksDB in {path} cannot go on ({text}).  Start this member again: the"
             " error may have passed.  If it persists, check the disk.  Only if the disk"
-            " has failed, replace this member, or in a cluster of one restore a backup"
+            " has failed, replace this member (kvdbctl member replace), or in a"
+            " cluster of one restore a backup"
         )
     return EngineError(
         f"RocksDB in {path} cannot go on ({text}).  Check the disk.  If the other"
-        " members are healthy, remove this one from the cluster and add it under a new"
-        " id with an empty data directory; otherwise restore a backup"
+        " members are healthy, replace this one (kvdbctl member replace); otherwise"
+        " restore a backup"
     )
 
 
