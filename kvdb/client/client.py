@@ -265,7 +265,7 @@ class Client(LeaseCalls, ClusterCalls):
         revision: int | None = None,
     ) -> Value | None:
         """
-        Read a key.
+        Read a key.  The read is linearizable, unless you pass `stale`.
 
         @param default: for a key that does not exist, return a `Value` with this value
             and revision 0, instead of raising `NotFound`; with None, return None.
@@ -590,7 +590,8 @@ class Client(LeaseCalls, ClusterCalls):
         self, prefix: Key, *, idempotency_key: str | None = None
     ) -> model.Deletion:
         """
-        Delete all keys that begin with `prefix`, which may not be empty.
+        Delete all keys that begin with `prefix`, which must not be empty.  No slash is
+        added, so the prefix `/app` also deletes `/apple`.
 
         More than 1000 keys are deleted in parts, at several revisions.  If the outcome
         of such a deletion was unknown, a retry deletes and counts only what is left.
@@ -628,6 +629,7 @@ class Client(LeaseCalls, ClusterCalls):
 
         @param compares: each a `kvdb.client.txn.Compare`.
         @param then: each a `Put`, `Delete` or `Get` of `kvdb.client.txn`.
+        @param otherwise: operations of the same kinds as in `then`.
         @raise NotFound: a lease has ended; nothing was done.
         @raise OutcomeUnknown: the transaction may have been applied, or may yet be.
         """
@@ -825,6 +827,7 @@ class Client(LeaseCalls, ClusterCalls):
 
         @param value: the value that others get from `owner` while this client leads,
             for example its address.
+        @param ttl: seconds after which another client leads if this process dies.
         """
         from kvdb.client.locks import Lock
 

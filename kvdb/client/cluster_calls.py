@@ -64,6 +64,7 @@ class ClusterCalls:
         """
         Add a member as a learner.  The leader promotes it once it has caught up.
 
+        @param node: the id of the new member.
         @param url: the URL at which other members reach the new one.
         @raise Refused: the cluster refused the change; the text says why.
         """

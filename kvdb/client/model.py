@@ -37,8 +37,8 @@ class KeyValue(Generic[V_co]):
     A record: a key with its value and revisions, as a listing or transaction returns
     it.
 
-    @ivar value: None if only keys were requested.  A record that is known to have a
-        value has the type `KeyValue[bytes]`.
+    @ivar value: the key's value; None if only keys were requested.  A record that is
+        known to have a value has the type `KeyValue[bytes]`.
     @ivar create_revision: the revision that created the key.
     @ivar mod_revision: the same as `revision`, by etcd's name.
     @ivar version: the number of changes since its creation, from 1.
@@ -89,8 +89,11 @@ class Traffic:
 @frozen(slots=True)
 class SlowWatcher:
     """
-    A watch that is `behind` by some revisions.
+    A watch whose client has not yet received the latest changes.
 
+    @ivar user: the user of the watch's client; None if the client is anonymous.
+    @ivar address: the address of the watch's client.
+    @ivar behind: the number of revisions by which the watch lags.
     @ivar kind: whether `start` is the watched `key` or `prefix`, or begins a `range`.
     @ivar end: the first key after a range; None if there is none.
     @ivar paused: whether the member waits for the watch's client to read.
@@ -220,8 +223,10 @@ class Put:
     """
     The event that a watch delivers when a key was written.
 
-    @ivar value: empty for a watch with `keys_only`.
-
+    @ivar value: the new value; empty for a watch with `keys_only`.
+    @ivar revision: the revision of this write.
+    @ivar create_revision: the revision that created the key.
+    @ivar version: the number of changes since the key's creation, from 1.
     @ivar previous_revision: the revision of the change before; 0 for a new key.
     @ivar previous_value: the value before, for a watch with `previous`; None for a new
         key.
@@ -254,6 +259,7 @@ class Delete:
 
 
 Event = Put | Delete
+"""Any event that a watch delivers."""
 
 
 @frozen(slots=True)
@@ -273,7 +279,10 @@ class KeyChange:
 @frozen(slots=True)
 class Member:
     """
-    A member, as reported by the member that responded.
+    A member of the cluster, as reported by the member that responded.
+
+    The fields from `client_url` to `conditions` are from the member's own last report,
+    and are None or empty if there is no recent report.
 
     @ivar url: its peer URL.
     @ivar role: `leader`, `follower`, `candidate`, `learner` or `unknown`.
@@ -281,10 +290,8 @@ class Member:
     @ivar lag: entries that it is behind the leader; only the leader knows.
     @ivar connected: whether the responding member is connected to it; None for itself.
     @ivar started: whether it is known to have ever run; None from earlier releases.
-
-    The other fields are from the member's own last report, `age_seconds` ago; None if
-    there is no recent report.
-
+    @ivar age_seconds: the age of its last report.
+    @ivar version: the release of kvdb that it runs.
     @ivar client_url: the URL for its clients.
     @ivar last_index: the last entry of its log.
     @ivar store_bytes: the size of its store on disk.
@@ -342,6 +349,10 @@ class Status:
     The status of a member, as it reports it (`GET /_/status`).
 
     @ivar leader: the id of the leader; None if no leader is known.
+    @ivar compacted_revision: the revision before which the history is discarded.
+    @ivar log_bytes: the size of the member's log on disk.
+    @ivar store_bytes: the size of the member's store on disk.
+    @ivar version: the release of kvdb that the member runs.
     @ivar alarms: problems that require action, one sentence each.
     @ivar warnings: less severe problems, one sentence each.
     @ivar conditions: the ways in which the member is not healthy, such as `disk-full`.

@@ -108,7 +108,7 @@ MAX_VIRTUAL_SECONDS: Final = 600.0
 
 
 class NeverFinished(AssertionError):
-    """The work given to `FakeCluster.run` did not finish within its virtual timeout."""
+    """A call on a cluster in memory did not finish within its limit of virtual time."""
 
 
 class _Database(Unreplicated):

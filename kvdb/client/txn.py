@@ -29,6 +29,7 @@ from kvdb.common.json_fields import text_field
 __all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "document_of"]
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
+"""The values that the `relation` of a `Compare` can have."""
 
 
 @frozen(slots=True)
@@ -43,8 +44,8 @@ class Compare:
     @ivar version: the number of changes since the key's creation; 0 if it does not
         exist.
     @ivar value: the value; a missing key has none, and fulfills no such condition.
-    @ivar lease: the id of the lease to which it is attached; `0` for none.
-    @ivar exists: whether it exists.
+    @ivar lease: the id of the lease to which the key is attached; `0` for none.
+    @ivar exists: whether the key exists.
     @ivar relation: how the key's number or value relates to the given one: `equal`,
         `not_equal`, `greater` or `less`.
     """
@@ -95,6 +96,7 @@ class Get:
 
 
 Operation = Put | Delete | Get
+"""Any operation of a transaction."""
 
 
 def document_of(
@@ -103,7 +105,7 @@ def document_of(
     otherwise: Iterable[Operation],
 ) -> dict[str, Any]:
     """
-    The JSON of a transaction.
+    Return the JSON document of a transaction, as `Client.txn_json` takes it.
 
     @raise TypeError, ValueError: an argument is invalid.
     """

@@ -46,8 +46,8 @@ class _Block(Wrapper[B]):
 
     def within(self, seconds: float) -> Self:
         """
-        Limit the time to wait on entry: `with client.lock("/a").within(5) as lock:`
-        raises `TimeoutError` if another client holds the lock for longer.
+        Limit how long entering a `with` block on this object may wait, and return the
+        object.  After `seconds`, entering raises `TimeoutError`.
         """
         self._patience = arguments.seconds("seconds", seconds)
         return self
@@ -316,7 +316,7 @@ class WorkQueue(_Reopening[queue.WorkQueue]):
     def stop(self) -> None:
         """
         End all iterations over this object, now and in future, without waiting.  A job
-        that a worker has already stays claimed, so that the worker can finish it.
+        that a worker has claimed stays claimed, so that the worker can finish it.
         Any thread and any signal handler may call this.
         """
 
