@@ -13,7 +13,7 @@ from kvdb.client import LeaseLost
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.sync.testing import FakeCluster
 from tests.support import ROOT
-from tests.support.pages import PROGRAMS, python_blocks
+from tests.support.pages import IN_MEMORY, PROGRAMS, python_blocks
 
 *BLOCKING, ASYNCIO = python_blocks("recipes.md")
 
@@ -38,6 +38,7 @@ def test_the_types_are_correct(tmp_path: Path) -> None:
         "\n".join(BLOCKING),
         ASYNCIO,
         *python_blocks("python-client.md", *PROGRAMS),
+        *(block for place in IN_MEMORY for block in python_blocks(*place)),
     ]
     paths = [tmp_path / f"program_{number}.py" for number in range(len(programs))]
     for path, program in zip(paths, programs, strict=True):
@@ -72,7 +73,7 @@ def test_the_asyncio_example(monkeypatch, capsys):
 
 
 def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
-    names = run([BLOCKING[0], *python_blocks("recipes.md", "A lock with fencing")])
+    names = run(python_blocks("recipes.md", "Leader election", "A lock with fencing"))
     client = names["client"]
     send = client.txn
 

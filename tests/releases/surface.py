@@ -25,19 +25,10 @@ import click
 from twisted.python.usage import UsageError
 
 import kvdb
-from tests.support import ROOT
+from scripts.reference.python_api import PUBLIC_MODULES
 from tests.support.processes import PATIENCE, ask, local_cluster
 
 FILE = Path(__file__).with_name("surface.txt")
-
-PAGE = ROOT / "docs/reference/public-interfaces.md"
-MODULES = {
-    module: re.findall(r"`(\w+)`", names)
-    for module, names in re.findall(
-        r"(?m)^\| `(kvdb[\w.]*)` \|[^|\n]*\|([^|\n]*)\|$", PAGE.read_text()
-    )
-}
-"""The documented names of each public module."""
 
 TRANSACTION = {
     "if": [{"key": "/k", "version": 0}],
@@ -241,7 +232,7 @@ def library():
     """Names and signatures."""
     from kvdb.embed.in_process import MemberService
 
-    for module in map(import_module, MODULES):
+    for module in map(import_module, PUBLIC_MODULES):
         for name in module.__all__:
             path, found = f"{module.__name__}.{name}", getattr(module, name)
             yield path

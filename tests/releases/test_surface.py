@@ -2,11 +2,11 @@
 
 import os
 import re
-from importlib import import_module
 
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.rest.routes import endpoint_of
-from tests.releases.surface import FILE, MODULES, REQUESTS, surface
+from scripts.reference.python_api import PUBLIC_MODULES
+from tests.releases.surface import FILE, REQUESTS, surface
 from tests.support import ROOT
 
 
@@ -32,16 +32,14 @@ def test_nothing_is_missing(tmp_path):
         assert found <= set(released), "run python -m tests.releases.surface"
 
 
-def test_each_public_module_exports_the_documented_names():
-    exported = {name: sorted(import_module(name).__all__) for name in MODULES}
-    assert exported == MODULES
-
-
 def test_the_manual_and_the_examples_import_only_public_modules():
-    pages = [*ROOT.glob("docs/[uo]*/*.md"), *ROOT.glob("examples/**/*.py")]
+    pages = [
+        page for page in ROOT.glob("docs/**/*.md") if "internals" not in page.parts
+    ]
+    pages += ROOT.glob("examples/**/*.py")
     text = "\n".join(page.read_text() for page in (ROOT / "README.md", *pages))
     shown = set(re.findall(r"(?m)^ *(?:from|import) (kvdb[\w.]*)", text))
-    assert "kvdb.client" in shown and shown <= set(MODULES)
+    assert "kvdb.client" in shown and shown <= set(PUBLIC_MODULES)
 
 
 def test_each_endpoint_is_asked():

@@ -8,15 +8,20 @@ from typing import Final
 from tests.support import ROOT
 
 PROGRAMS: Final = (
+    "Install and connect",
     "Flask and Django",
-    "Testing applications",
     "asyncio",
     "FastAPI",
-    "Testing with asyncio",
     "Twisted",
-    "Testing with Twisted",
 )
-"""The sections of python-client.md whose example is a complete program."""
+"""The sections of guides/python-client.md whose example is a complete program."""
+
+IN_MEMORY: Final = (
+    ("testing-with-pytest.md", "A cluster in memory"),
+    ("../reference/python-client.md", "Testing with asyncio"),
+    ("../reference/python-client.md", "Testing with Twisted"),
+)
+"""The pages and sections whose example is a test with a `FakeCluster`."""
 
 
 def section(name: str, heading: str) -> str:
