@@ -11,8 +11,8 @@ Rules:
 * `kvdb.node.health.health_monitor` alone decides which conditions hold.  Everything
   else asks `Health` for an ability, and does not look at the disk, the engine or the
   Raft core.
-* Every condition has a row in `EFFECTS`.  docs/reference/guarantees.md shows the same
-  table, and tests/node/health/test_health.py checks it against every consumer.
+* Every condition has a row in `EFFECTS`.  The table in docs/reference/guarantees.md is
+  generated from it, and tests/node/health/test_health.py checks every consumer.
 """
 
 from __future__ import annotations

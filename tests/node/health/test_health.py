@@ -53,7 +53,9 @@ def served_or_refused(statuses):
 
 def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
     assert set(EFFECTS) == set(CAUSES) == set(Condition)
-    assert list(table_of_the_manual()) == [one.value for one in Condition]
+    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    meanings = re.findall(r"(?m)^\| `([a-z-]+)` \| [A-Z]", page)
+    assert meanings == [one.value for one in Condition]
 
 
 def test_the_bits_of_conditions_never_change():
@@ -68,7 +70,12 @@ def test_the_bits_of_conditions_never_change():
 
 @pytest.mark.parametrize("condition", Condition)
 def test_every_consumer_follows_the_table(condition, monkeypatch):
-    row, name = table_of_the_manual()[condition.value], condition.value
+    name = condition.value
+    # Without the condition's cause, a request has nothing to wait for.
+    row = {
+        head: cell.replace("wait", "yes")
+        for head, cell in table_of_the_manual()[name].items()
+    }
     cluster, node, other, _ = settled()
     served = Served(cluster, node)
     watches = [
@@ -124,7 +131,7 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     assert node.pump.leading == (row["leads"] == "yes")
     assert len(node.watches) == (len(watches) if row["watches"] == "yes" else 0)
     assert served_or_refused(served.stale_reads()) == row["stale reads"]
-    assert served_or_refused(served.backups()) == row["backups"]
+    assert served_or_refused(served.backups()) == row["stale backups"]
     reads = {
         "GET": served.status("GET", "/k"),
         "list": served.status("GET", "/_/kv"),
@@ -234,6 +241,30 @@ def test_each_cause_leads_to_its_condition(condition):
     assert not node.health.conditions
     wait_for(cluster, CAUSES[condition](cluster, leader, node), condition)
     assert not leader.health.conditions and not other.health.conditions
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "condition",
+    # The causes of these two are those of "replaying" and "disk-hung".
+    [one for one in Condition if one.value not in ("catching-up", "disk-slow")],
+)
+@pytest.mark.parametrize(
+    ("column", "method"), [("writes", "PUT"), ("linearizable reads", "GET")]
+)
+def test_requests_wait_where_the_table_says_so(condition, column, method):
+    cell = table_of_the_manual()[condition.value][column]
+    cluster, leader, node, _ = settled()
+    node = CAUSES[condition](cluster, leader, node)
+    wait_for(cluster, node, condition)
+    if condition is Condition.ENGINE_STALLED:  # a read waits only for unapplied entries
+        cluster.put(leader, b"/k", b"w")
+    began = cluster.clock.seconds()
+    status = Served(cluster, node).status(method, "/k", b"x" * (method == "PUT"))
+    has_waited = cluster.clock.seconds() - began > 1
+    has_ended = condition not in node.health.conditions
+    assert (has_waited or has_ended) == (cell == "wait")
+    assert cell == "wait" or (status < 300) == (cell == "yes")
 
 
 @pytest.mark.parametrize("cause", [fill_the_disk, hang_the_disk, stall_the_engine])
