@@ -97,7 +97,7 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
     },
     "all": {"suites": SUITES, "systems": tuple(SYSTEMS)},
 }
-"""The settings that `--preset` selects; see docs/reference/performance.md."""
+"""The settings that `--preset` selects; see docs/internals/benchmarks.md."""
 
 QUICK: Final[dict[str, object]] = {
     "rounds": 1,
