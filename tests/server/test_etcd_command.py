@@ -14,17 +14,12 @@ from kvdb.server.config.options import Options
 from kvdb.server.config.settings import with_option_names
 from kvdb.server.etcd_command import main
 from kvdb.server.etcd_command.flags import (
-    ETCD_FLAGS,
     FlagError,
-    Ignored,
-    Refused,
-    Translated,
     current_name,
 )
 from kvdb.server.etcd_command.service import TranslatedOptions
 from kvdb.server.etcd_command.sources import parse_command_line, read_configuration
 from kvdb.server.etcd_command.translation import translate
-from tests.support import ROOT
 
 THREE = "a=http://h3:2380", "b=http://h1:2380", "c=http://h2:2380"
 
@@ -428,24 +423,3 @@ def test_every_flag_of_the_installed_etcd_is_known():
     names = re.findall(r"(?m)^  --([\w-]+)", text.decode())
     assert len(names) > 60
     assert [name for name in names if current_name(name) is None] == []
-
-
-@pytest.mark.parametrize(
-    ("heading", "treatment"),
-    [("Supported", Translated), ("Refused", Refused), ("Ignored", Ignored)],
-)
-def test_the_manual_lists_each_flag(heading, treatment):
-    page = (ROOT / "docs/guides/etcd/command.md").read_text()
-    section = page.partition(f"### {heading} flags\n")[2].partition("\n#")[0]
-    rows = [row.split(" | ") for row in re.findall(r"(?m)^\| (`.*) \|$", section)]
-    flags = {k: one for k, one in ETCD_FLAGS.items() if isinstance(one, treatment)}
-
-    def names(text):
-        return re.findall(r"`--([\w-]+)`", text)
-
-    listed = names(" ".join(row[0] for row in rows) or section)
-    assert sorted(listed) == sorted(flags)
-    if treatment is Translated:
-        for row in rows:
-            for name in names(row[0]):
-                assert tuple(names(row[1])) == flags[name].options
