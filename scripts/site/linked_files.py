@@ -30,7 +30,7 @@ def _files_in(folder: Path) -> list[Path]:
 
 
 def _target_outside_manual(app: Sphinx, link: nodes.Element) -> Path | None:
-    """Return the path to which a link leads, or None if that is a page of the manual."""
+    """Return the path to which a link leads, or None for a page of the manual."""
     name = link["reftarget"].partition("#")[0]
     if link.get("refdomain") == "doc":  # a Markdown file, named from the root
         return None if name in app.env.found_docs else Path(app.srcdir, f"{name}.md")
@@ -58,7 +58,7 @@ def redirect_links(app: Sphinx, document: nodes.document) -> None:
 
 
 def pages(app: Sphinx) -> Iterator[tuple[str, dict[str, Any], str]]:
-    """Yield the name, context and template of the page of each linked file or folder."""
+    """Yield the name, context and template of each linked file's or folder's page."""
     for path in sorted(_linked):
         source, page = Path(app.srcdir, path), _page_of(path)
         if source.is_dir():
