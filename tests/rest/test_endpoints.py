@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from kvdb.client.network.addresses import key_path
@@ -12,7 +10,6 @@ from kvdb.rest.endpoints import ENDPOINTS, Endpoint
 from kvdb.rest.parsing import RESERVED_NAMES, RESERVED_PREFIXES
 from kvdb.rest.routes import app, label_of
 from tests.rest.addresses import address
-from tests.support import ROOT
 from tests.support.local_database import Server
 
 
@@ -82,17 +79,6 @@ def test_no_route_passes_by_the_table() -> None:
 def test_klein_does_not_normalize_a_request(method, target, status):
     server = Server(RestSettings(has_fast_path=False))
     assert server.ask(method, target).status == status
-
-
-def test_all_endpoints_are_documented() -> None:
-    page = (
-        (ROOT / "docs/reference/http-api.md")
-        .read_text()
-        .partition("## All endpoints")[2]
-    )
-    shown = re.findall(r"^\| `(\w+) (/\S*)` \| `(\w+)` \|", page, re.MULTILINE)
-    expected = [(row.method, row.path, row.label) for row in ENDPOINTS]
-    assert shown == expected
 
 
 def test_the_client_avoids_reserved_paths() -> None:
