@@ -16,7 +16,7 @@ from kvdb.cli.commands import SECTIONS, tree
 from kvdb.cli.runtime import console
 from kvdb.cli.runtime.command_client import COMMAND_SECONDS
 from kvdb.cli.runtime.options import ALIASES, FileName
-from kvdb.client.environment import DEFAULT_ENDPOINTS
+from kvdb.client.profile import DEFAULT_ENDPOINTS
 
 _WIDTH: Final = 100
 
@@ -133,8 +133,11 @@ def _option(option: click.Option, command: click.Command) -> str:
     kind = option.type
     if isinstance(kind, click.Choice):
         sentences.append(f"One of {', '.join(f'`{one}`' for one in kind.choices)}.")
-    is_range = isinstance(kind, click.IntRange | click.FloatRange)
-    if is_range and kind.max is not None and kind.max <= _LARGEST_SHOWN:
+    if (
+        isinstance(kind, click.IntRange | click.FloatRange)
+        and kind.max is not None
+        and kind.max <= _LARGEST_SHOWN
+    ):
         sentences.append(f"From {_plain(kind.min)} to {_plain(kind.max)}.")
     default = (
         _COMMON_DEFAULTS.get(option.opts[0]) if command is tree else option.default
