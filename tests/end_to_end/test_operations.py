@@ -1,10 +1,90 @@
-"""The commands of docs/guides/backup.md work when typed in order."""
+"""The commands of the pages on backups, restoring and recovery work when typed."""
 
 from __future__ import annotations
 
-from tests.end_to_end.typed_pages import type_page
-from tests.support.console_docs import Shell
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.end_to_end.guide_cluster import (
+    MACHINES,
+    GuideCluster,
+    guide_cluster,
+    toml_blocks,
+)
+from tests.support.age_keys import new_key
+from tests.support.console_docs import Shell, Step, steps_of
+from tests.support.processes import until
+
+BACKUP = "docs/guides/backup.md"
+RESTORE = "docs/guides/restore.md"
+REFERENCE = "docs/reference/backups.md"
 
 
-def test_backup_restore_and_recovery(shell: Shell) -> None:
-    type_page(shell, "docs/guides/backup.md")
+def back_up(cluster: GuideCluster) -> None:
+    key = new_key(cluster.directory / "backup.key")
+    cluster.replaced["age1..."] = key.public
+    cluster.replaced["s3://my-bucket/kvdb"] = f"file://{cluster.directory}/bucket"
+    cluster.replaced["/etc/kvdb/kvdb.env"] = "./kvdb.env"
+    (cluster.directory / "kvdb.env").touch()
+    for block in toml_blocks(BACKUP):
+        cluster.add_options(block)
+    cluster.type(BACKUP, "Turn on continuous backup")
+    cluster.run("kvdbctl put /config/colour blue")
+    until(
+        lambda: "revision 2, full" in cluster.run("kvdbctl status"), "it is backed up"
+    )
+    cluster.replaced["2026-12-17T09:30:00Z"] = f"{datetime.now(UTC):%FT%TZ}"
+    cluster.type(BACKUP, "Take a backup file", "Encrypt backups")
+    cluster.shell.environment |= key.environ
+    cluster.type(BACKUP, "Check the backup")
+
+
+def restore(cluster: GuideCluster) -> None:
+    for number in MACHINES:
+        cluster.type_on(number, RESTORE, "Stop all members")
+    cluster.type_on(1, RESTORE, "Or restore a moment")
+    cluster.run("rm -r kvdb-cluster/kvdb-db1/data")
+    for number in MACHINES:
+        cluster.type_on(number, RESTORE, "Restore a file", "Start the members")
+    cluster.type(RESTORE, "Update the machines' users")
+
+
+def recover(cluster: GuideCluster) -> None:
+    for number in (2, 3):
+        cluster.run(f"MACHINE=kvdb-cluster/kvdb-db{number} systemctl stop kvdb")
+    cluster.type_on(1, RESTORE, "Choose a survivor")
+    cluster.type_on(1, REFERENCE, "Inspect a data directory")
+    cluster.type_on(1, RESTORE, "Recover its data")
+    cluster.run("kvdbctl health --wait 30 --endpoints https://db1:12380")
+    cluster.type(RESTORE, "Add members again")
+    assert "blue" in cluster.run("kvdbctl get /config/colour")
+
+
+def restore_by_hand(shell: Shell) -> None:
+    endpoints = "--endpoints http://127.0.0.1:12380"
+    steps = steps_of(REFERENCE, "Clusters that are run by hand")
+    shell.type([*steps, Step("echo $! > restored.pid")])
+    login = "--user root --password-file kvdb-cluster/admin/password"
+    shell.type(
+        [
+            Step(f"kvdbctl health --wait 30 {endpoints}", ["..."]),
+            Step(f"kvdbctl {endpoints} {login} get /config/colour", ["blue"]),
+        ]
+    )
+
+
+@pytest.mark.timeout(300)  # it runs about sixty commands
+def test_backup_restore_and_recovery(tmp_path: Path, shell: Shell) -> None:
+    with guide_cluster(tmp_path) as cluster:
+        back_up(cluster)
+        restore(cluster)
+        recover(cluster)
+    restore_by_hand(shell)
+
+
+def test_checking_a_disk(tmp_path: Path) -> None:
+    # With so long a tick, every disk passes.
+    shell = Shell(tmp_path, {"/var/lib/kvdb": ". --seconds 1 --tick 60000"})
+    shell.type(steps_of("docs/guides/slow-machines.md", "Slow disks"))

@@ -27,7 +27,6 @@ from tests.support.processes import (
     Answer,
     LocalCluster,
     free_ports,
-    local_cluster,
     until,
 )
 
@@ -89,7 +88,7 @@ class Proxy:
         return Answer(answer.status, body, found)
 
 
-def configuration(kind: str, members: list[int], port: int, pair: str) -> str:
+def configuration(kind: str, members: list[int], port: int, pair: str, ca: str) -> str:
     """The block of the page, with the addresses and files of this test."""
     page = (ROOT / "docs/guides/proxies.md").read_text()
     found = re.findall(rf"^```{kind}\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
@@ -100,6 +99,7 @@ def configuration(kind: str, members: list[int], port: int, pair: str) -> str:
         "listen 443 ": f"listen 127.0.0.1:{port} ",
         "bind :443 ": f"bind 127.0.0.1:{port} ",
         f"/etc/ssl/{NAME}": pair,
+        "/etc/ssl/kvdb-ca.crt": ca,
     }
     for old, new in replaced.items():
         text = text.replace(old, new)
@@ -107,15 +107,46 @@ def configuration(kind: str, members: list[int], port: int, pair: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    directory = tmp_path_factory.mktemp("members")
-    with local_cluster(directory, 3, "--allowed-hosts", NAME) as found:
+def members_ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("members-ca") / "ca")
+
+
+@pytest.fixture(scope="module")
+def tls_ports() -> list[int]:
+    """The members' ports for the proxy.  The test itself uses their plain ports."""
+    return list(free_ports(3))
+
+
+@pytest.fixture(scope="module")
+def cluster(
+    tmp_path_factory: pytest.TempPathFactory,
+    members_ca: Authority,
+    tls_ports: list[int],
+) -> Iterator[LocalCluster]:
+    issued = members_ca.issue(NAME, "127.0.0.1")
+    options = ["--cert-file", str(issued.cert), "--key-file", str(issued.key)]
+    found = LocalCluster(
+        tmp_path_factory.mktemp("members"), ["--allowed-hosts", NAME, *options]
+    )
+    found.prepare(3)
+    for node, port in zip(found.nodes.values(), tls_ports, strict=True):
+        at = node.options.index("--port")
+        urls = f"{node.url},https://127.0.0.1:{port}"
+        node.options[at : at + 2] = ["--listen-client-urls", urls]
+    try:
+        found.start()
         yield found
+    finally:
+        found.end()
 
 
 @pytest.fixture(params=["nginx", "haproxy"])
 def proxy(
-    request: pytest.FixtureRequest, cluster: LocalCluster, tmp_path: Path
+    request: pytest.FixtureRequest,
+    cluster: LocalCluster,
+    members_ca: Authority,
+    tls_ports: list[int],
+    tmp_path: Path,
 ) -> Iterator[Proxy]:
     """One of the proxies, in front of the cluster."""
     program = shutil.which(request.param, path="/usr/sbin:/usr/local/sbin:/usr/bin")
@@ -128,8 +159,7 @@ def proxy(
     for ending, content in ((".crt", cert), (".key", key), (".pem", cert + key)):
         pair.with_name(NAME + ending).write_bytes(content)
     [port] = free_ports(1)
-    ports = [node.port for node in cluster.nodes.values()]
-    page = configuration(request.param, ports, port, str(pair))
+    page = configuration(request.param, tls_ports, port, str(pair), members_ca.path)
     main = tmp_path / "main.conf"
     if request.param == "nginx":
         (tmp_path / "kvdb.conf").write_text(page)

@@ -1,6 +1,7 @@
 """The methods of etcd's API by their short names, and who may call each."""
 
 from kvdb.etcd.messages import METHODS
+from scripts.reference.permissions import PERMISSIONS
 
 BY_NAME = {
     name.rpartition("/")[2]: name
@@ -9,18 +10,17 @@ BY_NAME = {
 }
 
 RIGHTS = {
-    "nobody reader writer both": """
-        Authenticate LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases
-        MemberList Status Alarm AuthStatus""",
-    "reader both": "Range RangeStream Watch Leader Observe",
-    "writer both": "Put DeleteRange Unlock Proclaim Resign",
-    "both": "Txn Lock Campaign",
-    "": """
-        Compact MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash HashKV
-        Snapshot MoveLeader AuthEnable AuthDisable UserAdd UserGet UserList
-        UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet
-        RoleList RoleDelete RoleGrantPermission RoleRevokePermission""",
+    "none": "nobody reader writer both",
+    "any user or role": "nobody reader writer both",
+    "`read` on all requested keys": "reader both",
+    "`write` on all requested keys": "writer both",
+    "`read` on the keys that are compared or read, and `write` on those that are"
+    " changed": "both",
+    "`read` and `write` on the prefix of the lock or election": "both",
+    "`write` on every key of the lease": "nobody reader writer both",  # it has none
+    "`admin`": "",
+    "the role `root`": "",
 }
-"""Who besides root may call which methods, with keys below /x."""
+"""Who besides root has each permission of the manual, for requests on keys below /x."""
 
-USERS = {name: who.split() for who, names in RIGHTS.items() for name in names.split()}
+USERS = {name: RIGHTS[row.text].split() for row in PERMISSIONS for name in row.methods}

@@ -71,7 +71,7 @@ def is_denied(made):
 
 @pytest.mark.parametrize("name", BY_NAME)
 def test_who_may_call_each_method(member, name):
-    assert (name in USERS) == (BY_NAME[name] in member.services), "see RIGHTS"
+    assert (name in USERS) == (BY_NAME[name] in member.services), "see PERMISSIONS"
     if name not in USERS:
         return
     request = filled(METHODS[BY_NAME[name]].request)
