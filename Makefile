@@ -174,8 +174,8 @@ docs: $(DOCS)  ## Build the manual as a site in build/site; a broken link fails.
 	@$(BIN)/python -m scripts.site build/site
 	@echo "To read it: python3 -m http.server -b 127.0.0.1 -d build/site"
 
-reference: $(QUICK)  ## Update the generated parts of docs/reference.
-	@$(BIN)/python -m cogapp -r -I . --verbosity=1 $$(find docs/reference -name '*.md')
+reference: $(QUICK)  ## Update the generated parts of the manual.
+	@$(BIN)/python -m cogapp -r -I . --verbosity=1 $$(find docs -name '*.md')
 
 screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requires Chromium).
 	@$(BIN)/python -m tests.dashboard.screenshots docs/images

@@ -58,7 +58,7 @@ def test_no_port_is_one_that_outgoing_connections_get(page: Path) -> None:
 
 def test_the_generated_reference_is_current(monkeypatch, capsys) -> None:
     monkeypatch.chdir(ROOT)
-    pages = [identify(page) for page in (ROOT / "docs/reference").rglob("*.md")]
+    pages = [identify(page) for page in (ROOT / "docs").rglob("*.md")]
     status = Cog().main(["cog", "--check", "-I", ".", "--verbosity=1", *pages])
     assert status == 0, f"run make reference\n{capsys.readouterr()}"
 

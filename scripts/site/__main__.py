@@ -1,4 +1,4 @@
-"""Builds the site: `python -m scripts.site DIRECTORY` replaces that directory."""
+"""`python -m scripts.site DIRECTORY`, run in the repository's root, builds the site."""
 
 from __future__ import annotations
 
@@ -23,9 +23,7 @@ def build(site: Path) -> int:
         shutil.rmtree(site)
     with TemporaryDirectory() as cache:
         options = ["--quiet", "--fail-on-warning", "--doctree-dir", cache]
-        status = build_main(
-            [*options, "-c", str(HERE), str(HERE.parents[1]), str(site)]
-        )
+        status = build_main([*options, "-c", str(HERE), ".", str(site)])
     index = [sys.executable, "-m", "pagefind", "--quiet", "--site", str(site)]
     # With these characters, a search tells the option --history from the word.
     index += ["--include-characters=-_.", "--exclude-selectors=.headerlink"]

@@ -87,7 +87,7 @@ def test_metrics_in_examples_exist(tmp_path: Path) -> None:
 
 def test_all_metrics_are_used() -> None:
     """A documented metric without a panel was forgotten."""
-    page = (ROOT / "docs/guides/monitoring.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     names = set(re.findall(r"^\| `(kvdb_\w+)`", page, re.MULTILINE))
     assert len(names) > 25
     queries = " ".join(query for found in expressions().values() for query in found)

@@ -42,8 +42,9 @@ HOLDING = [
 ]
 
 
-def test_each_metric_is_on_the_page():
-    page = (ROOT / "docs/guides/monitoring.md").read_text()
+def test_the_metrics_that_the_pages_name_exist():
+    pages = "guides/monitoring", "guides/troubleshooting", "reference/metrics"
+    page = "".join((ROOT / f"docs/{name}.md").read_text() for name in pages)
     rows = METRICS + ETCD_METRICS
     names = {row.name + "_total" * (row.kind == COUNTER) for row in rows}
     assert names == set(re.findall(r"`((?:kvdb|etcd|grpc_server)_\w+)`", page))

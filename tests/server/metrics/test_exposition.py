@@ -20,7 +20,7 @@ from tests.support import ROOT
 from tests.support.local_database import Server
 from tests.support.processes import ask, local_cluster, until
 
-PAGE = ROOT / "docs/guides/monitoring.md"
+PAGE = ROOT / "docs/reference/metrics.md"
 
 
 class DurationsTests(SynchronousTestCase):
