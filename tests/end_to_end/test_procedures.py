@@ -6,27 +6,48 @@ from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.guide_cluster import GuideCluster, toml_blocks
 from tests.end_to_end.typed_pages import type_page, typed_headings
 from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, matches
+from tests.support.processes import until
+
+START = "docs/start/three-machines.md"
+CHANGE_OPTIONS = "docs/guides/change-options.md"
 
 
-def test_running_a_cluster(shell: Shell) -> None:
-    type_page(shell, "docs/guides/members.md")
+def test_running_members_by_hand(shell: Shell) -> None:
+    type_page(shell, "docs/guides/run-by-hand.md")
+
+
+def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
+    cluster = GuideCluster(tmp_path)
+    cluster.replaced |= {"db4": "127.0.0.4", "db5": "127.0.0.5"}
+    try:
+        type_page(cluster.shell, START)
+        cluster.add_options(*toml_blocks(CHANGE_OPTIONS))
+        type_page(cluster.shell, CHANGE_OPTIONS)
+        started = tmp_path / "kvdb-cluster/kvdb-127.0.0.3/started.toml"
+        assert 'history = "24h"' in started.read_text()
+        cluster.run("MACHINE=kvdb-cluster/kvdb-db3 systemctl stop kvdb")
+        until(
+            lambda: "is healthy" in cluster.run("kvdbctl health || true"),
+            "the others have a leader",
+        )
+        cluster.run("rm -r kvdb-cluster/kvdb-db3")
+        type_page(cluster.shell, "docs/guides/members.md")
+    finally:
+        cluster.shell.end()
 
 
 def test_a_forgotten_password(shell: Shell) -> None:
     type_page(shell, "docs/guides/troubleshooting.md")
 
 
-def test_every_operating_page_with_commands_is_typed() -> None:
-    pages = sorted((ROOT / "docs/guides").glob("*.md"))
-    assert [page.name for page in pages if typed_headings(str(page))] == [
-        "backup-and-recovery.md",  # by test_operations.py
-        "cluster.md",
-        "security.md",  # by test_security_page.py
-        "troubleshooting.md",
-    ]
+def test_every_page_with_commands_is_named_by_a_test() -> None:
+    tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    pages = [str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md")]
+    assert [page for page in pages if typed_headings(page) and page not in tests] == []
 
 
 @pytest.mark.parametrize(
