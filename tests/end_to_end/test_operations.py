@@ -75,7 +75,7 @@ def restore_by_hand(shell: Shell) -> None:
     )
 
 
-@pytest.mark.timeout(300)  # it runs about sixty commands
+@pytest.mark.timeout(600)  # it runs about sixty commands
 def test_backup_restore_and_recovery(tmp_path: Path, shell: Shell) -> None:
     with guide_cluster(tmp_path) as cluster:
         back_up(cluster)

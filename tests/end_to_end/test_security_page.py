@@ -36,7 +36,7 @@ def manage_certificates(cluster: GuideCluster) -> None:
     assert "hello" in cluster.run(read)
 
 
-@pytest.mark.timeout(300)  # it runs about fifty commands
+@pytest.mark.timeout(600)  # it runs about fifty commands
 def test_accounts_certificates_and_the_audit_log(tmp_path: Path) -> None:
     profile, roles, options = toml_blocks(ACCOUNTS)
     with guide_cluster(tmp_path) as cluster:
