@@ -46,8 +46,11 @@ def test_a_forgotten_password(shell: Shell) -> None:
 
 def test_every_page_with_commands_is_named_by_a_test() -> None:
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
-    pages = [str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md")]
-    assert [page for page in pages if typed_headings(page) and page not in tests] == []
+    for page in (ROOT / "docs").rglob("*.md"):
+        path = str(page.relative_to(ROOT))
+        if typed_headings(path):
+            # A test has the page's path, or its name as a parameter.
+            assert any(name in tests for name in (path, f'"{page.stem}"')), path
 
 
 @pytest.mark.parametrize(
