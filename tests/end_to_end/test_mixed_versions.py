@@ -2,28 +2,36 @@
 Each released state and this one in one cluster: a rolling upgrade under load, taken
 back before its last member, and then completed.
 
-`make slow` takes the oldest and the newest of them, `make release` all.
+Each runs once without options, and once as in production: with TLS for clients and
+between members, and with a continuous backup on every member whose code has one.
+`make slow` takes the oldest state without options, and the newest that speaks an
+earlier protocol as in production.  `make release` takes all.
 """
 
 import itertools
 import json
 import os
+import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
 
-from kvdb.client import ClientError, txn
+from kvdb.client import TLS, ClientError, txn
 from kvdb.client.sync import Client
-from kvdb.store.releases import MAX_VERSION, NEWEST_STORED_VERSION
+from kvdb.offline.backups.backup_store import temporary_store
+from kvdb.offline.sources import open_source
+from kvdb.store.releases import HISTORIES_VERSION, MAX_VERSION, NEWEST_STORED_VERSION
 from tests.end_to_end.measures import first_index
-from tests.support.processes import PATIENCE, LocalCluster, ask, until
-from tests.support.releases import RELEASES, code_of
+from tests.support.certificates import Authority
+from tests.support.kvdbctl import kvdbctl
+from tests.support.processes import PATIENCE, LocalCluster, until
+from tests.support.releases import RELEASES, WITH_CONTINUOUS_BACKUP, code_of
 
-COMMITS = list(RELEASES)
+CASES = list(itertools.product(RELEASES, ["plain", "production"]))
 if "RELEASE" not in os.environ:
-    del COMMITS[1:-1]
+    CASES = [CASES[0], [one for one in CASES if RELEASES[one[0]] < MAX_VERSION][-1]]
 
 FEATURES = {
     "/_/leases": (4, {"ttl": 600}),
@@ -37,18 +45,20 @@ class Load:
     """
     Counts in a key, and watches it.  Leases and transactions are tried all the time.
 
+    @ivar revisions: the revision at which the key got each number.
     @ivar leases: those to which a transaction has attached a key.
     """
 
     def __init__(self, client):
         self.client = client
         self.count = 0
+        self.revisions = []
         self.leases = []
         self.done = threading.Event()
 
     def write(self):
         while not self.done.is_set():
-            self.client.put("/counter", b"%d" % self.count)
+            self.revisions.append(self.client.put("/counter", b"%d" % self.count))
             self.count += 1
             if not self.count % 20:
                 with suppress(ClientError):
@@ -68,9 +78,12 @@ class Load:
 
 
 @contextmanager
-def under_load(cluster):
+def under_load(cluster, tls):
     urls = [node.url for node in cluster.nodes.values()]
-    with ThreadPoolExecutor() as threads, Client(urls, timeout=PATIENCE) as client:
+    with (
+        ThreadPoolExecutor() as threads,
+        Client(urls, timeout=PATIENCE, tls=tls) as client,
+    ):
         load = Load(client)
         watched = threads.submit(load.watch, client.put("/first", b""))
         writing = threads.submit(load.write)
@@ -85,11 +98,42 @@ def under_load(cluster):
             assert list(client.lease_keys(lease)) == [f"/l/{lease}".encode()]
 
 
-def restart(node, tree):
-    """With the code in `tree`; None for this release."""
+def secure(cluster):
+    """Give the members certificates, and return the settings of their clients."""
+    authority = Authority(cluster.directory / "ca")
+    for node in cluster.nodes.values():
+        pair = authority.issue("127.0.0.1")
+        node.options += [
+            *("--cert-file", pair.cert, "--key-file", pair.key),
+            *("--peer-cert-file", pair.cert, "--peer-key-file", pair.key),
+            *("--peer-trusted-ca-file", authority.path, "--peer-client-cert-auth"),
+        ]
+        node.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        node.tls.load_verify_locations(authority.path)
+    return TLS.from_files(authority.path)
+
+
+class Code:
+    """
+    What a member runs.
+
+    @ivar tree: the directory of the code; None for this release.
+    @ivar options: those that other releases may not know.
+    """
+
+    def __init__(self, tree, options):
+        self.tree, self.options = tree, options
+
+    def start(self, node):
+        common = node.options
+        node.tree, node.options = self.tree, common + self.options
+        node.start()
+        node.options = common
+
+
+def restart(node, code):
     node.stop()
-    node.tree = tree
-    node.start()
+    code.start(node)
     node.wait_ready()
     until(
         lambda: all(m["connected"] is not False for m in node.status()["members"]),
@@ -97,10 +141,38 @@ def restart(node, tree):
     )
 
 
+def back_up(cluster, load):
+    """Wait until the backup has the newest number; return it with its revision."""
+    load.go_on(1)
+    number = load.count - 1
+
+    def has_it():
+        backup = cluster.leader().status()["backup"]
+        return not backup["error"] and backup["revision"] >= load.revisions[number]
+
+    until(has_it, "the backup goes on")
+    return number, load.revisions[number]
+
+
+def layout_of(place):
+    return json.loads((place / "kvdb-backup.json").read_text())["format"]
+
+
+def check_backup(place, moments):
+    """The counter is restored as it was at each of the moments from `back_up`."""
+    kvdbctl("snapshot", "verify", place.as_uri())
+    for number, revision in moments:
+        with (
+            open_source(place.as_uri()) as source,
+            temporary_store(source, revision) as (store, _),
+        ):
+            assert store.get(b"/counter").value == b"%d" % number
+
+
 def check_features(node, protocol):
     """What a member of that protocol does not know is refused, and nothing else."""
     for path, (since, body) in FEATURES.items():
-        response = ask("POST", node.url + path, json.dumps(body).encode())
+        response = node.ask("POST", path, json.dumps(body).encode())
         if since > protocol:
             assert response.status == 409, response
             assert "member 3 runs an earlier release" in response.json()["detail"]
@@ -108,28 +180,38 @@ def check_features(node, protocol):
             assert response.status in (200, 201), response
 
 
-@pytest.mark.parametrize("commit", COMMITS)
-def test_a_rolling_upgrade_and_the_way_back(commit, tmp_path, tmp_path_factory):
-    earlier, protocol = (
-        code_of(commit, tmp_path_factory.mktemp(commit)),
-        RELEASES[commit],
-    )
+@pytest.mark.parametrize(("commit", "setup"), CASES)
+def test_a_rolling_upgrade_and_the_way_back(commit, setup, tmp_path, tmp_path_factory):
+    protocol, is_production = RELEASES[commit], setup == "production"
+    place, moments = tmp_path / "backup", []
+    backup = ["--backup-url", str(place), "--backup-interval", "1"]
+    has_backup = is_production and commit in WITH_CONTINUOUS_BACKUP
+    tree = code_of(commit, tmp_path_factory.mktemp(commit))
+    earlier = Code(tree, backup if has_backup else [])
+    current = Code(None, backup if is_production else [])
     cluster = LocalCluster(tmp_path, ["--snapshot-count", "100"])
-    cluster.prepare(3)
+    cluster.prepare(3, "https" if is_production else "http")
+    tls = secure(cluster) if is_production else None
     *first, last = nodes = cluster.nodes.values()
-    for node in nodes:
-        node.tree = earlier
     try:
-        cluster.start()
-        with under_load(cluster) as load:
+        for node in nodes:
+            earlier.start(node)
+        for node in nodes:
+            node.wait_ready()
+        with under_load(cluster, tls) as load:
+            if has_backup:
+                moments.append(back_up(cluster, load))
             for node in first:
-                restart(node, None)
+                restart(node, current)
             check_features(first[0], protocol)
             check_changes(cluster, 10)
             last.kill()
             missing = max(node.status()["commit_index"] for node in first) + 20
             until(lambda: min(map(first_index, first)) > missing, "the logs are cut")
-            last.start()
+            if is_production:  # an upgraded member leads
+                moments.append(back_up(cluster, load))
+                assert layout_of(place) == (2 if protocol >= HISTORIES_VERSION else 1)
+            earlier.start(last)
             last.wait_ready()
             until(
                 lambda: any("snapshot for member 3 arrived" in n.log for n in first),
@@ -138,20 +220,28 @@ def test_a_rolling_upgrade_and_the_way_back(commit, tmp_path, tmp_path_factory):
             for node in first:
                 restart(node, earlier)
             load.go_on(20)
+            if has_backup:  # the earlier release continues what this one has written
+                moments.append(back_up(cluster, load))
             for node in nodes:
-                restart(node, None)
+                restart(node, current)
             check_features(last, MAX_VERSION)
             load.go_on(50)
+            if is_production:
+                until(lambda: layout_of(place) == 2, "the backup has the new layout")
+                moments.append(back_up(cluster, load))
         assert [node.status()["alarms"] for node in nodes] == [[]] * 3
         if protocol < NEWEST_STORED_VERSION:
             with pytest.raises(AssertionError, match="later release"):
                 restart(last, earlier)
-            last.tree = None
-            last.start()
+            current.start(last)
             last.wait_ready()
+        else:  # no stored format is new, so the way back is still open
+            restart(last, earlier)
         assert last.get("counter") == b"end"
     finally:
         cluster.end()
+    if is_production:
+        check_backup(place, moments)
 
 
 def check_changes(cluster: LocalCluster, first: int) -> None:
@@ -160,13 +250,15 @@ def check_changes(cluster: LocalCluster, first: int) -> None:
     """
     for node in cluster.nodes.values():
         number = first + node.number
-        address = b"http://127.0.0.9:%d" % (10_000 + number)
+        address = (
+            f"{node.peer_url.split(':')[0]}://127.0.0.9:{10_000 + number}".encode()
+        )
         key = {"Idempotency-Key": f"change {number}"}
         refused = {"Idempotency-Key": f"refused {number}"}
         for _ in range(2):
-            assert ask("POST", f"{node.url}/{number}", address, key).status == 204
-            assert ask("POST", f"{node.url}/1", address, refused).status == 409
-        assert ask("DELETE", f"{node.url}/{number}").status == 204
+            assert node.ask("POST", f"/{number}", address, key).status == 204
+            assert node.ask("POST", "/1", address, refused).status == 409
+        assert node.ask("DELETE", f"/{number}").status == 204
     # Enough for two windows of hashes, and the time to compare them.
     leader = cluster.leader()
     goal = leader.status()["applied_index"] + 600

@@ -5,13 +5,19 @@ Samples of what each released state has stored, made by that state's own code.
 
 A sample has `data/`, the directory of a member that was killed, with a part of the
 writes in its log alone; `backup`; and `reads.json`, what a client got from that member.
-From 0.3.0 on it also has `continuous/`, the member's continuous backup.
+Later samples have more:
+
+    continuous/     from 0.3.0 on: the member's continuous backup
+    kvdb-cluster/   from the last state of 0.3.0 on: what `kvdbctl init` has written
+    backup.age      from 0.4.0 on: an encrypted backup, with its key in `identity`
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
 """
 
 import json
+import os
+import subprocess
 import sys
 import tarfile
 import time
@@ -19,11 +25,19 @@ from base64 import b64encode
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.support.age_keys import new_key
 from tests.support.processes import LocalCluster, ask, until
-from tests.support.releases import RELEASES, code_of
+from tests.support.releases import (
+    RELEASES,
+    WITH_CONTINUOUS_BACKUP,
+    code_of,
+    released_since,
+)
 
 SAMPLES = Path(__file__).with_name("samples")
-WITH_CONTINUOUS_BACKUP = list(RELEASES)[list(RELEASES).index("5ce5d46") + 1 :]
+WITH_ADMINISTRATOR = released_since("7054c41")
+WITH_ENCRYPTION = released_since("7054c41")[1:]
+HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 NOWHERE = "http://127.0.0.1:1"
 RETRY = {"Idempotency-Key": "retried"}
@@ -133,6 +147,33 @@ def wait_until_shipped(node):
     until(is_shipped, "the continuous backup is complete")
 
 
+def kvdbctl_of(code, directory, line):
+    """Run the `kvdbctl` of the release in `code`."""
+    subprocess.run(
+        [sys.executable, "-m", "kvdb.cli", *line.split()],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(code)},
+        check=True,
+    )
+
+
+def make_administrator(commit, code, directory):
+    """Write `kvdb-cluster/`, with certificates that outlast the tests."""
+    options = "--bin-dir /opt/kvdb/bin --days 36500 --ca-days 36500"
+    kvdbctl_of(code, directory, f"init {' '.join(HOSTS)} {options}")
+    admin = "--profile kvdb-cluster/admin"
+    kvdbctl_of(code, directory, f"{admin} cert issue app")
+    option = "max-value-bytes = 3000\n"
+    if RELEASES[commit] < 7:  # options were edited in the machines' directories
+        for path in directory.glob("kvdb-cluster/kvdb-*/kvdb.toml"):
+            path.write_text(path.read_text() + option)
+    else:
+        path = directory / "kvdb-cluster/admin/cluster.toml"
+        record = path.read_text().replace("\n[options]\n", f"\n[options]\n{option}")
+        path.write_text(f'certificate-names = ["kvdb.example"]\n{record}')
+        kvdbctl_of(code, directory, f"{admin} apply --write-only")
+
+
 def make(commit, directory):
     """Make the sample of a state, with an empty directory to work in."""
     protocol = RELEASES[commit]
@@ -167,8 +208,18 @@ def make(commit, directory):
         }
         (directory / "reads.json").write_text(json.dumps(reads, indent=1))
         (directory / "backup").write_bytes(send(node.url, "GET /_/snapshot").body)
+        if commit in WITH_ENCRYPTION:
+            names += ["backup.age", "identity"]
+            (directory / "password").write_text("root")
+            login = f"--endpoints {node.url} --user root --password-file password"
+            key = new_key(directory / "identity").public
+            line = f"{login} snapshot save backup.age --recipient {key}"
+            kvdbctl_of(code, directory, line)
     finally:
         cluster.end()
+    if commit in WITH_ADMINISTRATOR:
+        names.append("kvdb-cluster")
+        make_administrator(commit, code, directory)
     with tarfile.open(SAMPLES / f"{commit}.tar.xz", "x:xz") as sample:
         for name in names:
             sample.add(directory / name, name, filter=_without_the_machine)

@@ -2,15 +2,26 @@
 
 import json
 import subprocess
+import tomllib
 
 import pytest
 
+from kvdb.backup.encryption import IDENTITY_VARIABLE
 from kvdb.cli.commands import tree
 from kvdb.offline.directory import read_log, read_store
 from kvdb.store.releases import NEWEST_STORED_VERSION
-from tests.releases.samples import LEARNER, SAMPLES, WITH_CONTINUOUS_BACKUP, read, send
+from tests.releases.samples import (
+    HOSTS,
+    LEARNER,
+    SAMPLES,
+    WITH_ADMINISTRATOR,
+    WITH_ENCRYPTION,
+    read,
+    send,
+)
+from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import LocalCluster, until
-from tests.support.releases import RELEASES
+from tests.support.releases import RELEASES, WITH_CONTINUOUS_BACKUP
 
 pytestmark = pytest.mark.slow
 
@@ -76,9 +87,12 @@ def test_the_directory(cluster, commit):
 @pytest.mark.parametrize(
     ("commit", "source"),
     [(commit, "backup") for commit in RELEASES]
-    + [(commit, "continuous") for commit in WITH_CONTINUOUS_BACKUP],
+    + [(commit, "continuous") for commit in WITH_CONTINUOUS_BACKUP]
+    + [(commit, "backup.age") for commit in WITH_ENCRYPTION],
 )
-def test_the_backup(cluster, source):
+def test_the_backup(cluster, source, monkeypatch):
+    if source == "backup.age":
+        monkeypatch.setenv(IDENTITY_VARIABLE, "identity")
     node = cluster.nodes[1]
     (node.directory / "data").rename("lost")
     if source == "continuous":
@@ -90,3 +104,20 @@ def test_the_backup(cluster, source):
     kvdbctl("fsck data")
     cluster.start()
     check_reads(node, "data")
+
+
+@pytest.mark.parametrize("commit", WITH_ADMINISTRATOR)
+def test_the_administrators_directory(cluster):
+    """Its CA and its options survive when all else is written again."""
+    place = cluster.directory / "kvdb-cluster"
+    authority = (place / "admin/ca.crt").read_text()
+    before = (place / f"kvdb-{HOSTS[0]}/member.crt").read_text()
+    for line in ("apply --write-only", "cert issue app", "cert renew"):
+        subprocess.run(
+            [KVDBCTL, "--profile", place / "admin", *line.split()], check=True
+        )
+    assert (place / f"kvdb-{HOSTS[0]}/member.crt").read_text() != before
+    for host in HOSTS:
+        options = tomllib.loads((place / f"kvdb-{host}/kvdb.toml").read_text())
+        assert options["max-value-bytes"] == 3000
+        assert (place / f"kvdb-{host}/ca.crt").read_text() == authority

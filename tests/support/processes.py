@@ -16,6 +16,7 @@ import json
 import os
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -54,13 +55,14 @@ def ask(
     body: bytes | None = None,
     headers: dict[str, str] | None = None,
     timeout: float = PATIENCE,
+    tls: ssl.SSLContext | None = None,
 ) -> Answer:
     """Send a request; error statuses are returned, not raised."""
     request = urllib.request.Request(
         url, data=body, method=method, headers=headers or {}
     )
     try:
-        with urllib.request.urlopen(request, timeout=timeout) as answer:
+        with urllib.request.urlopen(request, timeout=timeout, context=tls) as answer:
             return Answer(answer.status, answer.read(), dict(answer.headers))
     except urllib.error.HTTPError as error:
         return Answer(error.code, error.read(), dict(error.headers))
@@ -115,6 +117,7 @@ class Process:
     A node.
 
     @ivar tree: the directory of its code, if not the code under test.
+    @ivar tls: how to connect to its port for clients, if that has TLS.
     """
 
     number: int
@@ -124,11 +127,12 @@ class Process:
     options: list[str]
     process: subprocess.Popen[bytes] | Fork | None = None
     tree: Path | None = None
+    tls: ssl.SSLContext | None = None
 
     @property
     def url(self) -> str:
         """Its URL for clients."""
-        return f"http://127.0.0.1:{self.port}"
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}"
 
     @property
     def log(self) -> str:
@@ -156,13 +160,17 @@ class Process:
                 )
         end_with_tests(self.process.pid)
 
+    def ask(self, method: str, target: str, *more: Any, **named: Any) -> Answer:
+        """Send it a request, with the further arguments of `ask`."""
+        return ask(method, self.url + target, *more, **named, tls=self.tls)
+
     def ready(self) -> bool:
         """Whether it is ready."""
         assert self.process is not None, "it was never started"
         if self.process.poll() is not None:
             raise AssertionError(f"node {self.number} has ended:\n{self.log[-3000:]}")
         with contextlib.suppress(OSError):
-            return ask("GET", self.url + "/_/ready", timeout=2).status == 200
+            return self.ask("GET", "/_/ready", timeout=2).status == 200
         return False
 
     def wait_ready(self) -> None:
@@ -171,7 +179,7 @@ class Process:
 
     def status(self) -> Any:
         """Its status."""
-        return ask("GET", self.url + "/_/status").json()
+        return self.ask("GET", "/_/status").json()
 
     def signal(self, number: int) -> None:
         """Send it a signal."""
@@ -195,11 +203,11 @@ class Process:
 
     def put(self, key: str, value: bytes) -> Answer:
         """Write."""
-        return ask("PUT", f"{self.url}/{key}", value)
+        return self.ask("PUT", f"/{key}", value)
 
     def get(self, key: str) -> bytes | None:
         """Read linearizably."""
-        answer = ask("GET", f"{self.url}/{key}")
+        answer = self.ask("GET", f"/{key}")
         assert answer.status in (200, 404), answer
         return answer.body if answer.status == 200 else None
 
@@ -212,10 +220,10 @@ class LocalCluster:
     extra: list[str] = field(factory=list)
     nodes: dict[int, Process] = field(factory=dict)
 
-    def prepare(self, size: int) -> None:
+    def prepare(self, size: int, peer_scheme: str = "http") -> None:
         """Choose ports for the initial members."""
         ports = free_ports(2 * size)
-        urls = [f"http://127.0.0.1:{port}" for port in ports[:size]]
+        urls = [f"{peer_scheme}://127.0.0.1:{port}" for port in ports[:size]]
         for number, port in enumerate(ports[size:], 1):
             self._add(number, port, urls, [])
 

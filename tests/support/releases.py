@@ -15,8 +15,17 @@ RELEASES = {
     "4e194d6": 5,
     "5ce5d46": 6,
     "7563ac7": 6,
+    "7054c41": 6,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
+
+
+def released_since(commit: str) -> list[str]:
+    """The released state `commit`, and all later ones."""
+    return list(RELEASES)[list(RELEASES).index(commit) :]
+
+
+WITH_CONTINUOUS_BACKUP = released_since("7563ac7")
 
 
 def code_of(commit: str, tree: Path) -> Path:
