@@ -1,27 +1,59 @@
-"""The changelog names each release, and can be made from its fragments."""
+"""The pages name each release, and the changelog can be made from its fragments."""
 
 import re
+import subprocess
+import sys
 import tomllib
+
+import pytest
 
 from kvdb import __version__
 from tests.support import ROOT
 from tests.support.releases import RELEASES
 
+APPENDIX = ROOT / "docs/reference/earlier-releases.md"
 
-def test_releases_are_named_by_their_commits():
-    text = (ROOT / "CHANGELOG.md").read_text()
-    _, newest, *earlier = text.split("\n## ")
+
+def test_the_changelog_and_the_upgrade_guide_have_this_version():
+    newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
     assert newest.startswith(f"{__version__} (")
-    # A state since the last version is named in a fragment until the next release.
-    fragments = [path.read_text() for path in ROOT.glob("changes/+*")]
-    named = re.findall(r"\b[0-9a-f]{7}\b", "\n".join([text, *fragments]))
-    assert set(named) == set(RELEASES)
-    # No commit can name itself.
-    assert all(re.search(r"[Cc]ommit [0-9a-f]{7}", one) for one in earlier)
+    assert f"\n## {__version__}\n" in (ROOT / "docs/guides/upgrade.md").read_text()
 
 
-def test_fragments_have_a_plus_and_an_area():
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    areas = "|".join(one["directory"] for one in settings["tool"]["towncrier"]["type"])
-    for path in ROOT.glob("changes/*"):
-        assert re.fullmatch(rf"(README|\+[\w-]+\.({areas}))\.md", path.name)
+def test_only_the_appendix_names_releases_by_their_commits():
+    rows = re.findall(r"(?m)^\| [^|]*\d\.\d \| (.*?) \| (\d+) \|", APPENDIX.read_text())
+    assert {
+        commit: int(protocol)
+        for commits, protocol in rows
+        for commit in re.findall(r"\b[0-9a-f]{7}\b", commits)
+    } == RELEASES
+    # The newest commit may also be named as the one on which something was measured.
+    earlier = re.compile("|".join(list(RELEASES)[:-1]))
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    assert [page for page in pages if earlier.search(page.read_text())] == [APPENDIX]
+
+
+def test_fragments_have_a_plus_a_type_and_an_area():
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["towncrier"]
+    areas = "|".join(filter(None, (one["path"] for one in settings["section"])))
+    general = r"\+[\w-]+\.(upgrading|highlight)\.md"
+    of_an_area = rf"({areas})/\+[\w-]+\.(added|changed|fixed)\.md"
+    for path in ROOT.glob("changes/**/*.*"):
+        name = path.relative_to(ROOT / "changes").as_posix()
+        assert re.fullmatch(f"README.md|template.jinja|{general}|{of_an_area}", name)
+
+
+@pytest.mark.slow
+def test_an_entry_begins_with_what_a_user_must_do(tmp_path):
+    for name in ("pyproject.toml", "changes/template.jinja"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text((ROOT / name).read_text())
+    for name in ("api/+a.fixed", "cli/+b.added", "cli/+c.fixed", "+d.upgrading"):
+        (tmp_path / "changes" / name).parent.mkdir(exist_ok=True)
+        (tmp_path / f"changes/{name}.md").write_text(name.split("+")[1][0])
+    draft = [sys.executable, "-m", "towncrier", "build", "--draft", "--version", "9"]
+    entry = subprocess.check_output(draft, cwd=tmp_path, text=True)
+    assert entry.strip().split("\n\n")[1:] == [
+        *("### Before you upgrade", "- d", "### Added", "#### kvdbctl", "- b"),
+        *("### Fixed", "#### HTTP API", "- a", "#### kvdbctl", "- c"),
+    ]
