@@ -112,7 +112,7 @@ def test_the_administrators_directory(cluster):
     place = cluster.directory / "kvdb-cluster"
     authority = (place / "admin/ca.crt").read_text()
     before = (place / f"kvdb-{HOSTS[0]}/member.crt").read_text()
-    for line in ("apply --write-only", "cert issue app", "cert renew"):
+    for line in ("apply --write-only", "cert issue app --renew", "cert renew"):
         subprocess.run(
             [KVDBCTL, "--profile", place / "admin", *line.split()], check=True
         )
