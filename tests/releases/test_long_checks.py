@@ -93,6 +93,7 @@ def test_which_sizes_are_full(name, size, is_full):
     assert CHECKS[name].is_full(size) == is_full
 
 
+@pytest.mark.slow
 def test_a_check_is_stale_until_it_passes_on_the_current_source(tree):
     assert script(tree, "sim", "3000", "echo", "fine")[1].startswith("fine\nRecorded")
     # The source changes while this check runs.
