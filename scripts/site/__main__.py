@@ -26,7 +26,7 @@ def build(site: Path) -> int:
         status = build_main([*options, "-c", str(HERE), ".", str(site)])
     index = [sys.executable, "-m", "pagefind", "--quiet", "--site", str(site)]
     # With these characters, a search tells the option --history from the word.
-    index += ["--include-characters=-_.", "--exclude-selectors=.headerlink"]
+    index += ["--include-characters=-_", "--exclude-selectors=.headerlink"]
     return subprocess.run(index, check=False).returncode or status
 
 

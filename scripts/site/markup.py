@@ -12,9 +12,15 @@ LONG_ROW_CHARACTERS = 90
 """A table with a longer row does not fit a phone, which shows its cells one below the
 other."""
 
+LONG_WORD_CHARACTERS = 30
+"""Inline code with a longer word may be broken anywhere; other words stay whole."""
+
 DEFINITION_WEIGHT = 10
-"""The weight in the search of a name that a table of the reference defines.  It is
-Pagefind's highest; ordinary text has 1."""
+"""The weight in the search of a name that a heading or a table of the reference
+defines.  It is Pagefind's highest; ordinary text has 1."""
+
+SUMMARY_WEIGHT = 4
+"""The weight in the search of a guide's first paragraph, which names its task."""
 
 
 class Translator(HTML5Translator):
@@ -25,20 +31,37 @@ class Translator(HTML5Translator):
 
 
 def annotate(app: Sphinx, document: nodes.document, page: str) -> None:
-    """Mark what the search indexes in a page, and label the cells of its tables."""
+    """Add the attributes for the search and for narrow screens to a page's nodes."""
+    _mark_for_search(document, page)
+    _mark_for_layout(document)
+
+
+def _mark_for_search(document: nodes.document, page: str) -> None:
     for section in document.findall(nodes.section):
         # Pagefind links to a section only if the heading itself has an id.
         section[0]["ids"].append(f"{section['ids'][0]}-heading")
         if section.parent is document:
             section["html"] = {"data-pagefind-body": ""}
+    if page.startswith("docs/guides/"):
+        summary = document.next_node(nodes.paragraph)
+        summary["html"] = {"data-pagefind-weight": SUMMARY_WEIGHT}
+    elif page.startswith("docs/reference/"):
+        first_cells = [row[0] for row in document.findall(nodes.row)]
+        for place in [*document.findall(nodes.title), *first_cells]:
+            name = place.next_node(nodes.literal)
+            if name and place.astext().startswith(name.astext()):
+                name["html"] = {"data-pagefind-weight": DEFINITION_WEIGHT}
+
+
+def _mark_for_layout(document: nodes.document) -> None:
+    for code in document.findall(nodes.literal):
+        if any(len(word) > LONG_WORD_CHARACTERS for word in code.astext().split()):
+            code["classes"].append("long-word")
     for table in document.findall(nodes.table):
         head, *rows = table.findall(nodes.row)
         if any(len(row.astext()) > LONG_ROW_CHARACTERS for row in rows):
             table["classes"].append("long-rows")
         for row in rows:
             for label, cell in zip(head, row, strict=True):
-                cell["html"] = {"data-label": label.astext()}
-            name = row[0].next_node(nodes.literal)
-            is_definition = name and row[0].astext().startswith(name.astext())
-            if is_definition and page.startswith("docs/reference/"):
-                name["html"] = {"data-pagefind-weight": DEFINITION_WEIGHT}
+                if label.astext() and cell.astext():
+                    cell["html"] = {"data-label": label.astext()}
