@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import selectors
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from tests.support.processes import PATIENCE
@@ -31,14 +33,30 @@ def application(directory, *arguments, **environment):
             process.wait(PATIENCE)
 
 
-def after(process, text):
+def after(process, text, seconds=PATIENCE):
     """Read the output of `process` up to `text`, and return the rest of that line."""
+    deadline = time.monotonic() + seconds
     seen = []
-    for line in process.stdout:
+    while line := _read_line(process.stdout, deadline):
         if text in line:
             return line.partition(text)[2].strip()
         seen.append(line)
-    raise AssertionError(f"{text!r} is not in the output:\n{''.join(seen)}")
+    when = f" after {seconds:g} s" if time.monotonic() >= deadline else ""
+    raise AssertionError(f"{text!r} is not in the output{when}:\n{''.join(seen)}")
+
+
+def _read_line(pipe, deadline):
+    """Return the next line, or what has come of it by the end or by the deadline."""
+    line = b""
+    with selectors.DefaultSelector() as selector:
+        selector.register(pipe, selectors.EVENT_READ)
+        while not line.endswith(b"\n") and (left := deadline - time.monotonic()) > 0:
+            # Byte by byte, because the selector would not see what waits in a buffer.
+            if selector.select(left):
+                if not (byte := os.read(pipe.fileno(), 1)):
+                    break
+                line += byte
+    return line.decode(errors="replace")
 
 
 def has_ended(pid):
