@@ -44,8 +44,10 @@ COMPILE = $(BIN)/python -c 'import kvdb.server.service' & $(BIN)/python -c \
 
 # With COVERAGE=90, "make test" and "make slow" count lines, and the latter fails if they
 # ran less than so many percent of a package.  It takes as long as the tests themselves.
-# With CI=true, a skip that tests/skips.py does not allow fails the run.
-PYTEST = $(BIN)/python -m pytest -q --dist worksteal $(if $(filter true 1,$(CI)),--fail-on-skip) \
+# With CI=true, a warning fails the run, and so does a skip that tests/skips.py does not allow.
+# Elsewhere a warning is only shown, because any new release of a dependency may add one.
+PYTEST = $(BIN)/python -m pytest -q --dist worksteal \
+	$(if $(filter true 1,$(CI)),--fail-on-skip --max-warnings=0) \
 	$(if $(COVERAGE),--cov --cov-append --cov-report=)
 
 # Runs a command, and records for "make release" that it has passed, if its size is the full one.

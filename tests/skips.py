@@ -1,14 +1,17 @@
 """
-Prints every skipped test with its reason.  With `--fail-on-skip`, which CI passes, a
-skip that is not in `ALLOWED` fails the run.
+Says in one line how many tests were skipped, and what they lack.  With
+`--fail-on-skip`, which CI passes, each skipped test is listed instead, and a skip that
+is not in `ALLOWED` fails the run.
 
 A test skips itself when a program or privilege is missing.  That is convenient on a
-developer's machine, but in CI it would hide that a check has stopped running.
+developer's machine, but in CI it would hide that a check has stopped running.  The
+summary names a missing program if the reason begins with "PROGRAM is not installed".
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import pytest
@@ -57,9 +60,23 @@ ALLOWED: Final = (
 """The skips that CI accepts.  Prefer installing what a test needs in `.ci/run`."""
 
 
+_MISSING: Final = re.compile(r"(\S+) is not installed|could not import '(\w+)")
+
+
+def summary(skips: Collection[Skip]) -> str:
+    """Say in one line how many `skips` there are, why, and how to list them."""
+    found = [_MISSING.match(skip.reason) for skip in skips]
+    missing = sorted({one[1] or one[2] for one in found if one})
+    why = f" for lack of {', '.join(missing)}" if missing else ""
+    if missing and not all(found):
+        why += ", or for other reasons"
+    count = "1 test was" if len(skips) == 1 else f"{len(skips)} tests were"
+    return f"{count} skipped{why}. PYTEST_ADDOPTS=-rs shows the details."
+
+
 class SkipReporter:
     """
-    A pytest plugin that lists the skips of a run.
+    A pytest plugin that reports the skips of a run.
 
     @param is_strict: whether a skip that `allowed` does not cover fails the run.
     """
@@ -86,12 +103,15 @@ class SkipReporter:
     ) -> None:
         if not self._skips:
             return
+        if not self._is_strict:
+            terminalreporter.line(summary(self._skips))
+            return
         terminalreporter.section("skipped tests")
         for skip in sorted(self._skips, key=lambda one: one.node_id):
             line = f"SKIPPED {skip.node_id}: {skip.reason}"
             if entry := self._entry_for(skip):
                 line += f" (allowed: {entry.why})"
-            elif self._is_strict:
+            else:
                 line += " (NOT ALLOWED)"
             terminalreporter.line(line)
         if failures := self._failures():

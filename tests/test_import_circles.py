@@ -2,7 +2,10 @@
 
 from graphlib import TopologicalSorter
 
-import grimp
+import pytest
+
+# It comes with import-linter, which `make quick` does not install.
+grimp = pytest.importorskip("grimp")
 
 
 def test_the_imports_form_no_circle():

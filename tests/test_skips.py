@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.skips import ALLOWED
+from tests.skips import ALLOWED, Skip, summary
 from tests.support import ROOT
 from tests.support.processes import PATIENCE
 
@@ -56,21 +57,33 @@ def run(directory: Path, files: dict[str, str], *options: str) -> tuple[int, lis
     )
     assert "1 passed" in done.stdout, done.stdout + done.stderr
     lines = done.stdout.splitlines()
-    return done.returncode, [line for line in lines if line.startswith("SKIPPED")]
+    return done.returncode, [
+        line for line in lines if re.match(r"SKIPPED|\d+ test", line)
+    ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("options", "status", "verdict"),
-    [
-        ([], 0, ""),
-        (["--fail-on-skip"], 1, " (NOT ALLOWED)"),
-        (["--fail-on-skip", "-n", "2"], 1, " (NOT ALLOWED)"),
-    ],
-)
-def test_every_kind_of_skip_is_printed_once(
-    tmp_path: Path, options: list[str], status: int, verdict: str
-) -> None:
+def test_outside_ci_all_skips_share_one_line(tmp_path: Path) -> None:
+    line = "5 tests were skipped. PYTEST_ADDOPTS=-rs shows the details."
+    assert run(tmp_path, EVERY_KIND) == (0, [line])
+
+
+def test_the_summary_names_each_missing_program_once() -> None:
+    reasons = [
+        "etcd is not installed",
+        "etcd is not installed (Debian: etcd-server)",
+        "could not import 'django.urls': No module named 'django'",
+        "requires root",
+    ]
+    skips = [Skip("test", reason) for reason in reasons]
+    assert summary(skips[:1]).startswith("1 test was skipped for lack of etcd. ")
+    assert summary(skips).startswith(
+        "4 tests were skipped for lack of django, etcd, or for other reasons. "
+    )
+
+
+@pytest.mark.slow
+def test_in_ci_every_kind_of_skip_is_printed_once_and_fails(tmp_path: Path) -> None:
     skips = [
         "test_kinds.py::Trial::test_trial: by trial",
         "test_kinds.py::test_body: by the test",
@@ -78,8 +91,8 @@ def test_every_kind_of_skip_is_printed_once(
         "test_kinds.py::test_mark: by a mark",
         "test_module.py: by import",
     ]
-    expected = [f"SKIPPED {skip}{verdict}" for skip in skips]
-    assert run(tmp_path, EVERY_KIND, *options) == (status, expected)
+    expected = [f"SKIPPED {skip} (NOT ALLOWED)" for skip in skips]
+    assert run(tmp_path, EVERY_KIND, "--fail-on-skip", "-n", "2") == (1, expected)
 
 
 @pytest.mark.slow

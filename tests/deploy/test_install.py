@@ -125,7 +125,9 @@ def test_the_units_differ_from_the_examples_only_in_where_files_are(name):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None, reason="systemd is not installed"
+)
 def test_systemd_accepts_the_units(tmp_path):
     programs = tmp_path / "100% kvdb"
     programs.mkdir()

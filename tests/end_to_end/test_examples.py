@@ -102,7 +102,9 @@ def test_all_metrics_are_used() -> None:
     }
 
 
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="no Prometheus here")
+@pytest.mark.skipif(
+    shutil.which("promtool") is None, reason="promtool is not installed"
+)
 @pytest.mark.parametrize(
     "words",
     [
@@ -199,7 +201,9 @@ def test_the_options_file_is_complete() -> None:
             assert str(value) == default, f"{name} is not the default"
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None, reason="systemd is not installed"
+)
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     copies = []
     for name in ("kvdb@.service", "kvdb-backup.service", "kvdb-backup.timer"):
@@ -249,7 +253,9 @@ def test_backups_on_a_schedule(tmp_path: Path) -> None:
         subprocess.run([sys.executable, "-m", "kvdb.cli", *words], check=True)
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")
+@pytest.mark.skipif(
+    shutil.which("systemd-analyze") is None, reason="systemd is not installed"
+)
 def test_the_unit_is_sandboxed() -> None:
     """The exposure level of `systemd-analyze security`, of 10.0."""
     command = ["systemd-analyze", "security", "--offline=true", "--no-pager"]

@@ -51,7 +51,9 @@ def test_the_metrics_that_the_pages_name_exist():
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="no Prometheus here")
+@pytest.mark.skipif(
+    shutil.which("promtool") is None, reason="promtool is not installed"
+)
 @pytest.mark.kvdb(size=2, etcd_metrics=True)
 def test_the_expressions_of_the_rules(kvdb_cluster, tmp_path):
     leader = kvdb_cluster.leader()
