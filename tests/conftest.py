@@ -101,6 +101,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path.name not in LONGEST)
 
 
+@pytest.fixture
+def cheap_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hash new passwords at a sixteenth of the cost."""
+    monkeypatch.setattr("kvdb.access.secrets.LOG_N", 10)
+
+
 def _sockets(loop: Any) -> set[Any]:
     return {reader for reader in loop.getReaders() if hasattr(reader, "getHost")}
 

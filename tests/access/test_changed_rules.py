@@ -40,8 +40,9 @@ def statuses(talk):
 
 
 def test_from_any_rules_to_any_others():
-    for before, after in permutations(RULES, 2):
-        guard, talk = member(before)
+    fresh = [statuses(member(rules)[1]) for rules in RULES]
+    for before, after in permutations(range(len(RULES)), 2):
+        guard, talk = member(RULES[before])
         earlier = statuses(talk)
-        guard.replace(after)
-        assert statuses(talk) == statuses(member(after)[1]) != earlier
+        guard.replace(RULES[after])
+        assert statuses(talk) == fresh[after] != earlier

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
@@ -416,6 +417,7 @@ class AuthenticationTests(SynchronousTestCase):
         if found is not None:
             self.assertEqual(found[0].encode() + b":" + found[1], header)
 
+    @pytest.mark.slow
     def test_memory_is_bounded(self) -> None:
         self.guarded.beside = Beside()
         self.guard.in_thread = lambda work: self.beside.run(lambda: False)

@@ -54,6 +54,7 @@ def test_completion(typed):
     ) <= {"attr", "attrs", "click", "kvdb"}
 
 
+@pytest.mark.slow
 def test_short_commands(kvdb_member):
     single_keys = ["put /k v", "get /k", "del /k"]
     others = [

@@ -153,6 +153,7 @@ def test_a_lagging_member_honors_a_revocation(path, start):
 # The read barrier.
 
 
+@pytest.mark.slow
 @for_paths(lambda path: path.kind is not STALE)
 def test_a_lagging_member_answers_like_a_current_one(path, start):
     for access in ACCESS:
@@ -178,6 +179,7 @@ def test_a_stale_read_needs_no_leader_and_shows_what_is_applied(start):
 # Failures.
 
 
+@pytest.mark.slow
 @for_paths(lambda path: path.kind is not STALE)
 def test_each_failure_of_the_database_becomes_its_error(path, start):
     for access in ACCESS:

@@ -10,6 +10,11 @@ from kvdb.deploy.record import Record
 HOSTS = ["10.0.0.1", "fd00::2", "db3.example.org"]
 
 
+@pytest.fixture(autouse=True)
+def cheap_secrets(cheap_secrets):
+    """Every new cluster hashes the password of its administrator."""
+
+
 @pytest.fixture
 def record():
     machines = [new_machine(host, 12379) for host in HOSTS]

@@ -61,6 +61,7 @@ def lock_request(number):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slow_readers", [0, MAX_HELD_VIEWS])
 @pytest.mark.parametrize("compacts", [False, True])
 @pytest.mark.usefixtures("long_ranges")

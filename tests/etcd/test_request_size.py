@@ -39,6 +39,7 @@ def test_a_put_over_grpc(size):
     assert site.limit_hits.counts == {Limit.REQUEST_SIZE: 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_a_put_in_json(size):
     server = Server(RestSettings(max_request_bytes=size))

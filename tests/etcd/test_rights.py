@@ -6,7 +6,6 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from twisted.internet.defer import Deferred, fail
 
-from kvdb.access import secrets
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.common.lanes import Lane
 from kvdb.database import MembershipRefused
@@ -36,8 +35,7 @@ GRANTS = {
 
 
 @pytest.fixture
-def member(monkeypatch):
-    monkeypatch.setattr(secrets, "LOG_N", 10)
+def member(cheap_secrets):
     made = Member()
     enable_accounts(made.database, GRANTS)
     return made

@@ -71,6 +71,7 @@ COMMANDS = [
 ]
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.lists(st.sampled_from(COMMANDS), max_size=3), st.lists(UPDATES, max_size=4))
 def test_an_update_is_a_transaction(commands, requests):

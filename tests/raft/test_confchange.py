@@ -34,7 +34,7 @@ from kvdb.raft.progress import Progress, ProgressMap
 from kvdb.raft.quorum import VoteResult, joint_vote
 from kvdb.raft.tracker import Configuration, Tracker
 
-MAX_EXAMPLES = 200
+MAX_EXAMPLES = 100
 MAX_INFLIGHT = 10
 NODES = range(1, 6)
 

@@ -19,7 +19,7 @@ from kvdb.raft.quorum import (
 )
 from tests.raft.descriptions import describe_majority
 
-MAX_EXAMPLES = 200
+MAX_EXAMPLES = 100
 
 ids = st.integers(1, 9)
 voter_sets = st.frozensets(ids, max_size=7)

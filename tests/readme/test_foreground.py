@@ -50,6 +50,7 @@ def test_help_version_and_invalid_options(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_it_serves_until_a_signal(tmp_path: Path, number: int) -> None:
     peer, port = free_ports(2)
@@ -95,6 +96,7 @@ def test_signals_before_the_reactor_runs(tmp_path: Path, number: int) -> None:
         assert run([*AS_PROCESS_1, *script], tmp_path) == (128 + number, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not can_unshare(), reason="requires root and unshare")
 def test_process_1_stops_cleanly(tmp_path: Path) -> None:
     peer, port = free_ports(2)

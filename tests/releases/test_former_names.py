@@ -95,6 +95,7 @@ def module(*words):
     return subprocess.run(command, input=b"apple\n", capture_output=True, check=False)
 
 
+@pytest.mark.slow
 def test_modules_as_commands():
     entry = module("kvdb.access", "hash", "ann", "--role", "app").stdout
     assert parse_access(b"[roles.app]\n" + entry).users["ann"].hashed.matches(b"apple")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access.guard import FAILURES, Guard
@@ -116,8 +117,8 @@ GET     /_/                     13333+1
 """
 
 
-class Rows(SynchronousTestCase):
-    """Asks for each row of the matrix, with each role."""
+class WithRoles(SynchronousTestCase):
+    """Has a server with an access file, and asks it with any role."""
 
     def setUp(self) -> None:
         self.guarded = Guarded()
@@ -131,14 +132,18 @@ class Rows(SynchronousTestCase):
         server.database = self.server.database
         return server
 
-    def sign(self, line: str, role: str, sign: str) -> str:
-        """What is expected, as in the matrix."""
-        return sign
-
     def ask(self, method: str, target: str, role: str, body: bytes = b"v") -> Reply:
         sent = None if method in ("GET", "HEAD") else body
         self.guarded.clock.advance(60)  # forget earlier failures
         return self.server.ask(method, target, sent, **authorization(role))
+
+
+class Rows(WithRoles):
+    """Asks for each row of the matrix, with each role."""
+
+    def sign(self, line: str, role: str, sign: str) -> str:
+        """What is expected, as in the matrix."""
+        return sign
 
     def test_each_endpoint_with_each_role(self) -> None:
         for line in MATRIX.strip().splitlines():
@@ -188,10 +193,11 @@ class RowsWithAccounts(Rows):
         return "+" if may_all else sign
 
 
-RowsWithAccountsSlowPath = slow_path(RowsWithAccounts)
+RowsSlowPath = pytest.mark.slow(slow_path(Rows))
+RowsWithAccountsSlowPath = pytest.mark.slow(slow_path(RowsWithAccounts))
 
 
-class Matrix(Rows):
+class Matrix(WithRoles):
     def test_the_matrix_covers_all_endpoints(self) -> None:
         """A new endpoint must be added to the matrix."""
         asked = {

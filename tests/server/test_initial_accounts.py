@@ -6,7 +6,6 @@ import json
 import pytest
 from twisted.internet.defer import ensureDeferred, gatherResults
 
-from kvdb.access import secrets
 from kvdb.access.initial import MAX_INITIAL_USERS, parse_initial, render
 from kvdb.store.access.first_enabling import WAS_ENABLED
 from tests.server.nodes import Nodes
@@ -16,9 +15,7 @@ ROOT = "Basic " + base64.b64encode(b"root:apple").decode()
 LOGIN = b'{"name": "root", "password": "apple"}'
 
 
-@pytest.fixture(autouse=True)
-def cheap_secrets(monkeypatch):
-    monkeypatch.setattr(secrets, "LOG_N", 10)
+pytestmark = pytest.mark.usefixtures("cheap_secrets")
 
 
 def option(directory):

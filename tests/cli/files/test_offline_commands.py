@@ -60,6 +60,7 @@ def test_verify(backup: Path) -> None:
     assert json.loads(again.stdout) == found
 
 
+@pytest.mark.slow
 def test_backups_from_a_pipe(backup: Path, tmp_path: Path) -> None:
     restore = ["restore", "-", "--data-dir", str(tmp_path / "1")]
     for words in (["verify", "-"], [*restore, "--id", "1", "--cluster", CLUSTER]):

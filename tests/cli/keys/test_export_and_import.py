@@ -56,6 +56,7 @@ def arbitrary(chance, least):
     return b"".join(chance.choices(AWKWARD, k=chance.randint(least, 5)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_export_followed_by_import_reproduces_any_keys(shell, seed, monkeypatch):
     chance = random.Random(seed)

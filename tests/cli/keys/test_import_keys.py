@@ -172,6 +172,7 @@ def printed(pair, done):
     return status, pair.session.output.getvalue(), pair.session.errors.getvalue()
 
 
+@pytest.mark.slow
 def test_every_key_and_value_that_etcds_api_accepts(pair):
     keys = [b"\0", b"/", b"//", b"/1", b"/_/kv", b"/a/../b", b"a b?#%", b"\xff\xff"]
     for value in (b"", b"\xff" * ((1 << 20) + 300)):

@@ -117,6 +117,7 @@ def test_ctrl_c_just_before_the_question_is_not_lost():
         answer.read(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_earlier_state_comes_back(shell, seed):
     choose = random.Random(seed)

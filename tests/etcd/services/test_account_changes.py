@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from kvdb.access import rules, secrets
+from kvdb.access import rules
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.rights import accounts
 from kvdb.rights.accounts import Users
@@ -26,9 +26,8 @@ GRANTS = [KeyGrant(with_prefix(b"/%d/" % n), KeyRight.READ) for n in range(20)]
 
 
 @pytest.fixture
-def member(monkeypatch):
+def member(cheap_secrets):
     """A member on which all `NAMES` have the role `shared`, and are logged in."""
-    monkeypatch.setattr(secrets, "LOG_N", 10)
     made = Member()
     enable_accounts(made.database, {"other": []})
     change(made, AccountChange.ADD_ROLE, b"shared")

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvdb.access import secrets
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Unavailable
 from kvdb.etcd import backend, permissions
@@ -51,9 +50,7 @@ GRANTS: Grants = {
 }
 
 
-@pytest.fixture(autouse=True)
-def cheap_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secrets, "LOG_N", 10)
+pytestmark = pytest.mark.usefixtures("cheap_secrets")
 
 
 @pytest.fixture

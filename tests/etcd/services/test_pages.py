@@ -31,6 +31,7 @@ def after(response):
     return response.kvs[-1].key + b"\0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recent_changes", [1, key_index.RECENT_CHANGES])
 @pytest.mark.parametrize(
     ("page", "kept_bytes"),

@@ -18,6 +18,7 @@ KINDS = sorted(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.data())
 def test_json_is_that_of_protobuf(data: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -295,6 +296,7 @@ class TransactionTests(SynchronousTestCase):
     def test_a_value_of_any_length_in_base64(self) -> None:
         self.txn(then=[{"put": "/a", "value_base64": "A" * 4 * ((1 << 20) // 3)}])
 
+    @pytest.mark.slow
     @settings(max_examples=200, deadline=None)
     @given(
         st.recursive(

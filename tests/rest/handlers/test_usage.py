@@ -53,6 +53,7 @@ def scanned(keys: dict[bytes, bytes], prefix: bytes, delimiter: bytes) -> list[A
     return list(children.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_figures_equal_a_plain_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     # Tiny blocks and slices, so that few keys cross many of their boundaries.
