@@ -12,8 +12,9 @@ LONG_ROW_CHARACTERS = 90
 """A table with a longer row does not fit a phone, which shows its cells one below the
 other."""
 
-LONG_WORD_CHARACTERS = 30
-"""Inline code with a longer word may be broken anywhere; other words stay whole."""
+LONG_WORD_CHARACTERS = 46
+"""Inline code with a longer word may be broken anywhere.  The name of every metric
+is shorter, and stays whole."""
 
 DEFINITION_WEIGHT = 10
 """The weight in the search of a name that a heading or a table of the reference
