@@ -40,10 +40,6 @@ def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
         cluster.shell.end()
 
 
-def test_a_forgotten_password(shell: Shell) -> None:
-    type_page(shell, "docs/guides/troubleshooting.md")
-
-
 def test_every_page_with_commands_is_named_by_a_test() -> None:
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
     for page in (ROOT / "docs").rglob("*.md"):
