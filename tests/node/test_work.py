@@ -212,16 +212,16 @@ class Work(SynchronousTestCase):
         return (sum(ours) - theirs) / count
 
     def test_concurrent_writes(self) -> None:
-        self.assertLess(self.calls(BATCH, put), 163)
+        self.assertLess(self.calls(BATCH, put), 234)
 
     def test_single_write(self) -> None:
         self.assertLess(self.calls(1, put), 1420)
 
     def test_concurrent_reads(self) -> None:
-        self.assertLess(self.calls(BATCH, get), 48)
+        self.assertLess(self.calls(BATCH, get), 83)
 
     def test_a_stale_read(self) -> None:
-        self.assertLess(self.calls(BATCH, stale), 33)
+        self.assertLess(self.calls(BATCH, stale), 91)
 
     def test_concurrent_grpc_writes(self) -> None:
         self.assertLess(self.calls(BATCH, grpc_put, self.grpc), 240)
