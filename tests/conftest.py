@@ -53,12 +53,25 @@ SLOW: Final = (
 """Packages of tests that are marked `slow` as a whole."""
 
 SLOW_IN_PROCESS: Final = (
+    "access",
     "backup",
     "cli",
+    "contract",
     "deploy",
     "embed",
+    "etcd",
+    "http",
+    "http2",
+    "node",
+    "offline",
+    "peer",
+    "queries",
+    "rest",
     "simulation",
+    "store",
     "testing",
+    "tls",
+    "wal",
 )
 """Packages whose slow tests run the code under test in their own process."""
 

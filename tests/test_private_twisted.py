@@ -1,6 +1,7 @@
 """The private attributes of Twisted that kvdb uses are listed, and still exist."""
 
 import ast
+import functools
 import inspect
 import re
 from pkgutil import resolve_name
@@ -20,6 +21,7 @@ LISTED = [
 ]
 
 
+@functools.cache
 def private_names_of(owner):
     """The private methods and attributes that a class and its bases define."""
     names = set()
@@ -30,6 +32,7 @@ def private_names_of(owner):
     return {name for name in names if re.match(r"_[a-zA-Z]", name)}
 
 
+@functools.cache
 def names_in(path, owner):
     """The attributes and methods that a file may be using of the class `owner`."""
     names = set()

@@ -247,6 +247,7 @@ def test_two_registrations_of_one_key_do_not_fight(cluster, client):
 # The leadership loop.
 
 
+@pytest.mark.slow
 def test_one_process_leads_after_every_fault(cluster, client):
     leading, tokens = [], []
 
@@ -402,6 +403,7 @@ def test_of_workers_that_claim_at_the_same_time_one_gets_the_job(cluster, client
     assert cluster.run(jobs[0].ack())
 
 
+@pytest.mark.slow
 def test_each_job_runs_once_although_responses_are_lost(cluster, client):
     done = []
 

@@ -97,6 +97,7 @@ def test_all_threads_share_one_client() -> None:
     client.close()
 
 
+@pytest.mark.slow
 def test_a_program_ends_whatever_it_left_open() -> None:
     """The thread of the clients is stopped before the last objects are destroyed."""
     program = """

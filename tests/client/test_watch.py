@@ -22,6 +22,7 @@ from kvdb.client import (
 )
 from kvdb.client.testing import FakeCluster
 from tests.client.scripted import answer, put_script, stream, then_cut
+from tests.support.marks import mostly_slow
 
 
 @pytest.fixture
@@ -109,7 +110,7 @@ def test_failover(cluster: FakeCluster, client: Client) -> None:
     assert cluster.run(story()) == list(range(2, 92))
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", mostly_slow(range(5), quick=1))
 def test_each_change_is_delivered_once_under_failures(seed: int) -> None:
     source = random.Random(seed)
     cluster = FakeCluster()

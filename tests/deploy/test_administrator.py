@@ -141,6 +141,7 @@ def issuers_and_trust(admin):
     return issuers, trust
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(1, 7))
 def test_a_rotation_continues_after_an_interruption(admin, monkeypatch, number):
     old, _ = before = issuers_and_trust(admin)

@@ -127,6 +127,7 @@ def test_a_contender_waits_through_an_outage_unless_it_requires_a_leader(member,
     assert patient.stream.status == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("created_after", [None, 0, 2.5, 8])
 def test_a_watch_survives_an_outage(member, created_after):
     if created_after is not None:

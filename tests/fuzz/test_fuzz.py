@@ -73,6 +73,7 @@ def test_random_bytes(name: str) -> None:
     check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_mutated_valid_input(name: str) -> None:
     seeds = st.sampled_from(SEEDS[name])

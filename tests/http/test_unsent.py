@@ -133,6 +133,7 @@ ASKED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fast", [True, False])
 @pytest.mark.parametrize("kind", ASKED)
 def test_pipelined_responses_are_made_as_they_are_read(kind: str, fast: bool) -> None:
@@ -179,6 +180,7 @@ def test_a_long_pipelined_body_is_complete(kind: str, fast: bool) -> None:
     assert statuses(transport.taken) == [status] * 3 + [204, 404]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fast", [True, False])
 @pytest.mark.parametrize("line", [b"GET /v", b"GET /v?consistency=stale"])
 def test_over_tls(line: bytes, fast: bool, tmp_path: Path) -> None:

@@ -150,6 +150,7 @@ def test_more_streams_than_announced_close_the_connection(server, monkeypatch):
     assert len(handlers(server)) == 100
 
 
+@pytest.mark.slow
 def test_rapid_reset(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """
     Honest clients cancel many requests, but not endlessly many.
@@ -216,6 +217,7 @@ def test_endless_continuations(server: Server) -> None:
     assert not handlers(server)
 
 
+@pytest.mark.slow
 def test_long_headers(server: Server) -> None:
     attacker = attack(server)
     attacker.send(attacker.request(1, [(b"a", b"b" * (MAX_HEADER_BYTES - 400))]))

@@ -94,6 +94,7 @@ class WritesAndReads(SynchronousTestCase):
         self.assertEqual(len(digests), 1)
         self.assertEqual(cluster.node(1).replica.store.revision, 31)
 
+    @pytest.mark.slow
     def test_a_write_longer_than_an_entry_is_refused(self) -> None:
         """Each part of it is allowed, and no member ends."""
         cluster = Cluster(3)
@@ -992,6 +993,7 @@ class Disks(SynchronousTestCase):
         for number in acknowledged:
             self.assertEqual(cluster.read(node, b"k%d" % number), b"x" * 100)
 
+    @pytest.mark.slow
     def test_a_follower_whose_disk_is_stuck_gathers_nothing(self) -> None:
         """Whatever is read from the cluster, and from this member."""
         for is_hung in (True, False):

@@ -223,6 +223,7 @@ def test_the_questions_concern_everything(made: Path) -> None:
     assert len(found["members"]["members"]) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ALL, ids=lambda one: one.__name__)
 def test_nothing_is_lost(made: Path, operation: Work) -> None:
     since = 3 if operation in IN_ITS_CLUSTER else None

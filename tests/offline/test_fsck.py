@@ -127,6 +127,7 @@ def records(path: Path) -> list[tuple[int, int]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0.0, 0.2, 0.5, 0.9])
 @pytest.mark.parametrize("number", [0, 2])
 def test_a_flipped_byte_in_a_segment(member: Path, number: int, place: float) -> None:
@@ -399,6 +400,7 @@ def spoil(member: Path, pairs: dict[bytes, bytes | None]) -> None:
     engine.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pairs", "what"),
     [

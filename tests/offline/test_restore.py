@@ -242,6 +242,7 @@ restore.restore(real_disk(), sys.argv[2], sys.argv[3], 1, new, lambda done: None
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["write_pairs", "moved_on", "write_log"])
 def test_killed_restore(tmp_path: Path, backup: Path, where: str) -> None:
     """It leaves no data directory, and does not block another run."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 
+import pytest
 from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -153,6 +154,7 @@ class BadBytes(SynchronousTestCase):
         except ProtocolError:
             pass
 
+    @pytest.mark.slow
     @settings(deadline=None, max_examples=300)
     @given(messages, st.data())
     def test_mutated_messages_decode_or_fail_cleanly(

@@ -81,6 +81,7 @@ def test_ends_of_leases(servers):
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "more", ["", "&revision=10", "&keys_only=true", "&reverse=true"]
 )

@@ -216,6 +216,7 @@ def test_unread_responses_cost_their_streams_only(server, client, monkeypatch):
     assert not client.closed
 
 
+@pytest.mark.slow
 def test_a_congested_connection_waits_instead_of_exhausting_the_quota(server, client):
     ask(client, "PUT", "/a", bytes(MIB))
     head = [

@@ -344,7 +344,9 @@ def test_the_file_replaces_flags_and_variables(encoding, tmp_path):
         ("[a]: b", "a key is not text"),
         ("snapshot-count: 1.5", "'1.5' is not a whole number"),
         ("snapshot-count: 1e999", "'1e999' is not a whole number"),
-        pytest.param("name: " + "[" * 2000, "invalid YAML", id="deep"),
+        pytest.param(
+            "name: " + "[" * 2000, "invalid YAML", id="deep", marks=pytest.mark.slow
+        ),
         pytest.param("#" * (2 << 20), "is longer than 1048576 bytes", id="long"),
         ("ETCD_NAME=a", "must have lines of the form KEY: VALUE"),
         ("name: &a [*a]", "an alias has no complete anchor"),

@@ -350,6 +350,7 @@ def test_the_reason_and_status_are_set_at_exit(
     assert [event["why"] for event in said] == ["it is enough", "it has failed"]
 
 
+@pytest.mark.slow
 def test_timers_use_the_monotonic_clock(tmp_path: Path) -> None:
     """If it were set back, all timers of a node would stop."""
     url = f"http://127.0.0.1:{free_ports(1)[0]}"
@@ -368,6 +369,7 @@ assert abs(reactor.getDelayedCalls()[0].getTime() - time.monotonic()) < 3600
     subprocess.run([sys.executable, "-c", script], check=True, timeout=PATIENCE)
 
 
+@pytest.mark.slow
 def test_a_second_signal_while_the_node_stops(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{free_ports(1)[0]}"
     script = f"""

@@ -261,6 +261,7 @@ def seen(store: Store, wanted: KeyRange, revision: int) -> State:
     return found
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.lists(commands, min_size=1, max_size=3), max_size=6), ranges)
 def test_the_store_does_what_the_model_does(
@@ -313,6 +314,7 @@ def check(store: Store, model: Model, wanted: KeyRange) -> None:
             assert event.previous == before.get(event.key, (b"", 0, 0))[2]
 
 
+@pytest.mark.slow
 @given(transactions, st.binary(max_size=3))
 def test_the_encoding_has_a_round_trip(transaction: Transaction, token: bytes) -> None:
     command = Transaction(

@@ -79,6 +79,7 @@ def test_other_spellings_of_a_host(ca):
     assert server_name("fe80::1%eth0") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("renewal", "reason"),
     [

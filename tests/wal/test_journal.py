@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.internet.defer import Deferred, fail
 
 from kvdb.raft.messages import HardState
@@ -355,6 +356,7 @@ class RecoverTests(SegmentsTestCase):
         self.disk.space = 0
         self.assertEqual(content(self.open()), make_entries(1, 3))
 
+    @pytest.mark.slow
     def test_commit_index_and_entries_are_atomic(self) -> None:
         """As when a follower gets both in one message."""
         for seed in range(100):

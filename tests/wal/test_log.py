@@ -238,9 +238,10 @@ class CompactTests(LogTestCase):
         self.assertEqual(self.segments(), kept)
 
     def test_compaction_beyond_the_log_is_refused(self) -> None:
-        self.fill()
-        with self.assertRaisesRegex(AssertionError, "compaction to 201"):
-            self.log.compact(201)
+        log = self.open()
+        self.write(log, make_entries(1, 3, size=10))
+        with self.assertRaisesRegex(AssertionError, "compaction to 3"):
+            log.compact(3)
 
     def test_replaced_entries_do_not_reappear_after_compaction(self) -> None:
         log = self.open()

@@ -9,6 +9,7 @@ import pytest
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.client.testing import FakeCluster
 from tests.backup.shipped import Shipped
+from tests.support.marks import mostly_slow
 from tests.support.shell import Shell
 
 
@@ -56,8 +57,7 @@ def arbitrary(chance, least):
     return b"".join(chance.choices(AWKWARD, k=chance.randint(least, 5)))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", mostly_slow(range(12), quick=1))
 def test_export_followed_by_import_reproduces_any_keys(shell, seed, monkeypatch):
     chance = random.Random(seed)
     monkeypatch.setattr("kvdb.transfer.exporter.MAX_PAGE_KEYS", chance.randint(1, 20))

@@ -92,6 +92,7 @@ def play(world, scenario, programs):
     loop.run_until_complete(reporting(world, "the operator", scenario.check()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_wait_under_limits_and_faults(seed, monkeypatch):
     world = World(seed, monkeypatch)

@@ -60,6 +60,7 @@ def test_the_rest_is_not_read_for_each_page(
     assert len(read) < 4 * 3000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_pages_are_those_of_the_whole_range(monkeypatch, seed):
     monkeypatch.setattr(key_blocks, "BLOCK_KEYS", 4)

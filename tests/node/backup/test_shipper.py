@@ -164,6 +164,7 @@ def test_without_a_url_there_is_no_backup_in_status_and_reports():
     assert (node.status().backup, node.report().backup) == (None, None)
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_writes_nothing_and_its_backup_stays_young():
     cluster = started(1, backup_full_interval=5.0)
     cluster.wait(7)
@@ -414,6 +415,7 @@ def test_a_failed_full_backup_that_was_stored_after_all_is_no_longer_an_error():
     assert (len(storage.fulls), leader.status().backup.error) == (2, None)
 
 
+@pytest.mark.slow
 def test_emptied_storage_is_noticed_on_an_idle_cluster():
     cluster = started(1)
     cluster.storage.fulls.clear()

@@ -64,6 +64,7 @@ def test_disks_that_become_slow_together_keep_their_leader(size, seconds):
     assert leader.status().alarms == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_cluster_of_slow_disks_elects_a_leader_and_keeps_it(size, seed):

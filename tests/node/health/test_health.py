@@ -68,6 +68,7 @@ def test_the_bits_of_conditions_never_change():
     assert from_bits(to_bits([Condition.BEHIND]) | 1 << 31) == [Condition.BEHIND]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", Condition)
 def test_every_consumer_follows_the_table(condition, monkeypatch):
     name = condition.value

@@ -108,6 +108,7 @@ def test_without_a_leader_no_lease_ends(cluster: Cluster) -> None:
     cluster.until(lambda: all(not node.store.leases.by_id for node in cluster.nodes()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ttl", [TTL, 120])
 def test_a_restart_of_all_members_delays_a_lease_little(
     cluster: Cluster, ttl: int

@@ -71,6 +71,7 @@ def has_lease(cluster):
     return any(LEASE in node.store.leases.by_id for node in cluster.nodes())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", OUTAGES)
 @pytest.mark.parametrize(("ttl", "age"), [(1, 0.3), (2, 1.9), (5, 4.9)])
 def test_a_client_that_keeps_trying_keeps_its_lease(outage, ttl, age):
@@ -84,6 +85,7 @@ def test_a_client_that_keeps_trying_keeps_its_lease(outage, ttl, age):
     assert renewed.status is OutcomeStatus.DONE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_an_abandoned_lease_ends_one_ttl_after_an_outage(outage):
     cluster = with_lease(4)
@@ -121,6 +123,7 @@ def crash_the_leader(cluster, _):
     machine.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [crash_the_leader, all_paused, all_down])
 def test_an_abandoned_lease_ends_however_often_the_cluster_fails(fault):
     cluster = with_lease(2)
@@ -133,6 +136,7 @@ def test_an_abandoned_lease_ends_however_often_the_cluster_fails(fault):
     pytest.fail("the lease is still there")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", [partitioned, all_down])
 def test_recurring_outages_extend_a_lease_by_a_bounded_time(outage):
     ttl, outages, worked = 6, 0, 0.0

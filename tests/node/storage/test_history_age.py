@@ -48,6 +48,7 @@ def test_a_new_cluster_runs_before_its_first_write():
     assert cluster.put(cluster.leader(), b"k", b"v").revision == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("running_seconds", [10, 100])
 @pytest.mark.parametrize("error", [86_400, -500])
 def test_a_clock_that_jumps_and_returns_discards_nothing_early(running_seconds, error):

@@ -33,6 +33,7 @@ from tests.backup.shipped import (
     state_of,
 )
 from tests.support.everything import CLUSTER_ID, MEMBERS, entries
+from tests.support.marks import mostly_slow
 
 
 @pytest.fixture
@@ -90,7 +91,7 @@ def random_command(random, revision):
     )
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", mostly_slow(range(8), quick=1))
 def test_every_revision_is_restored_exactly(storage, seed):
     random = Random(seed)
     cluster = Shipped(storage)

@@ -125,6 +125,7 @@ def events_of(store):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("buckets", "revision", "compacted_revision"),
     [
@@ -475,6 +476,7 @@ LOGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LOGS)
 def test_the_log_of_a_data_directory(name, restore, tmp_path):
     log, refusal = LOGS[name]

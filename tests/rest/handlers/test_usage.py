@@ -17,6 +17,7 @@ from kvdb.store.ranges import key_blocks
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.ranges.range_view import RangeView
 from tests.support.local_database import Server
+from tests.support.marks import mostly_slow
 
 PARTS = (b"/", b"/", b"a", b"b", b"::", b"\xff", b"\0")
 
@@ -53,8 +54,7 @@ def scanned(keys: dict[bytes, bytes], prefix: bytes, delimiter: bytes) -> list[A
     return list(children.values())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", mostly_slow(range(8), quick=1))
 def test_figures_equal_a_plain_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     # Tiny blocks and slices, so that few keys cross many of their boundaries.
     monkeypatch.setattr(key_blocks, "BLOCK_KEYS", 4)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -153,6 +154,7 @@ class URLTests(SynchronousTestCase):
             problem = str(url_problem(url))
             self.assertTrue(problem.isascii() and problem.isprintable(), problem)
 
+    @pytest.mark.slow
     @settings(deadline=None, max_examples=500)
     @given(
         st.lists(

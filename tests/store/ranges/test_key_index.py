@@ -16,6 +16,7 @@ from kvdb.store.ranges.range_part import parts_of
 from kvdb.store.store import Store
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.store.suite import do
+from tests.support.marks import mostly_slow
 
 
 def new_store(engines=None):
@@ -150,7 +151,7 @@ class Comparison:
                 assert count <= 1 or blocks.sizes[block] <= 2 * key_blocks.BLOCK_BYTES
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", mostly_slow(range(20), quick=3))
 def test_the_index_agrees_with_a_plain_scan(seed, monkeypatch):
     random = Random(seed)
     for module, name, values in [
