@@ -9,7 +9,7 @@ from functools import cache
 from typing import Any, Final
 
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
-from kvdb.rest.openapi.document import _ERRORS, _PERMISSIONS
+from kvdb.rest.openapi.document import _ERRORS
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
 from kvdb.rest.openapi.vocabulary import JSON_MEDIA_TYPE, Json, Operation
@@ -31,15 +31,10 @@ _SHORTCUTS: Final = {
 
 def table() -> str:
     """Return the table of all endpoints."""
-    rows = ["| endpoint | purpose | permission | label |", "| --- | --- | --- | --- |"]
+    rows = ["| endpoint | purpose | label |", "| --- | --- | --- |"]
     for row in ENDPOINTS:
         summary = _SHORTCUTS.get((row.method, row.path)) or _operation(row).summary
-        permission = _PERMISSIONS.get(row.right, "none")
-        if row.label == "etcd":
-            permission = "that of the method"
-        rows.append(
-            f"| `{row.method} {row.path}` | {summary} | {permission} | `{row.label}` |"
-        )
+        rows.append(f"| `{row.method} {row.path}` | {summary} | `{row.label}` |")
     return _block("\n".join(rows))
 
 
