@@ -101,7 +101,10 @@ class LibraryCases(SynchronousTestCase):
 
     def test_no_file_is_missing(self) -> None:
         if not LIBRARY:
-            raise SkipTest("RAFT_CASES names no directory with cases of etcd-io/raft")
+            raise SkipTest(
+                "etcd-io/raft is not installed:"
+                " RAFT_CASES names no directory with its cases"
+            )
         paths = [Path(LIBRARY, f"{name}.txt") for name in LIBRARY_FILES]
         self.assertEqual([path for path in paths if not path.is_file()], [])
 

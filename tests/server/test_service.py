@@ -315,11 +315,11 @@ def test_a_loopback_name_is_detected_before_the_start(
 
 
 def test_the_reason_and_status_are_set_at_exit(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    exit_handlers: list[Any],
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
 ) -> None:
     """The reactor stops gracefully; then the process exits with them."""
-    registered: list[Any] = []
-    monkeypatch.setattr("atexit.register", registered.append)
     said: list[Any] = []
     monkeypatch.setattr(
         "kvdb.server.host.log", Logger("kvdb", observer=cast(Any, said.append))
@@ -344,7 +344,7 @@ def test_the_reason_and_status_are_set_at_exit(
     for number, (line, statuses) in enumerate(
         [("kvdb: it is enough\n", []), ("kvdb: it has failed\n", [3])]
     ):
-        registered[number]()
+        exit_handlers[number]()
         assert capfd.readouterr().err == line
         assert left == statuses
     assert [event["why"] for event in said] == ["it is enough", "it has failed"]
