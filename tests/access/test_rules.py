@@ -177,4 +177,6 @@ class Secrets(SynchronousTestCase):
     def test_a_hash_matches_only_its_secret(self, secret: bytes, other: bytes) -> None:
         hashed = parse_hashed(cheap(secret))
         self.assertTrue(hashed.matches(secret))
-        self.assertEqual(hashed.matches(other), other == secret)
+        # scrypt uses the secret as a key of HMAC, which pads short keys with zeros.
+        if other.rstrip(b"\0") != secret.rstrip(b"\0"):
+            self.assertFalse(hashed.matches(other))
