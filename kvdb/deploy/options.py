@@ -95,6 +95,12 @@ def _is_as_written(
     return mark == written.get(name, option_fingerprint(False))
 
 
+def _has(options: Mapping[str, Any], name: str, value: object) -> bool:
+    """Whether the option `name` has `value`, which is False if it is missing."""
+    found = options.get(name, False)
+    return found == value and (found is False) == (value is False)  # 0 == False
+
+
 def describe(value: object) -> str:
     """Return an option's value for a message; False stands for a missing option."""
     return "not set" if value is False else toml_value(value)
@@ -117,7 +123,7 @@ def take_over(record: Record, found: Mapping[str, Found]) -> tuple[Record, list[
     shared = {
         name: value
         for name, value in next(iter(edits.values()), {}).items()
-        if all(name in one and one[name] == value for one in edits.values())
+        if all(name in one and _has(one, name, value) for one in edits.values())
         and name not in _OWN_OPTIONS
         # One machine does not show whether an address suits the others.
         and (len(edits) > 1 or not name.startswith("listen"))
@@ -151,7 +157,7 @@ def _new_edits(record: Record, machine: Machine, found: Found) -> dict[str, Any]
     is_predecessor = found.marker.get("installation") != machine.installation
     edits = {}
     for name, value in edits_in(found.text, found.place, assumed).items():
-        if value == wanted.get(name, False) or (is_predecessor and name in _IDENTITY):
+        if _has(wanted, name, value) or (is_predecessor and name in _IDENTITY):
             continue
         is_recorded = name in record.options or name in machine.options
         if is_recorded and not _is_as_written(wanted, written, name):
@@ -175,15 +181,15 @@ def lost_edits(installed: str, new: str, place: str) -> list[str]:
         if name in present and name in wanted
     }
     edits = edits_in(installed, place, assumed)
-    return [name for name, value in edits.items() if value != wanted.get(name, False)]
+    return [name for name, value in edits.items() if not _has(wanted, name, value)]
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
     """Describe each difference between two sets of options that needs a restart."""
     return [
-        f"{name}: {describe(old)} -> {describe(new)}"
+        f"{name}: {describe(old)} -> {describe(after.get(name, False))}"
         for name in sorted({*before, *after} - {*FIRST_START_OPTIONS})
-        if (old := before.get(name, False)) != (new := after.get(name, False))
+        if not _has(after, name, old := before.get(name, False))
     ]
 
 

@@ -5,6 +5,7 @@ from attrs import evolve
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.options import differences, lost_edits
 from kvdb.deploy.record import read_toml
 
 
@@ -52,6 +53,17 @@ def test_an_edit_that_contradicts_the_record_is_refused(admin):
     admin.change(evolve(admin.record, options={"history": 9}))
     with pytest.raises(DeployError, match=r"history .* 7, but .* 9"):
         admin.refresh()
+
+
+def test_zero_differs_from_an_option_that_is_not_set(admin):
+    first = admin.record.machines[0]
+    path = admin.machine_path(first) / "kvdb.toml"
+    written = path.read_text()
+    edit(admin, first, "port =", "history = 0\nport =")
+    assert lost_edits(path.read_text(), written, "kvdb.toml") == ["history"]
+    admin.refresh()
+    assert "history" in options_of(admin, first)
+    assert differences({}, {"history": 0}) == ["history: not set -> 0"]
 
 
 def test_an_option_outside_its_table_is_explained(admin):
