@@ -132,11 +132,16 @@ def test_a_violation_is_found_and_shrunk(
         "kvdb.node.pump.Pump.read_for", lambda pump, caller: caller.callback(None)
     )
     seeds = iter(range(1, 30))
-    whole = next(case for case in map(short, seeds) if run(case).violation)
+    # The first check covers single keys, and the second one ranges and transactions.
+    checks = ("linearizability", "serializability")
+    whole = next(
+        case
+        for case in map(short, seeds)
+        if (run(case).violation or "").startswith(checks)
+    )
+    # The smaller case may show the fault in another way, such as by a refused watch.
     case, report = shrink(whole, lambda line: None)
     assert report.violation is not None
-    # The first check covers single keys, and the second one ranges and transactions.
-    assert report.violation.startswith(("linearizability", "serializability"))
     assert len(case.faults) < len(whole.faults) or case.seconds < whole.seconds
     seed = str(whole.plan.seed)
     shown = ["--seed", seed, "--seconds", str(whole.seconds), "--no-shrink"]
