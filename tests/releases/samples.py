@@ -36,7 +36,7 @@ from tests.support.releases import (
 
 SAMPLES = Path(__file__).with_name("samples")
 WITH_ADMINISTRATOR = released_since("7054c41")
-WITH_ENCRYPTION = released_since("c298020")
+WITH_ENCRYPTION = released_since("4ad2a2c")
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 NOWHERE = "http://127.0.0.1:1"

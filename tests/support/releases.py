@@ -16,7 +16,7 @@ RELEASES = {
     "5ce5d46": 6,
     "7563ac7": 6,
     "7054c41": 6,
-    "c298020": 7,
+    "4ad2a2c": 7,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
