@@ -101,7 +101,7 @@ def _goals(goals: Sequence[Goal]) -> Table:
     columns = ["figure", "measured", "goal", "verdict"]
     table = Table(f"goals: {met} of {len(goals)} met", columns)
     for goal in goals:
-        bound = f"{'at most' if goal.is_upper_bound else 'at least'} {goal.bound:.1f}"
+        bound = f"{'at most' if goal.is_upper_bound else 'at least'} {goal.bound:g}"
         table.rows.append([goal.what, _number(goal.measured), bound, goal.verdict])
     return table
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
+from typing import Final
 
 from attrs import define, field
 
@@ -26,6 +27,13 @@ from benchmarks.systems.base import (
     running,
 )
 from benchmarks.systems.kvdb import BASELINES, Kvdb, baseline_of
+
+CLIENT_FAULT: Final = "rpc error: code = Internal desc = unexpected EOF"
+"""The error with which etcd's client for Go now and then gives up one of several large
+responses on a connection.  It does so with etcd as well as with kvdb."""
+
+MAX_REPEATS: Final = 2
+"""How often a measurement is repeated because of `CLIENT_FAULT`."""
 
 
 @define(slots=True, eq=False)
@@ -221,7 +229,11 @@ class Run:
     def measure(
         self, suite: str, system: System, point: Point, number: int
     ) -> Measurement:
-        """Measure a running system, after a warm-up."""
+        """
+        Measure a running system, after a warm-up.
+
+        A measurement whose only error is `CLIENT_FAULT` is repeated, with a note.
+        """
         follower = self.settings.follower and point.size > 1
         if self.settings.warm_up_seconds:
             warm = self.settings.warm_up_seconds
@@ -229,7 +241,15 @@ class Run:
             if warm_up.failure is not None:
                 return warm_up
         seconds = self.settings.seconds
-        return measure(suite, system, point, number, seconds, follower=follower)
+        repeats = 0
+        while True:
+            measured = measure(suite, system, point, number, seconds, follower=follower)
+            errors = set(measured.figures.errors if measured.figures else ())
+            if errors != {CLIENT_FAULT} or repeats == MAX_REPEATS:
+                return measured
+            repeats += 1
+            what = f"{suite}, round {number}: {point.label}: {system.name}"
+            self.results.note([f"{what}: repeated after {CLIENT_FAULT}"])
 
     def tell(self, measured: Measurement) -> None:
         """Print a measurement in one line."""

@@ -117,7 +117,7 @@ def test_the_report_ends_with_the_goals(tmp_path):
     report.write(results, judged, {}, {}, tmp_path)
     text = (tmp_path / "results.md").read_text()
     assert "### goals: 0 of 1 met" in text
-    assert text.endswith("| 0.5 | at least 2.0 | missed |\n")
+    assert text.endswith("| 0.5 | at least 2 | missed |\n")
     (goal,) = json.loads((tmp_path / "results.json").read_text())["goals"]
     assert (goal["measured"], goal["verdict"]) == (0.5, "missed")
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
+import pytest
 from attrs import evolve
 
 from benchmarks import report
@@ -22,6 +24,7 @@ from benchmarks.rounds import (
     ratio,
     ratios_by_round,
 )
+from benchmarks.run import CLIENT_FAULT, Run
 from benchmarks.settings import SUITES
 
 POINT = Point("put", Load(Kind.PUT, 8, 64, 100))
@@ -65,6 +68,23 @@ def test_invalid_measurements_are_ignored() -> None:
     assert median(ours, rate) == 100
     assert median(ours[1:], rate) is None
     assert ratio(ours[1:], theirs) is None
+
+
+@pytest.mark.parametrize(
+    ("errors", "is_valid"),
+    [
+        ([{CLIENT_FAULT: 1}, {}], True),
+        ([{CLIENT_FAULT: 1}] * 3, False),
+        ([{CLIENT_FAULT: 1, "time-outs": 1}], False),
+    ],
+)
+def test_only_the_fault_of_the_go_client_is_repeated(errors, is_valid) -> None:
+    system = Mock(usage=dict)
+    system.run.side_effect = [measurement("kvdb", 1, 9, one).figures for one in errors]
+    run = Run(parse([]), Mock(), Mock())
+    assert run.measure("tls", system, POINT, 1).valid == is_valid
+    assert system.run.call_count == len(errors)
+    assert bool(run.results.notes) == (len(errors) > 1)
 
 
 def test_options_override_a_preset() -> None:
