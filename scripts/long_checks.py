@@ -6,7 +6,8 @@ Record the long checks that pass, and name those that a release still needs.
 
 SIZE is the value of the variable of make that sets how much the check does.  A run is
 recorded in `RECORDS` if it has the full size, skips nothing essential, and passes.  The
-record is valid while the source has the fingerprint that it had when the run began.
+record is valid while the source has the fingerprint that it had when the run began, and
+until a run of the full size fails.
 """
 
 from __future__ import annotations
@@ -138,14 +139,18 @@ def commit_of(root: Path) -> str:
     return f"{commit} with changes" if changes else commit
 
 
-def record(root: Path, name: str, result: dict[str, object]) -> None:
-    """Replace the record of the check `name`, while other checks may do the same."""
+def record(root: Path, name: str, result: dict[str, object] | None) -> None:
+    """
+    Replace the record of the check `name`, or remove it if `result` is None.  Other
+    checks may do the same meanwhile.
+    """
     with open(root / RECORDS, "a+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         file.seek(0)
         records = json.loads(file.read() or "{}") | {name: result}
+        kept = {key: value for key, value in sorted(records.items()) if value}
         file.truncate(0)
-        file.write(json.dumps(dict(sorted(records.items())), indent=2) + "\n")
+        file.write(json.dumps(kept, indent=2) + "\n")
 
 
 def _watch(command: list[str]) -> tuple[int, list[str]]:
@@ -173,6 +178,8 @@ def run(root: Path, name: str, size: str, command: list[str]) -> int:
     commit, source = commit_of(root), fingerprint(root)
     status, skipped = _watch(command)
     if status:
+        # A random search that has passed once may have found a fault this time.
+        record(root, name, None)
         return status
     for part in skipped:
         if check.may_skip is None or not part.startswith(check.may_skip):

@@ -116,7 +116,14 @@ def test_a_check_is_stale_until_it_passes_on_the_current_source(tree):
 )
 def test_runs_that_do_not_count(tree, words, status):
     assert script(tree, *words)[0] == status
-    assert not (tree / RECORDS).exists()
+    assert "passed on" not in script(tree)[1]
+
+
+def test_a_failure_removes_an_earlier_pass(tree):
+    for name, size in (("sim", "3000"), ("chaos", "15")):
+        script(tree, name, size, "true")
+    assert script(tree, "sim", "3000", "false")[0] == 1
+    assert list(json.loads((tree / RECORDS).read_text())) == ["chaos"]
 
 
 def test_checks_that_end_together_are_all_recorded(tree):
