@@ -13,14 +13,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import NodeStatus
 from kvdb.rest.routes import label_of
+from kvdb.server.metrics.table import METRICS
 from kvdb.store.commands import Delete, Put
 from kvdb.telemetry.histogram import BOUNDS, Histogram, quantile
+from scripts.reference.metrics import name_of
 from tests.server.nodes import Nodes, with_nodes
-from tests.support import ROOT
 from tests.support.local_database import Server
 from tests.support.processes import ask, local_cluster, until
-
-PAGE = ROOT / "docs/reference/metrics.md"
 
 
 class DurationsTests(SynchronousTestCase):
@@ -188,11 +187,10 @@ def test_a_real_cluster_is_scraped(tmp_path: Path) -> None:
         assert found["kvdb_raft_applied_index{}"] == found["kvdb_raft_last_index{}"]
         assert found["kvdb_server_proposals_failed_total{reason=busy}"] == 0
         assert found["process_resident_memory_bytes{}"] > 1e6
-        # The page documents exactly these metrics.
-        text = PAGE.read_text()
+        # The reference is generated from this table, so no metric may bypass it.
         exposed = ask("GET", leader.url + "/metrics").body.decode()
         names = set(re.findall(r"^# TYPE (kvdb_\w+)", exposed, re.M))
-        documented = set(re.findall(r"^\| `(kvdb_\w+)", text, re.M))
+        documented = {name_of(row) for row in METRICS if row.name.startswith("kvdb_")}
         assert {name for name in names if not name.endswith("_created")} == documented
         follower = scrape(others[0].url)
         assert follower["kvdb_server_is_leader{}"] == 0
