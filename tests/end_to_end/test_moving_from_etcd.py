@@ -1,5 +1,5 @@
 """
-The commands of docs/guides/etcd/move.md work as shown, and what clients hold from
+The commands of docs/guides/etcd/rehearse.md work as shown, and what clients hold from
 before a move is still valid after it.
 """
 
@@ -17,7 +17,7 @@ import pytest
 from tests.support.console_docs import Shell, steps_of
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
-PAGE = "docs/guides/etcd/move.md"
+PAGE = "docs/guides/etcd/rehearse.md"
 
 SHORT_TTL = 15
 """Seconds; long enough that the lease does not expire before the move is compared."""
@@ -120,7 +120,7 @@ def test_moving_from_etcd_and_back(tmp_path):
     shell, program = Shell(tmp_path, addresses), Program(clients)
 
     def follow(heading):
-        shell.type(steps_of(PAGE, "The example") + steps_of(PAGE, heading))
+        shell.type(steps_of(PAGE, "Define the commands") + steps_of(PAGE, heading))
 
     try:
         follow("An etcd to move")
