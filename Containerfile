@@ -4,7 +4,7 @@ WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY kvdb ./kvdb
 COPY twisted ./twisted
-RUN python -m venv /opt/kvdb && /opt/kvdb/bin/pip install --no-cache-dir .
+RUN python -m venv /opt/kvdb && /opt/kvdb/bin/pip install --no-cache-dir '.[s3,age]'
 
 FROM docker.io/library/python:3.13-slim
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/kvdb
