@@ -72,7 +72,7 @@ def type_watch(shell: Shell, watch: Step) -> None:
 
 def test_short_tour(checkout: Shell) -> None:
     checkout.type(steps_of("README.md", "A short tour"))
-    assert not list((checkout.directory / "run").glob("*.pid"))
+    assert not (checkout.directory / "data").exists()
 
 
 def test_tour(checkout: Shell) -> None:
