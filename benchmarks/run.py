@@ -32,7 +32,7 @@ CLIENT_FAULT: Final = "rpc error: code = Internal desc = unexpected EOF"
 """The error with which etcd's client for Go now and then gives up one of several large
 responses on a connection.  It does so with etcd as well as with kvdb."""
 
-MAX_REPEATS: Final = 2
+MAX_REPEATS: Final = 4
 """How often a measurement is repeated because of `CLIENT_FAULT`."""
 
 

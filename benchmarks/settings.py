@@ -67,7 +67,7 @@ class Settings:
     long_keys: int = 1_000_000
     cells: tuple[str, ...] = tuple(CELLS)
     slow_seconds: int = 60
-    clusters_at_once: int = 2 * len(CELLS)
+    clusters_at_once: int = 6
     seed: int = 1
     baseline: Path | None = None
     data_directory: Path

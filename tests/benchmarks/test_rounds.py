@@ -24,7 +24,7 @@ from benchmarks.rounds import (
     ratio,
     ratios_by_round,
 )
-from benchmarks.run import CLIENT_FAULT, Run
+from benchmarks.run import CLIENT_FAULT, MAX_REPEATS, Run
 from benchmarks.settings import SUITES
 
 POINT = Point("put", Load(Kind.PUT, 8, 64, 100))
@@ -74,7 +74,7 @@ def test_invalid_measurements_are_ignored() -> None:
     ("errors", "is_valid"),
     [
         ([{CLIENT_FAULT: 1}, {}], True),
-        ([{CLIENT_FAULT: 1}] * 3, False),
+        ([{CLIENT_FAULT: 1}] * (1 + MAX_REPEATS), False),
         ([{CLIENT_FAULT: 1, "time-outs": 1}], False),
     ],
 )
