@@ -143,14 +143,16 @@ def restart(node, code):
 
 def back_up(cluster, load):
     """Wait until the backup has the newest number; return it with its revision."""
+
+    def has_reached(revision):
+        backup = cluster.leader().status()["backup"]
+        return not backup["error"] and backup["revision"] >= revision
+
+    # A number from before the first full backup could not be restored.
+    until(lambda: has_reached(1), "the backup begins")
     load.go_on(1)
     number = load.count - 1
-
-    def has_it():
-        backup = cluster.leader().status()["backup"]
-        return not backup["error"] and backup["revision"] >= load.revisions[number]
-
-    until(has_it, "the backup goes on")
+    until(lambda: has_reached(load.revisions[number]), "the backup goes on")
     return number, load.revisions[number]
 
 
