@@ -71,7 +71,10 @@ def type_watch(shell: Shell, watch: Step) -> None:
 
 
 def test_short_tour(checkout: Shell) -> None:
-    checkout.type(steps_of("README.md", "A short tour"))
+    *steps, cleanup = steps_of("README.md", "A short tour")
+    checkout.type(steps)
+    assert not list((checkout.directory / "run").glob("*.pid"))
+    checkout.type([cleanup])
     assert not (checkout.directory / "data").exists()
 
 
