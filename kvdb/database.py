@@ -390,6 +390,12 @@ class Watch(Protocol):
     @property
     def is_current(self) -> bool:
         """
+        Whether the watch gets changes as they are applied, and not from the history.
+        """
+
+    @property
+    def has_delivered_all(self) -> bool:
+        """
         Whether the watch has delivered everything up to this member's newest revision.
         """
 

@@ -156,6 +156,10 @@ class StoreWatch:
     def is_current(self) -> bool:
         return self.state is WatchState.LIVE
 
+    @property
+    def has_delivered_all(self) -> bool:
+        return self.is_current and not self._watches.is_store_ahead
+
     def pause(self) -> None:
         self._watches.pause(self)
 
@@ -284,6 +288,14 @@ class Watches:
     def paused(self) -> int:
         """The number of watches that are paused until their clients read more."""
         return len(self._paused)
+
+    @property
+    def is_store_ahead(self) -> bool:
+        """
+        Whether the store has changes that were not yet offered to the live watches, as
+        it has between the installation of a snapshot and the next tick.
+        """
+        return self._delivered_revision != self.store.revision
 
     def slow(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""

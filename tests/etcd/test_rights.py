@@ -1,14 +1,15 @@
 """Each right holds wherever it is used: in every method, and in every API."""
 
 import json
+import re
 
 import pytest
 from google.protobuf.json_format import MessageToJson
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.common.lanes import Lane
-from kvdb.database import MembershipRefused
+from kvdb.database import MembershipRefused, Stopping
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS, WatchRequest
@@ -242,6 +243,46 @@ def test_the_same_over_http(member):
     change(member, LOSS)
     assert b'"status": 403' in lost.value() and b"news" not in lost.value()
     assert b"news" in kept.value() and b"event: end" not in kept.value()
+
+
+@pytest.mark.parametrize("held", range(1, 4))
+@pytest.mark.parametrize("is_ended", [False, True])
+def test_a_watch_over_http_misses_nothing_while_it_starts(member, held, is_ended):
+    """Accounts and keys change during each of the first `held` read barriers."""
+    database = member.database
+    since = database.store.revision
+    database.write(Put(b"/x", b"change 0"))
+    over_http(member, "both", "GET /x")  # so that the password is known
+    barriers = [Deferred() for _ in range(held)]
+    waiting = iter(barriers)
+    database.read_barrier = lambda: next(waiting, None) or succeed(None)
+    sent = over_http(member, "both", f"GET /_/watch?key=/x&since={since}")
+    for number, barrier in enumerate(barriers, 1):
+        member.server.clock.pump([0.01] * 5)
+        database.write(ChangeAccounts(AccountChange.ADD_ROLE, b"%d" % number))
+        database.write(Put(b"/x", b"change %d" % number))
+        if is_ended:
+            database.watches.end_all(Stopping())
+        barrier.callback(None)
+    if is_ended:
+        database.watches.end_all(Stopping())
+    member.server.clock.pump([0.01] * 5)
+    changes = [int(one) for one in re.findall(rb"change (\d)", sent.value())]
+    assert changes == list(range(len(changes) if is_ended else held + 1))
+    assert (b"event: end" in sent.value()) == is_ended
+
+
+def test_a_watch_that_waits_for_an_earlier_one_loses_a_revoked_right(member):
+    made, first = Stream(), Deferred()
+    caller = Caller({"token": member.token("both")})
+    stream = member.services[BY_NAME["Watch"]](made, caller)
+    barriers = [succeed(None), first]
+    member.database.read_barrier = barriers.pop
+    for key in (b"/z", b"/x"):
+        stream.received(WatchRequest(create_request={"key": key}))
+    change(member, LOSS)
+    first.callback(None)
+    assert [one.canceled for one in made.sent] == [False, True] and is_denied(made)
 
 
 @pytest.mark.parametrize("name", ["Lock", "Campaign", "Observe"])

@@ -398,6 +398,10 @@ class WatchStream:
         )
         selection = evolve(selection, ends_in_outage=False)
         try:
+            # Since its permission was checked, the request may have waited for earlier
+            # ones.  A revocation in that time has ended only the existing watches.
+            if refusal := selection.refusal("users or roles have changed"):
+                raise refusal
             watch.start(selection, since)
         except CompactedRevision:
             # As in etcd, the watch is first created and then cancelled.  Clients
@@ -448,7 +452,7 @@ class WatchStream:
         # revision.  If one were still behind, or yet to be created, its client would
         # resume from that revision and miss events.
         if not self._queued_requests and all(
-            watch.watch.is_current for watch in self._by_id.values()
+            watch.watch.has_delivered_all for watch in self._by_id.values()
         ):
             header = self.backend.header()
             # A watch that starts at a future revision would be resumed too early, so

@@ -6,7 +6,8 @@ reconnects with the last `id` it received (`Last-Event-ID`) misses nothing; if i
 received only a part of a revision, it gets that part again.
 
 Rules: events are written as a whole; an event is encoded once for all watches that get
-it; if the server ends a stream, its last event gives the reason.
+it; if the server ends a stream, its last event gives the reason; a watch is paused
+until its response begins, so that no change is delivered before it can be written.
 """
 
 from __future__ import annotations
@@ -119,6 +120,8 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
     reader = Reader(context, values)
     reader.watch = context.database.watch(selection, since, reader)
+    # The response may begin much later, if the client's access must be checked again.
+    reader.watch.pause()
     return StreamingResponse(_HEADERS, context.clock, reader.begin, reader.watch.cancel)
 
 
@@ -159,12 +162,18 @@ def _since_of(request: ApiRequest) -> int | None:
 
 @define(slots=True, eq=False)
 class Reader:
-    """Writes the changes of one watch to its client as Server-Sent Events."""
+    """
+    Writes the changes of one watch to its client as Server-Sent Events.
+
+    @ivar watch: must be paused until `begin` is called.
+    @ivar _early_end: the error that ended the watch before its response began.
+    """
 
     _context: Context
     _values: Values
     watch: Watch = field(init=False)
     _sink: Sink | None = None
+    _early_end: DatabaseError | None = None
 
     def begin(self, sink: Sink) -> Source:
         """
@@ -174,23 +183,31 @@ class Reader:
         self._sink = sink
         revision = self.watch.position
         sink.write(encode_event("ready", revision, {"revision": revision}))
+        if self._early_end is None:
+            self.watch.resume()
+        else:
+            self.ended(self._early_end)
         return self
+
+    def _write(self, events: bytes) -> None:
+        assert self._sink is not None, "a watch delivered before its response began"
+        self._sink.write(events)
 
     # WatchListener.
 
     def changed(self, changes: Sequence[Change]) -> None:
-        if self._sink is not None:
-            self._sink.write(encoded(self._context, changes, self._values))
+        self._write(encoded(self._context, changes, self._values))
 
     def progress(self, revision: int) -> None:
-        if self._sink is not None:
-            self._sink.write(encode_event("progress", revision, {"revision": revision}))
+        self._write(encode_event("progress", revision, {"revision": revision}))
 
     def ended(self, error: DatabaseError) -> None:
-        if self._sink is not None:
-            problem = json.loads(problem_of(error).response().body)
-            self._sink.write(encode_event("end", None, problem))
-            self._sink.finish()
+        if self._sink is None:
+            self._early_end = error
+            return
+        problem = json.loads(problem_of(error).response().body)
+        self._sink.write(encode_event("end", None, problem))
+        self._sink.finish()
 
     # Source.
 

@@ -21,6 +21,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.services import watch as watches
 from kvdb.etcd.services.watch import PROGRESS_POLL_SECONDS, Watches
+from kvdb.node.unreplicated import apply_now
 from kvdb.node.watches import MAX_WATCHES
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
@@ -349,3 +350,15 @@ def test_a_cancellation_follows_its_creation(client: Client) -> None:
 
 def test_the_log_names_the_number_of_watches() -> None:
     assert str(MAX_WATCHES) in Limit.WATCHES.value
+
+
+def test_requested_progress_waits_for_changes_of_a_snapshot(client: Client) -> None:
+    client.create(b"a")
+    client.responses()
+    # Like a snapshot, this changes the store without notifying the watches.
+    apply_now(client.database.store, Put(b"a", b"1"), 1, 0)
+    client.requests.received(WatchRequest(progress_request=WatchProgressRequest()))
+    assert not client.responses()
+    client.database.watches.ticked(True, 3.0)
+    client.clock.advance(PROGRESS_POLL_SECONDS)
+    assert client.events() == [(0, 2, [(b"a", b"1")]), (-1, 2, [])]
