@@ -15,7 +15,7 @@ from attrs import frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
-from kvdb.health import Health
+from kvdb.health import Health, Stopping
 from kvdb.store.commands import Command, Member, Outcome, Record
 from kvdb.store.errors import CompactedRevision, DatabaseError, Unavailable
 from kvdb.store.store_reads import StoreReads
@@ -66,15 +66,6 @@ class TimedOut(Unavailable):
     """
     The request failed without any effect, because the leader did not respond in time.
     """
-
-
-class Stopping(Unavailable):
-    """The request was refused without any effect, because this member is stopping."""
-
-    def __init__(
-        self, detail: str = "the node is stopping", hint: str = "Ask another member."
-    ) -> None:
-        super().__init__(detail, hint)
 
 
 class UnknownCredentials(Unavailable):

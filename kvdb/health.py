@@ -36,8 +36,8 @@ class Condition(enum.Enum):
     """
 
     REPLAYING = "replaying"
-    """The member has just started, and has yet to fill its store by replaying its log
-    or by receiving a first snapshot."""
+    """The member has just started, and has yet to fill its store by replaying its log,
+    or by receiving a first entry or snapshot from a leader."""
     CATCHING_UP = "catching-up"
     """The member has yet to apply what the cluster committed before its start."""
     NO_LEADER = "no-leader"
@@ -62,6 +62,12 @@ class Condition(enum.Enum):
     """Files of the log or the store were deleted or moved while the member ran."""
     DISK_SLOW = "disk-slow"
     """A sync of the log has recently taken longer than an election timeout."""
+    REFUSED = "refused"
+    """The member's data directory is new, and a peer refuses the member because it
+    knows an earlier one.  The member has probably lost its data."""
+    HALTED = "halted"
+    """The member no longer takes part in the cluster, for example after a fatal error
+    or because its data has diverged, and is about to exit."""
 
 
 class Ability(enum.Enum):
@@ -129,7 +135,7 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
     Condition.DISK_HUNG: _CANNOT_APPLY,
     Condition.ENGINE_STALLED: _CANNOT_APPLY,
     Condition.BEHIND: Effects(
-        {Ability.READY, Ability.READ, Ability.WATCH, Ability.BACKUP}
+        {Ability.READY, Ability.LEAD, Ability.READ, Ability.WATCH, Ability.BACKUP}
     ),
     # Its log is intact, so it still counts for the majority.  It may campaign, since it
     # can be the only member whose log is long enough to win.
@@ -160,6 +166,12 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
     ),
     # It serves everything: the other members' disks may be just as slow.
     Condition.DISK_SLOW: Effects({Ability.LEAD}),
+    # Its store is not the cluster's, and lacks the accounts too.  If it voted, members
+    # that lost their data together would elect the leader of an empty cluster.
+    Condition.REFUSED: Effects(frozenset(Ability), is_alarm=True),
+    # Its data may be the reason for the halt.  It still checks permissions, so that
+    # writes that have committed get their responses.
+    Condition.HALTED: Effects(frozenset(Ability) - {Ability.CHECK_RIGHTS}),
 }
 """For each health condition, such as a full disk, what a member must not do while it
 holds, and whether an operator has to act."""
@@ -170,17 +182,27 @@ class Fitness(enum.IntEnum):
 
     UNFIT = 0
     """As the leader, the member would keep some requests from being served."""
-    SLOW = 1
+    BEHIND = 1
+    """As the leader, the member would replicate writes, but confirm the renewals of
+    leases too late."""
+    SLOW = 2
     """The member would serve everything, but slowly."""
-    FIT = 2
+    FIT = 3
+
+
+_DEGRADED: Final = {
+    Condition.BEHIND: Fitness.BEHIND,
+    Condition.DISK_SLOW: Fitness.SLOW,
+}
+"""The conditions that speak against leading without making a member `UNFIT`."""
 
 
 def fitness_of(conditions: Iterable[Condition]) -> Fitness:
     """How good a leader a member in these health conditions would be."""
-    against = {one for one in conditions if Ability.LEAD in EFFECTS[one].rules_out}
-    if not against:
-        return Fitness.FIT
-    return Fitness.SLOW if against == {Condition.DISK_SLOW} else Fitness.UNFIT
+    against = [one for one in conditions if Ability.LEAD in EFFECTS[one].rules_out]
+    return min(
+        (_DEGRADED.get(one, Fitness.UNFIT) for one in against), default=Fitness.FIT
+    )
 
 
 class Unhealthy(Unavailable):
@@ -188,6 +210,15 @@ class Unhealthy(Unavailable):
     The request was refused without any effect, because a health condition of this
     member rules it out.
     """
+
+
+class Stopping(Unavailable):
+    """The request was refused without any effect, because this member is stopping."""
+
+    def __init__(
+        self, detail: str = "the node is stopping", hint: str = "Ask another member."
+    ) -> None:
+        super().__init__(detail, hint)
 
 
 @define(slots=True, eq=False)
@@ -226,13 +257,17 @@ class Health:
         """
         return ability not in self.ruled_out
 
-    def refusal(self, ability: Ability) -> Unhealthy | None:
+    def refusal(self, ability: Ability) -> Unavailable | None:
         """
         The error for a request that needs `ability`, such as serving reads, if a health
         condition of this member rules that out; otherwise None.
         """
         reason = self.ruled_out.get(ability)
-        return None if reason is None else Unhealthy(reason, "Ask another member.")
+        if reason is None:
+            return None
+        if Condition.HALTED in self.conditions:
+            return Stopping()  # etcd's clients know this error by its text
+        return Unhealthy(reason, "Ask another member.")
 
     def require(self, ability: Ability) -> None:
         """
@@ -240,6 +275,7 @@ class Health:
         as serving reads.
 
         @raise Unhealthy: one of its health conditions rules it out.
+        @raise Stopping: that condition is `HALTED`.
         """
         if error := self.refusal(ability):
             raise error

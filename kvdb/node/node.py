@@ -32,6 +32,7 @@ from kvdb.database import (
     Selection,
     SlowWatch,
     Stopping,
+    Unavailable,
     Watch,
     WatchListener,
 )
@@ -249,6 +250,7 @@ class Node(PumpObserver):
             self.reports,
             lambda: self.membership.is_leaving,
             self._start_working_time,
+            refused_by=self.admission.refused_by,
         )
         self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
         self.lease_expiry = LeaseExpiry(
@@ -397,7 +399,7 @@ class Node(PumpObserver):
         else:
             self.pump.read_for(caller)
 
-    def _before_degraded_read(self) -> Unhealthy | None:
+    def _before_degraded_read(self) -> Unavailable | None:
         """
         Return the error for a linearizable read if a health condition of this member,
         such as a damaged store, rules such reads out, and otherwise None.
@@ -456,11 +458,11 @@ class Node(PumpObserver):
         return self.watches.slow()
 
     def open_backup(self) -> OpenBackup:
-        self._check_backup()
+        self.health.require(Ability.BACKUP)
         return self.backups.open_backup()
 
     def open_etcd_snapshot(self) -> OpenBackup:
-        self._check_backup()
+        self.health.require(Ability.BACKUP)
         if self.store.engines.missing_file() is not None:
             raise Unhealthy(
                 "the store's directory was deleted or moved, and a snapshot in etcd's"
@@ -469,11 +471,6 @@ class Node(PumpObserver):
                 "Ask another member.",
             )
         return self.backups.open_for_etcd()
-
-    def _check_backup(self) -> None:
-        if not self.pump.running:
-            raise Stopping
-        self.health.require(Ability.BACKUP)
 
     def add_member(
         self, node_id: int, url: str, idempotency_key: bytes = b""
@@ -535,7 +532,10 @@ class Node(PumpObserver):
         Return the reason to refuse the connection of the peer that sent the handshake
         `hello`, or None to admit it.
         """
-        return self.admission.judge(hello)
+        refusal = self.admission.judge(hello)
+        if Condition.REFUSED in self.health.conditions:
+            self.monitor.refresh()  # the refusal may have come from a stranger
+        return refusal
 
     def known_instance(self, node_id: int) -> int:
         """The instance id by which this member recognizes the member `node_id`."""
@@ -543,8 +543,6 @@ class Node(PumpObserver):
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         """Process Raft messages, calls and their responses from the member `sender`."""
-        if self.admission.may_have_lost_data:
-            return
         calls = [message for message in messages if message.type in CALL_TYPES]
         if calls:
             messages = [one for one in messages if one.type not in CALL_TYPES]
@@ -605,6 +603,9 @@ class Node(PumpObserver):
         """
         believed = self.admission.believed(node_id, refusal)
         if not believed:
+            # This cannot wait for a tick, since a vote may be requested before it.
+            if self.admission.may_have_lost_data:
+                self.monitor.refresh()
             return
         if refusal.code is RefusalCode.REMOVED_MEMBER:
             for member in believed:

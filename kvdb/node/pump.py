@@ -144,6 +144,9 @@ class PumpObserver:
         @param commands: the number of commands in those entries.
         """
 
+    def halted(self, why: str) -> None:
+        """Called when the Raft loop has stopped for good, with the reason."""
+
 
 @define(slots=True, eq=False, kw_only=True)
 class Pump:
@@ -206,7 +209,7 @@ class Pump:
     _last_leader: int = NO_NODE
     _admission: WriteAdmission = field(init=False)
     _overdue_reads: OverdueReads = field(init=False)
-    _observers: Sequence[PumpObserver] = field(init=False)
+    _observers: Sequence[PumpObserver] = field(init=False, default=())
     _on_applied: Sequence[Callable[[int, int], None]] = field(init=False)
     _advancing: bool = False
     _turn_call: IDelayedCall | None = None
@@ -321,6 +324,8 @@ class Pump:
         self._overdue_reads.stop()
         self.writer.stop()
         self.outbox.close()
+        for observer in self._observers:
+            observer.halted(why)
         self.refuse_waiting(why)
 
     def refuse_waiting(self, why: str) -> None:

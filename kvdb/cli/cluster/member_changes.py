@@ -25,7 +25,14 @@ MAX_ID_ATTEMPTS: Final = 1000
 """The most member ids that are tried, and found used, before a command gives up."""
 
 DAMAGE: Final = frozenset(
-    {"store-damaged", "data-gone", "disk-full", "disk-hung", "engine-stalled"}
+    {
+        "store-damaged",
+        "data-gone",
+        "disk-full",
+        "disk-hung",
+        "engine-stalled",
+        "refused",
+    }
 )
 """The conditions with which a running member may be replaced without `--force`."""
 

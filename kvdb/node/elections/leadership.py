@@ -12,6 +12,9 @@ Rules:
   its vote);
 * a leader that is merely slow transfers leadership only while a sync is overdue, and
   only if recent reports show that a majority of the voters is not slow;
+* a leader that is behind transfers leadership only if recent reports show that a
+  majority of the voters is not behind, and is well ahead of it.  So an entry that takes
+  long on all members causes no election;
 * a leader whose disk has hung for a request timeout steps down if a transfer has failed
   and a majority of the voters is fitter.
 """
@@ -228,6 +231,11 @@ class Leadership(PumpObserver):
             if self.reports.fitness(node) > own
             and len(able & self._reached(node)) > len(voters) // 2
         }
+        if own is Fitness.BEHIND:
+            # Without a majority that keeps up, the load is the cause, and the next
+            # leader would fall behind too.
+            faster = {node for node in fitter if self.reports.leads.is_faster(node)}
+            return faster if len(faster) > len(voters) // 2 else set()
         if own is not Fitness.SLOW:
             return fitter
         # Disks often become slow together, and an older report would not show that yet.

@@ -6,13 +6,15 @@ Rules:
 * The conditions are found again at every tick and at every change of the leader.  Those
   of a start end as soon as the entry that ends them is applied, because a request that
   has passed a read barrier must not be refused for them.
+* A store that holds only what a founding member starts with is never shown.  The member
+  may have lost its data, and no peer may be there to say so.
 * `STORE_DAMAGED` lasts until a snapshot replaces the store, and `DATA_GONE` until the
   process ends: files that come back may be an older copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from attrs import define, field
@@ -22,6 +24,8 @@ from kvdb.health import Ability, Condition, Health
 from kvdb.node.health.lag import BEHIND_PATIENCE, Lag
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.messages import NO_NODE
+from kvdb.store.membership.founding import FIRST_REVISION
+from kvdb.store.store_state import BOOTSTRAP_INDEX
 
 log = Logger(namespace="kvdb.node")
 
@@ -44,6 +48,7 @@ _LEVELS: Final = {
     Condition.DISK_SLOW: LogLevel.warn,
     Condition.STORE_DAMAGED: LogLevel.critical,
     Condition.DATA_GONE: LogLevel.critical,
+    Condition.REFUSED: LogLevel.warn,
 }
 """The log level at which the health monitor announces that a health condition has
 begun.  The conditions not listed here are normal whenever a member starts, or are
@@ -60,6 +65,8 @@ class HealthMonitor(PumpObserver):
     @ivar is_leaving: returns whether this member was removed from the cluster.
     @ivar caught_up: called once, when the member has applied everything that the
         cluster committed before the member started.
+    @ivar refused_by: returns the ids of the members that refuse this one because they
+        know it by an earlier data directory.
     """
 
     health: Health
@@ -73,7 +80,10 @@ class HealthMonitor(PumpObserver):
     _blocked_seconds: float = 0.0  # since the start, without a way to commit
     _missing_file: str | None = None
     _lag: Lag = field(init=False)
+    _tick_number: int = field(init=False)
     _cannot_apply_since: float | None = None
+    refused_by: Callable[[], Sequence[int]] = field(default=tuple, kw_only=True)
+    _halted_for: str | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         core = self.pump.status()
@@ -84,6 +94,7 @@ class HealthMonitor(PumpObserver):
         settings = self.pump.settings
         request_ticks = round(settings.request_timeout / settings.tick)
         self._lag = Lag(self.pump.read_barrier, settings.election_ticks, request_ticks)
+        self._tick_number = self._current_tick()
 
     def ticked(self) -> None:
         self._missing_file = self._missing_file or self.pump.replica.missing_file()
@@ -96,6 +107,11 @@ class HealthMonitor(PumpObserver):
 
     def leader_changed(self) -> None:
         self.refresh()
+
+    def halted(self, why: str) -> None:
+        # The other conditions are not looked for again: the store may be unusable.
+        self._halted_for = self._halted_for or why
+        self.health.update({Condition.HALTED: self._halted_for})
 
     def ask_whether_caught_up(self) -> None:
         """
@@ -127,13 +143,21 @@ class HealthMonitor(PumpObserver):
     def _measure_lag(self) -> None:
         """Find out, at each tick, whether this member keeps up with the cluster."""
         pump = self.pump
+        # A busy reactor skips ticks, and that is just when a member falls behind.  But
+        # a process that was suspended has had no chance to complete its read.
+        previous, self._tick_number = self._tick_number, self._current_tick()
         if pump.leader != NO_NODE:
-            self._lag.ticked()
+            passed = self._tick_number - previous
+            self._lag.ticked(min(passed, pump.settings.election_ticks))
         follows = pump.leader != NO_NODE and not pump.leading
         if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
             self._cannot_apply_since = None
         elif self._cannot_apply_since is None:
             self._cannot_apply_since = pump.clock.seconds()
+
+    def _current_tick(self) -> int:
+        """The time on this member's clock, in ticks."""
+        return round(self.pump.clock.seconds() / self.pump.settings.tick)
 
     def _is_behind(self) -> bool:
         if self._lag.is_behind and self.pump.leader != NO_NODE:
@@ -147,6 +171,8 @@ class HealthMonitor(PumpObserver):
         Recompute this member's health conditions (such as a hung disk), log the
         changes, and give up leadership if a new condition requires that.
         """
+        if self._halted_for is not None:
+            return
         before, found = self.health.conditions, dict(self._conditions())
         if not (before or found):
             return
@@ -157,11 +183,10 @@ class HealthMonitor(PumpObserver):
             elif condition in before and condition not in found:
                 log.info("the condition {name} has ended", name=condition.value)
         begun = found.keys() - before.keys()
-        if Condition.DATA_GONE in begun:
+        if begun and not self.health.allows(Ability.REPLICATE):
             # Step down instead of transferring leadership: a transfer would need this
             # member's log.
             self.pump.step_down()
-        if begun and not self.health.allows(Ability.REPLICATE):
             self.pump.forget_leader()
 
     def _conditions(self) -> Iterator[tuple[Condition, str]]:
@@ -181,14 +206,24 @@ class HealthMonitor(PumpObserver):
         yield from self._conditions_of_data()
 
     def _conditions_of_start(self) -> Iterator[tuple[Condition, str]]:
-        left = self._replay_until - self.pump.store.applied_index
+        store = self.pump.store
+        left = self._replay_until - store.applied_index
         if left > 0:
             yield (
                 Condition.REPLAYING,
                 f"this member is replaying its log: {left} entries are left",
             )
-        elif not self.pump.store.applied_index:
+        elif not store.applied_index:
             yield Condition.REPLAYING, "this member has joined, and has no data yet"
+        # A restored store is at the same index, but has a later revision.
+        elif (
+            store.applied_index == BOOTSTRAP_INDEX and store.revision <= FIRST_REVISION
+        ):
+            yield (
+                Condition.REPLAYING,
+                "this member's data directory is new, and it has no data from a leader"
+                " yet",
+            )
         yield Condition.CATCHING_UP, "this member has not caught up since its start"
 
     def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:
@@ -232,4 +267,13 @@ class HealthMonitor(PumpObserver):
                 " takes part in the cluster.  If it is the only member, save its data"
                 " before you stop it (GET /_/snapshot?consistency=stale), and restore"
                 " that backup.  Otherwise replace it (kvdbctl member replace)",
+            )
+        if peers := self.refused_by():
+            yield (
+                Condition.REFUSED,
+                f"member {peers[0]} knows this member by an earlier data directory, so"
+                " this member serves no clients and takes no part in the cluster.  If"
+                " it has lost its data, replace it (kvdbctl member replace), or restore"
+                " a backup if most members have.  Otherwise check to which address the"
+                f" peer URL of member {peers[0]} resolves",
             )

@@ -50,9 +50,9 @@ class Lag:
     _is_reading: bool = False
     _unconfirmed_since: int | None = None  # includes reads that have timed out
 
-    def ticked(self) -> None:
-        """Note a tick during which this member knows a leader."""
-        self._ticks += 1
+    def ticked(self, ticks: int = 1) -> None:
+        """Note that `ticks` ticks have passed while this member knows a leader."""
+        self._ticks += ticks
         if not self._is_reading and (self.is_behind or self._ticks >= self._next_read):
             self._read()
         if self._unconfirmed_since is not None:

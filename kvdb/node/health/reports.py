@@ -24,6 +24,7 @@ from twisted.logger import Logger
 
 from kvdb.common.version import __version__
 from kvdb.health import Fitness, fitness_of, from_bits, to_bits
+from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.pump import Pump
 from kvdb.peer.report import BackupReport, MemberReport
 from kvdb.raft.messages import Role
@@ -73,6 +74,7 @@ class Reports:
         members that it names.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
     @ivar backup: returns what this member knows about continuous backup, if that is on.
+    @ivar leads: how far the other members are ahead of this one in applying entries.
     """
 
     pump: Pump
@@ -85,6 +87,10 @@ class Reports:
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
+    leads: PeerLeads = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.leads = PeerLeads(self.pump)
 
     def set_client_url(self, url: str) -> None:
         """
@@ -185,6 +191,7 @@ class Reports:
             return
         own_last = self.pump.status().last_index
         self._latest[sender] = (self.pump.clock.seconds(), report, own_last)
+        self.leads.received(sender, report)
         for index, window in report.windows:
             if index in self._peer_hashes or index > self._oldest_compared_index():
                 self._peer_hashes.setdefault(index, {})[sender] = window
@@ -239,6 +246,7 @@ class Reports:
         about diverged data that name it.
         """
         del self._latest[node]
+        self.leads.forget(node)
         for heard in self._peer_hashes.values():
             heard.pop(node, None)
         for alarm, named in list(self.alarms.items()):

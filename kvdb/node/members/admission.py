@@ -193,18 +193,23 @@ class Admission(PumpObserver):
                 node=node_id,
             )
 
+    def refused_by(self) -> list[int]:
+        """
+        The ids of the members from whose addresses this member is refused because its
+        data directory is new, and they know an earlier one.  Each may be of this
+        member's own cluster, or a stranger.
+        """
+        refusing = sorted(
+            node
+            for node, code in self._unconfirmed.items()
+            if code is RefusalCode.WRONG_INSTANCE
+        )
+        return [] if self._is_registered else refusing
+
     @property
     def may_have_lost_data(self) -> bool:
-        """
-        Whether this member's data directory is new, and a peer that may be of its own
-        cluster knows an earlier one.  The member must then ignore Raft messages, or
-        members that lost their data together would elect a leader of an empty cluster.
-        """
-        return (
-            bool(self._unconfirmed)
-            and RefusalCode.WRONG_INSTANCE in self._unconfirmed.values()
-            and not self._is_registered
-        )
+        """Whether a peer refuses this member for its new data directory."""
+        return bool(self.refused_by())
 
     def known_instance(self, node_id: int) -> int:
         """

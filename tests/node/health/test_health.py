@@ -12,6 +12,7 @@ from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
 from kvdb.health import EFFECTS, Condition, Unhealthy, from_bits, to_bits
 from kvdb.node.health.disk_health import DiskHealth
+from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
 from kvdb.peer.handshake import Refusal, RefusalCode
@@ -59,11 +60,11 @@ def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
 
 
 def test_the_bits_of_conditions_never_change():
-    names = [one.value for one in from_bits(0b1111_1111_1111)]
+    names = [one.value for one in from_bits(0b11_1111_1111_1111)]
     assert names == [
         *("replaying", "catching-up", "no-leader", "leaving", "no-space", "disk-full"),
         *("disk-hung", "engine-stalled", "behind", "store-damaged", "data-gone"),
-        "disk-slow",
+        *("disk-slow", "refused", "halted"),
     ]
     assert from_bits(to_bits([Condition.BEHIND]) | 1 << 31) == [Condition.BEHIND]
 
@@ -92,6 +93,8 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     if condition is Condition.DISK_SLOW:  # it hands over only while a sync is overdue
         monkeypatch.setattr(DiskHealth, "check", lambda disk: None)
         node.pump.disk.stalled_for = 1.0
+    if condition is Condition.BEHIND:  # it hands over only to members that are ahead
+        monkeypatch.setattr(PeerLeads, "is_faster", lambda leads, node: True)
     run_with_reports(cluster, 3.5)
 
     is_ready = row["ready"] == "yes"
@@ -116,7 +119,8 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     assert served.is_serving() == is_ready
     assert f"\nkvdb_server_ready {is_ready:.1f}\n" in metrics
     assert is_ready or served.json("/_/ready")["conditions"] == [name]
-    assert is_ready or served.json(f"/health?exclude={alarm}")["reason"] == name
+    reason = "the node is stopping" if condition is Condition.HALTED else name
+    assert is_ready or served.json(f"/health?exclude={alarm}")["reason"] == reason
 
     alarms = [f"the reason for {name}"] if row["alarm"] == "yes" else []
     status = served.json("/_/status")
@@ -213,6 +217,26 @@ def delete_the_log(cluster, leader, node):
     return node
 
 
+def empty_the_directory(cluster, leader, node):
+    """It reaches no peer, so nothing tells it that it has lost its data."""
+    machine_of(cluster, node).stop()
+    cluster.isolate(node.pump.node_id)
+    return cluster.add(node.pump.node_id).start(members=cluster.first)
+
+
+def refuse_its_directory(cluster, leader, node):
+    node = empty_the_directory(cluster, leader, node)
+    refusal = Refusal(RefusalCode.WRONG_INSTANCE, "no", sender=leader.identity)
+    node.refused(leader.pump.node_id, refusal)
+    return node
+
+
+def diverge(cluster, leader, node):
+    node.stop = lambda why, status: None  # its clients' connections are still open
+    node.reports.diverged("its data has diverged")
+    return node
+
+
 CAUSES = {
     Condition.REPLAYING: restart_after_a_crash,
     Condition.CATCHING_UP: restart_after_a_crash,
@@ -226,6 +250,8 @@ CAUSES = {
     Condition.STORE_DAMAGED: corrupt_a_block,
     Condition.DATA_GONE: delete_the_log,
     Condition.DISK_SLOW: hang_the_disk,
+    Condition.REFUSED: refuse_its_directory,
+    Condition.HALTED: diverge,
 }
 
 
@@ -401,6 +427,16 @@ def test_a_member_that_joins_does_not_serve_its_empty_store():
     served = Served(cluster, cluster.add(4).start())
     cluster.run(4)
     assert served_or_refused(served.stale_reads() | served.backups()) == "no"
+
+
+@pytest.mark.parametrize("cause", [empty_the_directory, refuse_its_directory, diverge])
+def test_a_store_that_may_not_be_the_clusters_is_never_shown(cause):
+    cluster, leader, node, _ = settled()
+    served = Served(cluster, cause(cluster, leader, node))
+    for _ in range(2):  # at once, and when a replay would have been given up
+        assert served_or_refused(served.stale_reads() | served.backups()) == "no"
+        assert served.status("GET", "/_/ready") == 503
+        cluster.clock.pump([0.05] * 80)
 
 
 @pytest.mark.parametrize("target", ["/_/snapshot", "/_/watch?key=/k", "/health"])

@@ -4,6 +4,7 @@ import pytest
 
 from kvdb.health import Condition
 from kvdb.node.node import Node
+from kvdb.node.pump import Pump
 from kvdb.store.commands import Put
 from tests.node.cluster import Cluster
 from tests.node.served import exchange_reports
@@ -69,3 +70,16 @@ def test_an_outage_is_no_lag():
     for _ in range(50):
         run(cluster, 1)
         assert all(Condition.BEHIND not in n.health.conditions for n in cluster.nodes())
+
+
+@pytest.mark.parametrize(("turns", "is_behind"), [([0.4] * 25, True), ([60], False)])
+def test_long_turns_count_as_lag_but_a_suspension_does_not(
+    monkeypatch, turns, is_behind
+):
+    cluster = Cluster(1)
+    node = cluster.leader()
+    monkeypatch.setattr(Pump, "_can_apply", lambda pump: False)
+    node.write(Put(b"k", b"v")).addErrback(lambda _: None)
+    run(cluster, 12)
+    cluster.clock.pump(turns)
+    assert (Condition.BEHIND in node.health.conditions) == is_behind

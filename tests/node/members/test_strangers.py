@@ -13,6 +13,8 @@ from kvdb.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
+from kvdb.peer.snapshots import SnapshotRefused
+from kvdb.raft.messages import Message, MessageType
 from kvdb.wal.starts import NO_INSTANCE, Starts
 from tests.node.cluster import Cluster
 
@@ -97,9 +99,17 @@ def test_members_that_lost_their_data_together_elect_no_leader(cluster):
         cluster.node(lost).refused(3, received(WRONG, cluster.node(3).identity))
     cluster.run(10)
     assert not node.pump.leader
+    assert "member 3 knows this member by an earlier" in node.status().alarms[0]
     # It was a stranger after all: the real member 3 is new too.
     assert node.judge(Hello(twin(cluster, 3), 1, Purpose.MESSAGES)) is None
-    assert not node.admission.may_have_lost_data
+    assert not node.status().alarms
+
+
+def test_a_refused_member_takes_no_snapshot(cluster):
+    node = wipe(cluster, 1)
+    node.refused(3, received(WRONG, cluster.node(3).identity))
+    with pytest.raises(SnapshotRefused, match="earlier data directory"):
+        node.begin_snapshot(Message(MessageType.SNAP, to=1, from_=2))
 
 
 def test_a_peer_that_expects_another_instance_is_not_recorded(cluster):
