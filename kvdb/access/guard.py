@@ -111,6 +111,12 @@ _DATE: Final = struct.Struct(">cq")
 
 _RULES_CHANGED: Final = "users or roles have just changed"
 
+_Attempt = tuple[bytes, Hashed | None]
+"""
+The digest of a client's credentials, and the stored hash of the user that they name, or
+None if there is none.  Nothing else decides whether the credentials are correct.
+"""
+
 InThread = Callable[[Callable[[], Any]], Deferred[Any]]
 
 
@@ -149,13 +155,11 @@ class _Check:
     """
     A check of one secret that is in flight, and the requests that wait for it.
 
-    @ivar user: None if the name is unknown.
     @ivar place: the client address that sent the secret first, see `_source_of`.
     @ivar waiting: the Deferreds that get the result.
     """
 
     name: str
-    user: User | None
     place: str
     waiting: list[Deferred[Principal]] = field(factory=list)
 
@@ -264,8 +268,8 @@ class Guard:
     _key: bytes = field(init=False, repr=False)
     generation: int = 0
     _right: OrderedDict[bytes, _Accepted] = field(factory=OrderedDict, repr=False)
-    _wrong: OrderedDict[bytes, None] = field(factory=OrderedDict, repr=False)
-    _checking: dict[tuple[int, bytes], _Check] = field(factory=dict, repr=False)
+    _wrong: OrderedDict[_Attempt, None] = field(factory=OrderedDict, repr=False)
+    _checking: dict[_Attempt, _Check] = field(factory=dict, repr=False)
     _queues: dict[str, deque[_Queued]] = field(factory=dict, init=False, repr=False)
     _is_taking_turns: bool = field(default=False, init=False)
     _failures: _Failures = field(factory=lambda: _Failures(ADDRESS_FAILURES))
@@ -307,12 +311,11 @@ class Guard:
 
     def replace(self, access: Access | None) -> None:
         """
-        Put the rules `access` in force; None lifts all restrictions.  Accepted secrets
-        that have not changed need not be checked again.
+        Put the rules `access` in force; None lifts all restrictions.  The checks of
+        secrets that have not changed stay valid, also those in flight.
         """
         self.access = access
         self.generation += 1
-        self._wrong.clear()
         self._changed()
 
     def by_certificate(self, name: str | None) -> Principal:
@@ -453,11 +456,11 @@ class Guard:
             return succeed(user.principal)
         place = _source_of(address)
         name = None if shown is None else shown[0]
-        if digest in self._wrong:
+        # An earlier check counts only if it was against the user's current hash.
+        attempt = digest, self._hash_of(name)
+        if attempt in self._wrong:
             raise self._log_refusal(place, name)
-        # Share only a check against the current rules, because a secret that was
-        # correct under earlier rules may be wrong now.
-        checking = self._checking.get((self.generation, digest))
+        checking = self._checking.get(attempt)
         if checking is not None:
             done: Deferred[Principal] = Deferred()
             checking.waiting.append(done)
@@ -465,38 +468,43 @@ class Guard:
         if not self._may_check(place, name):
             return None
         if shown is None:
-            raise self._record_failure(digest, place, name)
-        return self._check(digest, *shown, place)
+            raise self._record_failure(attempt, place, name)
+        return self._check(attempt, *shown, place)
+
+    def _hash_of(self, name: str | None) -> Hashed | None:
+        """Return the stored hash of the secret of the user `name`, if there is one."""
+        user = None if name is None else self._users.get(name)
+        return None if user is None else user.hashed
 
     def _check(
-        self, digest: bytes, name: str, secret: bytes, place: str
+        self, attempt: _Attempt, name: str, secret: bytes, place: str
     ) -> Deferred[Principal]:
-        user = self._users.get(name)
-        hashed = None if user is None else user.hashed
-        if hashed is None:
-            user, hashed = None, self._decoy(name)  # no secret matches the decoy
+        hashed = attempt[1] or self._decoy(name)  # no secret matches the decoy
         done: Deferred[Principal] = Deferred()
-        key = self.generation, digest
-        self._checking[key] = _Check(name, user, place, [done])
+        self._checking[attempt] = _Check(name, place, [done])
         checking = self.in_thread(lambda: hashed.matches(secret))
-        checking.addBoth(self._finish_check, key)
+        checking.addBoth(self._finish_check, attempt)
         checking.addCallback(lambda _: self._take_turns())
         return done
 
-    def _finish_check(self, matches: bool | Failure, key: tuple[int, bytes]) -> None:
-        generation, digest = key
-        check = self._checking.pop(key)
+    def _finish_check(self, matches: bool | Failure, attempt: _Attempt) -> None:
+        digest, hashed = attempt
+        check = self._checking.pop(attempt)
         error: Exception | Failure
         if isinstance(matches, Failure):
             error = matches
-        elif generation != self.generation:
+        elif self.access is None or self._hash_of(check.name) != hashed:
+            # Only a change of this user's secret voids the check.  If any change did,
+            # nobody could log in while an administrator changes many accounts.
             error = TooBusy(_RULES_CHANGED, limit=None)
-        elif check.user is None or not matches:
-            error = self._record_failure(digest, check.place, check.name)
+        elif hashed is None or not matches:
+            error = self._record_failure(attempt, check.place, check.name)
         else:
-            _remember(self._right, digest, _Accepted(check.name, check.user.hashed))
+            _remember(self._right, digest, _Accepted(check.name, hashed))
+            # The user's roles may have changed during the check.
+            principal = self._users[check.name].principal
             for done in check.waiting:
-                done.callback(check.user.principal)
+                done.callback(principal)
             return
         for done in check.waiting:
             done.errback(error)
@@ -609,9 +617,9 @@ class Guard:
         return self._digest(f"{place} {name or ''}".encode())  # a name can be long
 
     def _record_failure(
-        self, digest: bytes, place: str, name: str | None
+        self, attempt: _Attempt, place: str, name: str | None
     ) -> AccessDenied:
-        _remember(self._wrong, digest, None)
+        _remember(self._wrong, attempt, None)
         now = self.clock.seconds()
         self._name_failures.count(self._name_at(place, name), now)
         self._failures.count(place, now)
@@ -653,8 +661,8 @@ def credentials_of(header: bytes) -> tuple[str, bytes] | None:
         return None
 
 
-def _remember(table: OrderedDict[bytes, Any], digest: bytes, value: Any) -> None:
-    table[digest] = value
+def _remember(table: OrderedDict[Any, Any], key: object, value: Any) -> None:
+    table[key] = value
     if len(table) > MAX_REMEMBERED:
         table.popitem(last=False)
 

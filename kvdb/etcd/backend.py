@@ -5,13 +5,14 @@ What the services of etcd's API share: the database, its limits, and response he
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.access.rights import Need, reads
+from kvdb.access.rights import ANY_ROLE, Need, reads
 from kvdb.common.key_range import KeyRange, one_key
 from kvdb.database import Database
 from kvdb.etcd import errors
@@ -19,9 +20,11 @@ from kvdb.etcd.calls import Caller, Pending
 from kvdb.etcd.messages import ResponseHeader
 from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
+from kvdb.http.tasks import start
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.range_query import SortMemory
 from kvdb.rights.lease_rights import may_use
+from kvdb.rights.rechecks import wait_and_check
 
 MAX_REQUEST_BYTES: Final = 3 << 19
 """
@@ -161,6 +164,23 @@ class Backend:
         confirm = None if guard is None else guard.confirm
         return (confirm or self.database.read_barrier)()
 
+    def wait(
+        self,
+        awaited: Deferred[Any] | None,
+        caller: Caller,
+        needs: Sequence[Need],
+        serializable: bool = False,
+    ) -> Deferred[Any]:
+        """
+        Wait for `awaited`, check that `caller` has the permissions `needs` now, and
+        fire with the result of `awaited`.  A call that reads or proposes after a wait
+        must wait in this way (`kvdb.rights.rechecks`).
+
+        @param serializable: whether the call is a stale read.
+        """
+        check = partial(self.permissions.check_here, caller, needs)
+        return start(wait_and_check(awaited, self.database, check, serializable))
+
     def linearize(
         self, caller: Caller, needs: Sequence[Need], *leases: int
     ) -> Deferred[Any]:
@@ -170,24 +190,32 @@ class Backend:
         @param leases: the ids, signed or unsigned, of leases that the caller must be
             allowed to use.  An id of 0 means no lease.
         """
-        barrier = self.barrier()
-        if self.permissions.guard is not None:
-            barrier.addCallback(lambda _: self.permissions.check_here(caller, needs))
-            if used := [unsigned(lease) for lease in leases if lease]:
-                barrier.addCallback(lambda _: self._check_leases(caller, used))
-        return barrier
+        checked = self.wait(self.barrier(), caller, needs)
+        if used := [unsigned(lease) for lease in leases if lease]:
+            checked.addCallback(lambda _: self._check_leases(caller, needs, used))
+        return checked
 
-    def allow_stale(
-        self, caller: Caller, needs: Sequence[Need]
-    ) -> Deferred[None] | None:
+    def allow_stale(self, caller: Caller, needs: Sequence[Need]) -> Deferred[None]:
         """
         Check that this member may serve a stale read, and that `caller` has the
         permissions `needs`.
 
-        @raise Unavailable: this member's data must not be shown now.
+        @raise Unavailable: through the Deferred, if this member's data must not be
+            shown now.
         """
-        self.database.begin_stale_read()
-        return self.permissions.check_here(caller, needs)
+        return self.wait(None, caller, needs, serializable=True)
+
+    def allow_bulk_read(
+        self, caller: Caller, needs: Sequence[Need], serializable: bool
+    ) -> Deferred[None]:
+        """
+        Allow a long read as `linearize` or `allow_stale` does, and then wait until the
+        lane of bulk work has time for it.
+        """
+        allow = self.allow_stale if serializable else self.linearize
+        return allow(caller, needs).addCallback(
+            lambda _: self.wait(self.turns.turn(), caller, needs, serializable)
+        )
 
     def read(
         self,
@@ -204,43 +232,39 @@ class Backend:
         @param serializable: whether to skip the barrier, which allows a stale read.
         """
         permissions = self.permissions
+        if not permissions.is_open:
+            barrier = None if serializable else self.barrier()
+            return self.wait(barrier, caller, needs(), serializable).addCallback(
+                respond
+            )
+        if serializable:
+            self.database.begin_stale_read()
+            return respond(None)
 
         def allowed(_: object) -> Any:
             # Ask again: authentication may have been enabled during the barrier.
             if permissions.is_open:
                 return respond(None)
-            checked = permissions.check_here(caller, needs())
-            return respond(None) if checked is None else checked.addCallback(respond)
+            return self.wait(None, caller, needs()).addCallback(respond)
 
-        if serializable:
-            self.database.begin_stale_read()
-            return allowed(None)
-        if permissions.is_open:
-            return Pending(self.database.read_for, allowed)
-        return self.barrier().addCallback(allowed)
+        return Pending(self.database.read_for, allowed)
 
     @inlineCallbacks
-    def wait_to_read(
-        self, caller: Caller, needs: Sequence[Need], serializable: bool
+    def _check_leases(
+        self, caller: Caller, needs: Sequence[Need], leases: Sequence[int]
     ) -> Steps[None]:
-        """
-        Wait until the lane of reads has time for a read that `read` has allowed, and
-        repeat its checks, because more entries may have been applied meanwhile.
-        """
-        yield self.turns.reads.turn()
-        if serializable:
-            self.database.begin_stale_read()
-        if not self.permissions.is_open:
-            yield self.permissions.check_here(caller, needs)
-
-    @inlineCallbacks
-    def _check_leases(self, caller: Caller, leases: Sequence[int]) -> Steps[None]:
         guard = self.permissions.guard
         if guard is None or guard.access is None:
             return
-        principal = yield self.permissions.identify(guard, caller)
-        if not (yield may_use(self.database, self.turns, principal, *leases)):
-            raise denial_for(principal)
+        checked = None
+        # The check may take several turns, in which the caller's roles may change.
+        while (
+            principal := (yield self.permissions.identify(guard, caller))
+        ) != checked:
+            checking = may_use(self.database, self.turns, principal, *leases)
+            if not (yield self.wait(checking, caller, needs)):
+                raise denial_for(principal)
+            checked = principal
 
     @inlineCallbacks
     def keys_of_lease(self, lease: int, caller: Caller) -> Steps[list[bytes]]:
@@ -252,7 +276,7 @@ class Backend:
         """
         keys: list[bytes] = []
         after = b""
-        yield self.turns.reads.turn()
+        yield self.wait(self.turns.reads.turn(), caller, [ANY_ROLE])
         while True:
             found = self.database.store.keys_of_lease(lease, after, LEASE_SLICE)
             needs = [reads(one_key(key)) for key in found]
@@ -261,7 +285,7 @@ class Backend:
             if len(found) < LEASE_SLICE:
                 return keys
             after = found[-1] + b"\0"
-            yield self.turns.turn()
+            yield self.wait(self.turns.turn(), caller, [ANY_ROLE])
 
 
 def range_of(key: bytes, range_end: bytes) -> KeyRange:

@@ -37,8 +37,8 @@ class PacedCall:
     Serves a call with one request and many responses, which are produced only as fast
     as the client reads them.
 
-    @param allow: validates the request.  It raises to refuse the request, and may
-        return a Deferred that fires once the request can be served.
+    @param allow: validates the request.  It raises to refuse the request, and returns a
+        Deferred that fires in a turn that has time for the first response.
     @param respond: returns the generator of the responses to the request.
     """
 
@@ -49,14 +49,20 @@ class PacedCall:
     _messages: Messages | None = None
     _unread_timeout: IDelayedCall | None = None
     _has_ended: bool = False
+    _postponed_request: Any = None
 
     def received(self, message: Any) -> None:
         allowed: Deferred[Any] = maybeDeferred(self._allow, message)
-        allowed.addCallback(lambda _: self._backend.turns.turn())
         allowed.addCallbacks(lambda _: self._start(message), self._failed)
 
     def _start(self, request: Any) -> None:
-        if not self._has_ended:
+        if self._has_ended:
+            return
+        if self._unread_timeout is not None:
+            # The store must be opened in the turn in which the request is allowed, so
+            # `resume` has the request checked again.
+            self._postponed_request = request
+        else:
             self._messages = self._respond(request)
             self.next_turn()
 
@@ -92,6 +98,9 @@ class PacedCall:
         self._cancel_unread_timeout()
         if self._messages is not None:
             self._backend.turns.wait(self)
+        elif self._postponed_request is not None:
+            request, self._postponed_request = self._postponed_request, None
+            self.received(request)
 
     def _abort(self) -> None:
         self._unread_timeout = None

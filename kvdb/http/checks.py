@@ -150,3 +150,8 @@ def entity_tags(value: str, header: str) -> list[str]:
             )
         tags.append(match[2])
     return tags
+
+
+def asks_for_stale_data(request: ApiRequest) -> bool:
+    """Whether a request is a read with `consistency=stale`, which needs no leader."""
+    return request.method in READS and request.args.get(b"consistency") == [b"stale"]

@@ -37,6 +37,10 @@ class ApiRequest:
         A handler adds what neither the URL nor the response shows.
     @ivar has_passed_barrier: whether the check of access has waited for a read barrier,
         so that a linearizable read needs no second one.
+    @ivar needs: the permissions that the body requires, which `recheck` checks too.
+    @ivar generation: the `Guard.generation` of the rules by which access was checked.
+    @ivar recheck: given this request, checks its access again if the rules have changed
+        since, and otherwise returns None.  Handlers use it through `Context.wait`.
     """
 
     method: bytes
@@ -53,6 +57,11 @@ class ApiRequest:
     certificate_name: str | None = None
     action: Action | None = None
     has_passed_barrier: bool = False
+    needs: Sequence[Need] = ()
+    generation: int = 0
+    recheck: Callable[[ApiRequest], Deferred[None] | None] = field(
+        default=lambda _: None, repr=False
+    )
 
     def header(self, name: str) -> str | None:
         """Return the value of the header with the lower-case `name`; None if absent."""

@@ -6,7 +6,7 @@ from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import Need, Right
 from kvdb.access.rules import Principal
 from kvdb.health import Ability, Health
-from kvdb.http.checks import READS
+from kvdb.http.checks import READS, asks_for_stale_data
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
 from kvdb.http.tasks import Stepwise
@@ -24,7 +24,11 @@ def credentials_in(request: ApiRequest) -> bytes | None:
 
 @Stepwise
 def check_access(
-    guard: Guard, request: ApiRequest, endpoint: Endpoint | None, health: Health
+    guard: Guard,
+    request: ApiRequest,
+    endpoint: Endpoint | None,
+    health: Health,
+    is_recheck: bool = False,
 ) -> Steps[Principal]:
     """
     Authenticate a request and check its permission.  Return a Deferred that fires with
@@ -32,6 +36,8 @@ def check_access(
 
     @param endpoint: the API endpoint that the request addresses.  None if there is no
         such endpoint; the request then requires the `admin` permission.
+    @param is_recheck: whether the request has passed this check before, so that it
+        needs no further read barrier (`kvdb.rights.rechecks`).
     @raise Problem: authentication failed, or the permission is missing.
     @raise DatabaseError: the access rules cannot be confirmed, because there is no
         leader or this member is replaying its log.
@@ -41,7 +47,9 @@ def check_access(
     )
     if need.right is Right.NOTHING:
         return guard.anonymous
-    if guard.confirm is not None and not _may_use_local_rules(request, endpoint):
+    if guard.confirm is not None and not (
+        is_recheck or _may_use_local_rules(request, endpoint)
+    ):
         # This member's rules may lag behind the leader's.  Without the barrier, it
         # could honour a permission that has already been revoked.
         yield guard.confirm()
@@ -72,7 +80,8 @@ def check_access(
         request.action.note_user(principal)
     if name is not None and principal.name is None and guard.uses_accounts:
         raise unauthorized(f"the certificate is for {name!r}, which is not a user")
-    check_right(principal, need)
+    for one in (need, *request.needs):
+        check_right(principal, one)
     return principal
 
 
@@ -92,8 +101,3 @@ def _may_use_local_rules(request: ApiRequest, endpoint: Endpoint | None) -> bool
     """
     is_local = endpoint is not None and endpoint.label in LOCAL
     return (is_local and request.method in READS) or asks_for_stale_data(request)
-
-
-def asks_for_stale_data(request: ApiRequest) -> bool:
-    """Whether a request is a read with `consistency=stale`, which needs no leader."""
-    return request.method in READS and request.args.get(b"consistency") == [b"stale"]

@@ -19,11 +19,13 @@ from kvdb.database import Change, Completion, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.transports.gateway import Gateway
 from kvdb.etcd.version import VERSION
+from kvdb.http.checks import asks_for_stale_data
 from kvdb.http.request import ApiRequest
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
-from kvdb.http.turns import Turns
+from kvdb.http.turns import Steps, Turns
 from kvdb.http.web_pages import Hosts, Origins
 from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.rights.rechecks import wait_and_check
 from kvdb.store.commands import Command, Outcome
 from kvdb.telemetry.limits import LimitHits
 
@@ -99,6 +101,17 @@ class Context:
     forwarder: RenewalForwarder | None = None
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)
+
+    def wait(self, request: ApiRequest, awaited: object) -> Steps[Any]:
+        """
+        Wait for `awaited`, check that `request` may still be served, and return the
+        result of `awaited`.  A handler that reads or proposes after a wait calls this
+        with `yield from` (`kvdb.rights.rechecks`).
+        """
+        check = partial(request.recheck, request)
+        return wait_and_check(
+            awaited, self.database, check, asks_for_stale_data(request)
+        )
 
     def barrier(self, request: ApiRequest) -> Callable[[Completion[None]], None] | None:
         """

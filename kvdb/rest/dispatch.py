@@ -23,19 +23,26 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from twisted.internet.defer import Deferred
+
 from kvdb.access.guard import Guard
 from kvdb.access.rules import Principal
 from kvdb.activity.action import UNKNOWN_OPERATION, Action
-from kvdb.http.checks import READS, check_expect, check_host, check_modifiers
+from kvdb.http.checks import (
+    READS,
+    asks_for_stale_data,
+    check_expect,
+    check_host,
+    check_modifiers,
+)
 from kvdb.http.compression import MIN_BYTES, Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, error_response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.http.tasks import Stepwise
+from kvdb.http.tasks import Stepwise, start
 from kvdb.http.turns import Steps
 from kvdb.rest import actions
 from kvdb.rest.authorization import (
-    asks_for_stale_data,
     check_access,
     check_right,
     credentials_in,
@@ -125,9 +132,10 @@ class Dispatcher:
                     # This is `not guard.is_open`, without the cost of a property.
                     if guard.access is not None or guard.confirm is not None:
                         yield from self._authorize(guard, request, endpoint)
-                    generation = guard.generation
+                    request.generation = guard.generation
+                    request.recheck = partial(self._recheck, guard, endpoint)
                     if may_last:
-                        self._follow_rules(guard, request, endpoint)
+                        self._follow_rules(guard, request)
                 check_modifiers(request, endpoint.heeds)
                 if request.args and asks_for_stale_data(request):
                     context.database.begin_stale_read()
@@ -139,8 +147,8 @@ class Dispatcher:
                         response = yield handler(context, request)
                 except Problem as problem:  # it may reveal whether a key exists
                     response = self._refusal(request, problem)
-                if guard is not None and guard.generation != generation:
-                    yield from self._check_response(guard, request, endpoint, response)
+                if guard is not None and guard.generation != request.generation:
+                    yield from self._check_response(request, response)
         except Exception as error:
             response = self._refusal(request, error)
         if may_last:
@@ -181,43 +189,53 @@ class Dispatcher:
     # Access.
 
     def _authorize(
-        self, guard: Guard, request: ApiRequest, endpoint: Endpoint | None
+        self,
+        guard: Guard,
+        request: ApiRequest,
+        endpoint: Endpoint | None,
+        is_recheck: bool = False,
     ) -> Steps[None]:
         """Check the client's access, and note its permissions for the handler."""
         health = self.context.database.health
-        principal = yield from check_access.steps(guard, request, endpoint, health)
+        principal = yield from check_access.steps(
+            guard, request, endpoint, health, is_recheck
+        )
         request.principal, request.require = principal, partial(check_right, principal)
         request.principal_now = _principal_now(guard, request)
+        request.generation = guard.generation
 
-    def _follow_rules(
-        self, guard: Guard, request: ApiRequest, endpoint: Endpoint
-    ) -> None:
+    def _recheck(
+        self, guard: Guard, endpoint: Endpoint, request: ApiRequest
+    ) -> Deferred[None] | None:
+        """Check the client's access again, or return None if no rule has changed."""
+        if guard.generation == request.generation:
+            return None
+        return start(self._authorize(guard, request, endpoint, is_recheck=True))
+
+    def _follow_rules(self, guard: Guard, request: ApiRequest) -> None:
         """Make changes of the access rules reach a stream, or a body that is late."""
         request.principal_now = _principal_now(guard, request)
-        read, generation = request.read, guard.generation
+        read = request.read
 
         @Stepwise
         def read_and_check() -> Steps[bytes]:
-            body: bytes = yield read()
-            if guard.generation != generation:
-                yield from self._authorize(guard, request, endpoint)
+            body: bytes = yield from self.context.wait(request, read())
             request.has_passed_barrier = False  # it preceded a part of the request
             return body
 
         request.read = read_and_check
 
     def _check_response(
-        self,
-        guard: Guard,
-        request: ApiRequest,
-        endpoint: Endpoint,
-        response: Response | StreamingResponse,
+        self, request: ApiRequest, response: Response | StreamingResponse
     ) -> Steps[None]:
-        """Withhold what was read if access was revoked while the handler waited."""
+        """
+        Withhold what was read if access was revoked since the last check.  This covers
+        the waits that a handler makes without `Context.wait`, for speed or by mistake.
+        """
         if isinstance(response, Response) and request.method not in READS:
             return  # the write has been applied, so it must not be reported as refused
         try:
-            yield from self._authorize(guard, request, endpoint)
+            yield from self.context.wait(request, None)
         except Exception:
             if isinstance(response, StreamingResponse):
                 response.drop()

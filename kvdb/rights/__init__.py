@@ -1,4 +1,5 @@
 """
 Access rules that depend on the replicated state, for all APIs: the accounts in the
-store, and the rights to leases and watches.  `kvdb.access` authenticates clients.
+store, the rights to leases and watches, and the checks that follow every wait of a
+request (`rechecks`).  `kvdb.access` authenticates clients.
 """

@@ -196,7 +196,7 @@ class AuthenticationTests(SynchronousTestCase):
         self.guard.replace(type(fewer)(users, fewer.anonymous))
         self.beside.at_once = True
         self.beside.work()
-        self.failureResultOf(halfway, TooBusy)
+        self.assertEqual(self.successResultOf(halfway).name, "admin")
         self.assertEqual(told, [1])
         self.assertIsNone(self.guard.known(READER))
         self.assertIsInstance(self.identify(READER), AccessDenied)

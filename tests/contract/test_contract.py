@@ -1,16 +1,27 @@
 """The contract, checked for each path and transport; see `tests.contract`."""
 
 import json
+from functools import partial
 
 import pytest
+from twisted.internet.task import deferLater
 
 from kvdb import database
+from kvdb.common.key_range import with_prefix
+from kvdb.common.lanes import Lane
 from kvdb.etcd.backend import shown_id
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import METHODS
+from kvdb.http.turns import Turns
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.rest.routes import endpoint_of
-from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
+from kvdb.store.store_reads import StoreReads
 from tests.contract.member import CHANGES, Member
 from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
 
@@ -148,6 +159,61 @@ def test_a_lagging_member_honors_a_revocation(path, start):
     revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
     member.database.unapplied = [revocation]
     assert_refused(member, "user", [Code.PERMISSION_DENIED if path.is_etcd else 403])
+
+
+# Waits.
+
+
+def after_a_wait(member, monkeypatch, happen):
+    """
+    The answer to a request that finds the lanes of reads busy, if `happen` is called
+    while it waits for its first turn.
+    """
+    waits = []
+
+    def turn(_):
+        waits.append(None)
+        return deferLater(member.clock, 0, happen if len(waits) == 1 else None)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Lane, "turn", turn)
+        for lane in (Lane, Turns):
+            patch.setattr(lane, "is_over", lambda _: True)
+        patch.setattr(StoreReads, "is_quick_to_read", lambda *_: False)
+        answer = member.ask("user")
+    assert waits
+    return answer
+
+
+def reads_in_a_lane(path):
+    return path.kind is not WRITE and "read:" in path.needs and path.name != "GET watch"
+
+
+@for_paths(reads_in_a_lane)
+def test_a_read_that_waits_for_its_turn_honors_a_revocation(path, start, monkeypatch):
+    member = start("accounts")
+    if path.needs != "read:":
+        # The user keeps its role and all permissions but one.
+        keys = with_prefix(path.needs.split()[-1].removeprefix("read:").encode())
+        grant = KeyGrant(keys, KeyRight.READ)
+        revocation = ChangeAccounts(AccountChange.REVOKE_KEYS, b"user", grant=grant)
+    else:
+        revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
+    revoke = partial(member.database.apply, revocation, *CHANGES)
+    answer = after_a_wait(member, monkeypatch, revoke)
+    assert answer.status == (Code.PERMISSION_DENIED if path.is_etcd else 403)
+
+
+@for_paths(lambda path: reads_in_a_lane(path) and path.kind is STALE)
+def test_a_stale_read_that_waits_is_allowed_again(path, start, monkeypatch):
+    def refuse():
+        raise database.Unavailable("the reason")
+
+    for access in ACCESS:
+        member = start(access)
+        fall_ill = partial(setattr, member.database, "begin_stale_read", refuse)
+        answer = after_a_wait(member, monkeypatch, fall_ill)
+        assert answer.status == (Code.UNAVAILABLE if path.is_etcd else 503), access
 
 
 # The read barrier.

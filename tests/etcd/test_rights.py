@@ -12,7 +12,7 @@ from kvdb.common.lanes import Lane
 from kvdb.database import MembershipRefused, Stopping
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
-from kvdb.etcd.messages import METHODS, WatchRequest
+from kvdb.etcd.messages import METHODS, AuthenticateRequest, WatchRequest
 from kvdb.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
@@ -314,3 +314,47 @@ def test_watches_without_a_user_end_when_accounts_are_enabled(member):
     change(member, ChangeAccounts(AccountChange.ENABLE))
     assert "credentials" in made.error.text and len(made.sent) == 1
     assert b"credentials" in plain.value() and b"news" not in plain.value()
+
+
+# Passwords are checked in a thread, while accounts may change.
+
+
+def log_in_during(member, command):
+    """The response to a user's first request, during whose check `command` applies."""
+    member.beside.at_once = False
+    sent = over_http(member, "reader", "GET /x")
+    member.database.write(command)
+    member.beside.work()
+    member.server.clock.pump([0.01] * 5)
+    return int(sent.value().split()[1])
+
+
+def test_a_password_is_accepted_although_other_accounts_change(member):
+    assert log_in_during(member, ChangeAccounts(AccountChange.ADD_ROLE, b"new")) == 404
+    assert member.beside.done == 1
+
+
+def test_a_password_earns_the_permissions_that_hold_after_its_check(member):
+    loss = ChangeAccounts(AccountChange.REVOKE_ROLE, b"reader", b"reader")
+    assert log_in_during(member, loss) == 403
+
+
+@pytest.mark.parametrize("kind", [AccountChange.DELETE_USER, AccountChange.SET_SECRET])
+def test_a_password_that_ends_during_its_check_is_not_accepted(member, kind):
+    secret = member.database.store.accounts.users[b"root"].secret
+    assert log_in_during(member, ChangeAccounts(kind, b"reader", secret=secret)) == 503
+    member.beside.at_once = True
+    assert b" 401 " in over_http(member, "reader", "GET /x").value()
+
+
+def test_a_password_that_changes_while_the_key_is_created_earns_no_token(member):
+    database, write = member.database, member.database.write
+    secret = database.store.accounts.users[b"root"].secret
+
+    def change_first(command):
+        write(ChangeAccounts(AccountChange.SET_SECRET, b"reader", secret=secret))
+        return write(command)
+
+    database.write = change_first
+    request = AuthenticateRequest(name="reader", password="reader")
+    assert "authentication failed" in member.call("Auth/Authenticate", request).text

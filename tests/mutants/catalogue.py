@@ -1072,8 +1072,8 @@ MUTANTS: Final = (
     Mutant(
         "rights are not checked again after the read barrier",
         "rest/dispatch.py",
-        "                if guard is not None and guard.generation != generation:\n",
-        "                if guard is not None and guard.generation < generation:\n",
+        "                if guard is not None and guard.generation != request.generation:\n",
+        "                if guard is not None and guard.generation < request.generation:\n",
         tests="tests/http/test_heads.py",
     ),
     Mutant(
@@ -1645,6 +1645,28 @@ MUTANTS: Final = (
         "            deleted = outcome.results[-1]\n",
         tests="tests/queries tests/rest/handlers/test_listing.py",
     ),
+    # Checks after a wait.
+    Mutant(
+        "a range that waits for its turn keeps a revoked permission",
+        "etcd/services/kv.py",
+        "self.backend.wait(lane.turn(), caller, needs, request.serializable)",
+        "lane.turn()",
+        tests="tests/contract -k waits",
+    ),
+    Mutant(
+        "the permissions that a body requires are checked only once",
+        "rest/authorization.py",
+        "    for one in (need, *request.needs):\n",
+        "    for one in (need,):\n",
+        tests="tests/contract -k waits",
+    ),
+    Mutant(
+        "a password is accepted although it was changed during its check",
+        "access/guard.py",
+        "self.access is None or self._hash_of(check.name) != hashed:",
+        "self.access is None or check.name not in self._users:",
+        tests="tests/etcd/test_rights.py -k password",
+    ),
     # Watches of ranges.
     Mutant(
         "a watch gets only the last change of a revision",
@@ -1720,8 +1742,8 @@ MUTANTS: Final = (
     Mutant(
         "a secret that was wrong stays so",
         "access/guard.py",
-        "        self._wrong.clear()\n",
-        "",
+        "        if attempt in self._wrong:\n",
+        "        if any(digest == wrong for wrong, _ in self._wrong):\n",
         tests="tests/access/test_changed_rules.py",
     ),
     Mutant(
@@ -1791,15 +1813,15 @@ MUTANTS: Final = (
     Mutant(
         "shortcut: a serializable RangeStream reads without permission",
         "etcd/services/range_stream.py",
-        "            return backend.allow_stale(caller, [reads(query.keys)])\n",
-        "            return None\n",
+        "caller, [reads(query.keys)], request.serializable",
+        "caller, [reads(query.keys)] * (not request.serializable), request.serializable",
         tests="tests/contract -k stream",
     ),
     Mutant(
         "shortcut: RangeStream has no read barrier",
         "etcd/services/range_stream.py",
-        "        return backend.linearize(caller, [reads(query.keys)])\n",
-        "        return backend.permissions.check(caller, [reads(query.keys)])\n",
+        "[reads(query.keys)], request.serializable",
+        "[reads(query.keys)], True",
         tests="tests/contract -k stream",
     ),
     Mutant(
@@ -1834,8 +1856,8 @@ MUTANTS: Final = (
     Mutant(
         "a lock waits for itself",
         "etcd/services/queue.py",
-        "            before = yield self.newest(place.created - 1)\n",
-        "            before = yield self.newest(place.created)\n",
+        "self.newest(place.created - 1)",
+        "self.newest(place.created)",
         tests="tests/etcd/services/test_coordination.py",
     ),
     Mutant(

@@ -15,7 +15,7 @@ from attrs import evolve, fields_dict
 from kvdb.access.rights import Right
 from kvdb.database import BackupStatus, MemberStatus, NodeStatus
 from kvdb.http.checks import check_query
-from kvdb.rest import dispatch, over_twisted
+from kvdb.rest import over_twisted
 from kvdb.rest.context import RestSettings
 from kvdb.rest.endpoints import ENDPOINTS, openapi_document
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
@@ -75,7 +75,8 @@ def test_the_query_parameters_are_those_of_the_handler(row, monkeypatch):
     monkeypatch.setattr(
         over_twisted, "api_request", lambda raw: evolve(convert(raw), args=query)
     )
-    monkeypatch.setattr(dispatch, "asks_for_stale_data", lambda _: False)
+    for module in ("dispatch", "context"):
+        monkeypatch.setattr(f"kvdb.rest.{module}.asks_for_stale_data", lambda _: False)
     method = "HEAD" if row.method == "GET" else row.method  # a stream does not end
     Server(RestSettings(has_fast_path=False)).ask(method, address(row))
     assert query.names == described(row, "query")

@@ -266,7 +266,7 @@ class Auth:
         name, secret = _encode_new_name(request.name), b""
         yield self.backend.linearize(caller, [ADMIN])
         if not request.options.no_password:
-            secret = yield from self._hash(guard, request)
+            secret = yield from self._hash(guard, request, caller)
         command = ChangeAccounts(AccountChange.ADD_USER, name, secret=secret)
         yield from self._propose(command)
         return AuthUserAddResponse(header=self.backend.header())
@@ -282,7 +282,7 @@ class Auth:
         """
         guard = self._require_stored_accounts()
         yield self.backend.linearize(caller, [ADMIN])
-        secret = yield from self._hash(guard, request)
+        secret = yield from self._hash(guard, request, caller)
         name = request.name.encode()
         user = self.backend.database.store.accounts.users.get(name)
         is_futile = user is not None and not user.secret
@@ -293,9 +293,11 @@ class Auth:
         yield from self._propose(command)
         return AuthUserChangePasswordResponse(header=self.backend.header())
 
-    @staticmethod
     def _hash(
-        guard: Guard, request: AuthUserAddRequest | AuthUserChangePasswordRequest
+        self,
+        guard: Guard,
+        request: AuthUserAddRequest | AuthUserChangePasswordRequest,
+        caller: Caller,
     ) -> _Steps:
         """Hash the password in `request`, and return the hash as the store keeps it."""
         if request.hashedPassword and not request.password:
@@ -306,7 +308,7 @@ class Auth:
             text = f"etcdserver: the password has more than {MAX_SECRET_BYTES} bytes"
             raise EtcdError(Code.INVALID_ARGUMENT, text)
         try:
-            hashed = yield guard.hash(secret)
+            hashed = yield self.backend.wait(guard.hash(secret), caller, [ADMIN])
         except TooBusy as error:
             raise limit_errors.exhausted(error.limit, str(error)) from error
         return str(hashed).encode()
@@ -320,24 +322,25 @@ class Auth:
         # The caller's credentials are not checked here: a client that logs in again may
         # still send the token that is no longer valid.
         yield self.backend.barrier()
-        if guard is None or guard.access is None:
-            raise errors.auth_not_enabled()
-        try:
-            yield guard.authenticate(request.name, request.password, caller.address)
-        except (TooBusy, TooManyFailures) as error:
-            raise limit_errors.exhausted(error.limit, str(error)) from error
-        except AccessDenied as error:
-            raise errors.authentication_failed() from error
-        # The first login creates the key that signs tokens.  The key goes through the
-        # log, so that every member accepts the tokens of the others.
-        while not guard.token_key:
+        while True:
+            if guard is None or guard.access is None:
+                raise errors.auth_not_enabled()
+            try:
+                yield guard.authenticate(request.name, request.password, caller.address)
+            except (TooBusy, TooManyFailures) as error:
+                raise limit_errors.exhausted(error.limit, str(error)) from error
+            except AccessDenied as error:
+                raise errors.authentication_failed() from error
+            if guard.token_key:
+                break
+            # The first login creates the key that signs tokens.  The key goes through
+            # the log, so that every member accepts the tokens of the others.  Then the
+            # password is checked again: if it was changed meanwhile, the old one would
+            # otherwise earn a token of the new one.
             key = guard.entropy(TOKEN_KEY_BYTES)
             command = ChangeAccounts(AccountChange.SET_TOKEN_KEY, secret=key)
             yield from self._propose(command)
-        try:
-            token = guard.token_of(request.name)
-        except KeyError as error:  # The user was deleted during the login.
-            raise errors.authentication_failed() from error
+        token = guard.token_of(request.name)
         return AuthenticateResponse(header=self.backend.header(), token=token)
 
     @inlineCallbacks

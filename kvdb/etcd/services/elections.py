@@ -127,7 +127,7 @@ class Elections:
         """Serve `Leader`: return the key and value of an election's current leader."""
         queue = Queue(self.backend, request.name)
         yield self.backend.linearize(caller, [reads(queue.keys)])
-        found = yield queue.oldest()
+        found = yield queue.oldest(caller)
         if found is None:
             raise EtcdError(Code.UNKNOWN, "election: no leader")
         return LeaderResponse(header=self.backend.header(), kv=key_value(found))
@@ -201,7 +201,8 @@ class Observer:
             self._must_read_again = True
             return
         self._is_reading_leader, self._must_read_again = True, False
-        self._queue.oldest().addCallback(self._send_if_changed).addErrback(self._fail)
+        found = self._queue.oldest(self._caller)
+        found.addCallback(self._send_if_changed).addErrback(self._fail)
 
     def _send_if_changed(self, found: Any) -> None:
         self._is_reading_leader = False

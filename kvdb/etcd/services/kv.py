@@ -221,20 +221,24 @@ class KV:
     def _read(
         self, request: RangeRequest, caller: Caller, _: object, may_wait: bool = True
     ) -> Any:
-        if request.range_end:
-            # One read barrier may release more range reads than fit into a turn, so
-            # each waits for its share of the reactor's time.
-            return self.backend.turns.turn().addCallback(self._read_range, request)
-        store, key = self.backend.database.store, request.key
-        lane = self.backend.turns.reads
+        store, key, turns = self.backend.database.store, request.key, self.backend.turns
+        # One read barrier may release more reads than fit into a turn, so each waits
+        # for its share of the reactor's time.
+        lane = turns if request.range_end else turns.reads
         if (
             may_wait
             and lane.is_over()
-            and (request.revision > 0 or not store.is_quick_to_read(key))
+            and (
+                request.range_end
+                or request.revision > 0
+                or not store.is_quick_to_read(key)
+            )
         ):
-            needs = [reads(one_key(key))]
-            turn = self.backend.wait_to_read(caller, needs, request.serializable)
+            needs = [reads(range_of(key, request.range_end))]
+            turn = self.backend.wait(lane.turn(), caller, needs, request.serializable)
             return turn.addCallback(partial(self._read, request, caller), False)
+        if request.range_end:
+            return self._read_range(request)
         if request.revision > 0:
             past = store.get(key, self.check_revision(request.revision))
             record = None if past is None else encode_record(past)
@@ -266,7 +270,7 @@ class KV:
         return revision
 
     @inlineCallbacks
-    def _read_range(self, _: None, request: RangeRequest) -> Steps[UnaryResponse]:
+    def _read_range(self, request: RangeRequest) -> Steps[UnaryResponse]:
         """
         Read the range of `request` and build the response, pausing regularly so that
         other requests can run.

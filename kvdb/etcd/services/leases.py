@@ -167,7 +167,7 @@ class Leases:
                 if sees_all or self._is_visible_to(number, principal):
                     some.append(number)
                 if turns.is_over():
-                    yield turns.turn()
+                    yield self.backend.wait(turns.turn(), caller, [ANY_ROLE])
             leases = [LeaseStatus(ID=signed(number)) for number in some]
             parts.append(LeaseLeasesResponse(leases=leases).SerializeToString())
         return b"".join(parts)

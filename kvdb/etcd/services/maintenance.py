@@ -231,7 +231,9 @@ class Maintenance:
         """
         Serve `Snapshot`: stream the store's data in etcd's file format.
         """
-        allow = partial(self.backend.allow_stale, caller, [ADMIN])
+        allow = partial(
+            self.backend.allow_bulk_read, caller, [ADMIN], serializable=True
+        )
         return PacedCall(self.backend, responses, lambda _: allow(), self._snapshot)
 
     def _snapshot(self, request: SnapshotRequest) -> Messages:

@@ -19,10 +19,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, evolve, frozen
-from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
+from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.logger import Logger
 
-from kvdb.access.rights import writes
+from kvdb.access.rights import reads, writes
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
 from kvdb.database import (
     Change,
@@ -190,12 +190,12 @@ class Queue:
             raise
 
     def _wait(self, place: Place, caller: Caller) -> Steps[None]:
-        backend = self.backend
+        backend, needs = self.backend, [writes(self.keys)]
         while True:
             # The watch starts at the revision from before the queue is read, so that it
             # cannot miss a deletion that happens during the read.
             revision = backend.database.store.revision
-            before = yield self.newest(place.created - 1)
+            before = yield backend.wait(self.newest(place.created - 1), caller, needs)
             if before is None:
                 break
             key = backend.permissions.selection(caller, one_key(before[0]))
@@ -209,33 +209,36 @@ class Queue:
         record = backend.database.store.get(place.key)
         if record is None or record.create_revision != place.created:
             raise EtcdError(Code.UNKNOWN, "mutex: session is expired")
-        # The permission may have been revoked during the wait.
-        yield backend.permissions.check_here(caller, [writes(self.keys)])
 
     def newest(self, most_create: int) -> Deferred[Found | None]:
         """
         Find the queue's newest key, with its record, among those created at or before
         the revision `most_create`.
         """
-        return self._first(descending=True, most_create=most_create)
+        # Many contenders may start at once, so each read waits for its share of time.
+        turn: Deferred[Any] = self.backend.turns.turn()
+        return turn.addCallback(lambda _: self._first(True, most_create))
 
-    def oldest(self) -> Deferred[Found | None]:
-        """Find the key and record of the contender that holds the lock or leads."""
-        admitted = maybeDeferred(self.backend.database.store.admit_range)
-        return admitted.addCallback(lambda _: self._first(descending=False))
+    @inlineCallbacks
+    def oldest(self, caller: Caller) -> Steps[Found | None]:
+        """
+        Find the key and record of the contender that holds the lock or leads.
+
+        @raise EtcdError: `caller` may not read the queue.
+        """
+        backend = self.backend
+        backend.database.store.admit_range()
+        yield backend.wait(backend.turns.turn(), caller, [reads(self.keys)])
+        found: Found | None = yield self._first(descending=False)
+        return found
 
     def _first(self, descending: bool, most_create: int = 0) -> Deferred[Found | None]:
         query = RangeQuery(
             self.keys, 1, Target.CREATE, descending, most_create=most_create
         )
-        store, turns = self.backend.database.store, self.backend.turns
-
-        def read(_: None) -> Deferred[Any]:
-            view = store.open_range_before(store.revision + 1)
-            return run_query(query, view, turns)
-
-        # Many contenders may start at once, so each read waits for its share of time.
-        done: Deferred[Any] = turns.turn().addCallback(read)
+        store = self.backend.database.store
+        view = store.open_range_before(store.revision + 1)
+        done: Deferred[Any] = run_query(query, view, self.backend.turns)
         return done.addCallback(lambda result: next(iter(result.records), None))
 
     def leave(self, key: bytes, created: int) -> Deferred[Any]:

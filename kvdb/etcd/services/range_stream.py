@@ -63,9 +63,9 @@ class RangeStream:
         if query.is_sorted or query.has_filter:
             what = "custom sort orders" if query.is_sorted else "revision filters"
             raise EtcdError(Code.UNIMPLEMENTED, f"RangeStream does not support {what}")
-        if request.serializable:
-            return backend.allow_stale(caller, [reads(query.keys)])
-        return backend.linearize(caller, [reads(query.keys)])
+        return backend.allow_bulk_read(
+            caller, [reads(query.keys)], request.serializable
+        )
 
     def _chunks(self, request: RangeRequest) -> Messages:
         query, backend = query_of(request), self.kv.backend

@@ -73,25 +73,35 @@ class Txn:
             backend.database.store.admit_range()
         write = Pending(
             partial(backend.database.write_for, put),
-            partial(self._respond_to_update, request),
+            partial(self._respond_to_update, request, caller),
         )
         if backend.permissions.is_open:
             return write
         allowed = backend.linearize(caller, plan_of(request).needs(), put.lease)
         return allowed.addCallback(lambda _: write.as_deferred())
 
-    def _respond_to_update(self, request: TxnRequest, outcome: Outcome) -> Any:
+    def _respond_to_update(
+        self, request: TxnRequest, caller: Caller, outcome: Outcome
+    ) -> Any:
         backend = self.kv.backend
         if not outcome.status:
             self._put_header.revision = outcome.revision
             rest = self._success.SerializeToString()
             return backend.encoded_header(outcome.revision) + rest
         check_outcome(outcome)
+        plan = plan_of(request)
+        if backend.permissions.is_open:
+            return self._respond_to_failed_update(plan)
+        # Nothing was changed, so the request can still be refused.
+        checked = backend.wait(None, caller, plan.needs())
+        return checked.addCallback(lambda _: self._respond_to_failed_update(plan))
+
+    def _respond_to_failed_update(self, plan: Plan) -> Any:
         # The condition failed, so nothing was changed, but later commands may have been
         # applied since.  The failure branch reads the present state, so the compare is
         # evaluated again on that state.  If it holds by now, reporting a failure would
         # contradict the read, so the whole transaction is proposed instead.
-        plan = plan_of(request)
+        backend = self.kv.backend
         now = backend.database.store.evaluate(Transaction(plan.command.compares))
         if now.results[0]:
             return self._write(plan).as_deferred()
@@ -132,7 +142,11 @@ class Txn:
         else:
             checked = backend.linearize(caller, plan.needs(), *leases_of(plan.command))
         if not fits:
-            checked.addCallback(lambda _: check_response_size(backend, plan))
+            checked.addCallback(
+                lambda _: backend.wait(
+                    check_response_size(backend, plan), caller, plan.needs()
+                )
+            )
         return checked.addCallback(lambda _: self._write(plan).as_deferred())
 
     def _read(self, plan: Plan, caller: Caller, _: object) -> bytes | Deferred[bytes]:
@@ -142,7 +156,7 @@ class Txn:
             for one in plan.command.compares
         ):
             backend = self.kv.backend
-            turn = backend.wait_to_read(caller, plan.needs(), plan.is_serializable)
+            turn = backend.wait(lane.turn(), caller, plan.needs(), plan.is_serializable)
             return turn.addCallback(lambda _: self._read_now(plan))
         return self._read_now(plan)
 

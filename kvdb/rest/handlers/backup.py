@@ -42,7 +42,7 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     """Serve `GET /_/snapshot`: stream a backup of the whole store."""
     check_query(request.args, ("consistency",))
     if consistency_of(request.args):
-        yield context.database.read_barrier()
+        yield from context.wait(request, context.database.read_barrier())
     backup = context.database.open_backup()
     name = f"kvdb-{backup.cluster_id:016x}-{backup.revision}.backup"
     headers = {

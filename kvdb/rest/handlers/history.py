@@ -52,7 +52,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     size = 0
     following = None
     while True:
-        yield context.turns.turn()
+        yield from context.wait(request, context.turns.turn())
         change = context.database.store.last_change(key, before)
         if change is None:
             break
@@ -87,7 +87,7 @@ def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
     start, records = max(store.history_start, 1), []
     for record in sample(store.time_of, start, store.revision, wanted_ms):
         records.append(record)
-        yield context.turns.turn()
+        yield from context.wait(request, context.turns.turn())
     choice = choose(start, records, wanted_ms, int(database.agreed_time() * 1000))
     if choice.is_ambiguous:
         raise Problem(

@@ -108,12 +108,11 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         linearizable, revision = consistency_of(args), revision_of(args)
     key = key_of(request.path, context.settings.max_key_bytes)
     if linearizable:
+        # For speed, the checks after this wait are left to the dispatcher.
         yield context.barrier(request)
     store, lane = context.database.store, context.turns.reads
     if lane.is_over() and not (revision is None and store.is_quick_to_read(key)):
-        yield lane.turn()
-        if not linearizable:
-            context.database.begin_stale_read()  # the store has moved on meanwhile
+        yield from context.wait(request, lane.turn())
     try:
         record = store.get(key, revision)
     except ValueError as error:

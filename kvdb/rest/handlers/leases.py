@@ -93,7 +93,7 @@ def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
     start = lease_id_of(text)
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
     yield context.barrier(request)
-    yield context.turns.turn()
+    yield from context.wait(request, context.turns.turn())
     found = context.database.store.leases.page(start, limit + 1)
     following = format_lease_id(found[limit].id) if len(found) > limit else None
     leases = [_fields(context, lease) for lease in found[:limit]]
@@ -147,7 +147,7 @@ def show(context: Context, request: ApiRequest) -> Steps[Response]:
     )
     limit = number_of(request.args, "limit", 1, MAX_ITEMS) or DEFAULT_ITEMS
     yield context.barrier(request)
-    yield context.turns.turn()
+    yield from context.wait(request, context.turns.turn())
     lease = context.database.store.leases.by_id.get(lease_id)
     if lease is None:
         raise _not_found()
@@ -205,11 +205,16 @@ def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[N
     Fail with an HTTP error, 401 or 403, unless the client may write all keys that are
     attached to the leases with the ids `leases`.
     """
-    principal = request.principal_now() or request.principal
-    if leases and not may_use_all(principal):
-        yield context.barrier(request)
-        if not (yield may_use(context.database, context.turns, principal, *leases)):
+    if not leases or may_use_all(request.principal_now() or request.principal):
+        return
+    yield from context.wait(request, context.barrier(request))
+    checked = None
+    # The check may take several turns, in which the client's roles may change.
+    while (principal := request.principal) != checked:
+        checking = may_use(context.database, context.turns, principal, *leases)
+        if not (yield from context.wait(request, checking)):
             raise denied(principal, LEASE_RIGHT)
+        checked = principal
 
 
 def _id_in(request: ApiRequest) -> int:

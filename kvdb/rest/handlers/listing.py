@@ -102,9 +102,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     if linearizable:
         yield context.barrier(request)
     # A barrier may release many reads in one turn.
-    yield context.turns.turn()
-    if not linearizable:
-        context.database.begin_stale_read()  # the store may have moved on meanwhile
+    yield from context.wait(request, context.turns.turn())
     wanted = _range_of(prefix, start, reverse)
     if revision is None and not (count_only or reverse or delimiter):
         # For speed, the usual list reads the store directly, without opening a view.

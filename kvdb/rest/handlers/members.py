@@ -56,7 +56,7 @@ def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
     check_query(request.args, ())
     name = request.path.decode()
     member_id_of(request.path[1:])
-    yield context.database.read_barrier()
+    yield from context.wait(request, context.database.read_barrier())
     if context.database.store.get(request.path) is not None:
         raise Problem(
             409,

@@ -62,14 +62,15 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     action = request.action
     if action is not None:
         _describe(action, wanted)
-    for need in wanted.needs:
+    request.needs = wanted.needs
+    for need in request.needs:
         request.require(need)
     command = Transaction(
         wanted.compares, _changes(wanted.success), _changes(wanted.failure), token
     )
     if wanted.is_read:
         yield context.barrier(request)
-        yield context.turns.turn()
+        yield from context.wait(request, context.turns.turn())
         outcome = context.database.store.evaluate(command)
     else:
         yield from check_leases.steps(context, request, *leases_of(command))

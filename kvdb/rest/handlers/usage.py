@@ -55,31 +55,36 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     if linearizable:
         yield context.database.read_barrier()
     # A barrier may release many reads in one turn.
-    yield context.turns.turn()
+    yield from context.wait(request, context.turns.turn())
     keys = with_prefix(prefix)
-    total = yield from _measure(context, keys)
+    total = yield from _measure(context, request, keys)
     fields = {"revision": context.database.store.revision, **_figures(total)}
     if delimiter is not None:
         wanted = KeyRange(max(prefix, start or b""), keys.high)
         fields |= yield from _read_children(
-            context, wanted, len(prefix), delimiter, limit or DEFAULT_KEYS
+            context, request, wanted, len(prefix), delimiter, limit or DEFAULT_KEYS
         )
     return json_response(200, fields)
 
 
-def _measure(context: Context, keys: KeyRange) -> Steps[Usage]:
+def _measure(context: Context, request: ApiRequest, keys: KeyRange) -> Steps[Usage]:
     """
     Return the usage of a range.  After a start, the index must first count the range,
     which it does in slices between other requests.
     """
     while (usage := context.database.store.usage(keys)) is None:
         if context.turns.is_over():
-            yield context.turns.turn()
+            yield from context.wait(request, context.turns.turn())
     return usage
 
 
 def _read_children(
-    context: Context, wanted: KeyRange, length: int, delimiter: bytes, limit: int
+    context: Context,
+    request: ApiRequest,
+    wanted: KeyRange,
+    length: int,
+    delimiter: bytes,
+    limit: int,
 ) -> Steps[dict[str, Any]]:
     """
     Return the fields `children` and `next` for the first children in the range
@@ -99,13 +104,13 @@ def _read_children(
             if len(children) == limit or (children and is_full):
                 return {"children": children, **text_field("next", name)}
             if prefix:
-                usage = yield from _measure(context, with_prefix(prefix))
+                usage = yield from _measure(context, request, with_prefix(prefix))
             else:
                 usage = Usage(1, len(key) + len(raw) - RECORD.size)
             kind = "prefix" if prefix else "key"
             children.append({**text_field(kind, name), **_figures(usage)})
             if context.turns.is_over():
-                yield context.turns.turn()
+                yield from context.wait(request, context.turns.turn())
     finally:
         view.close()
     return {"children": children, "next": None}

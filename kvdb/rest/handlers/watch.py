@@ -114,7 +114,7 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         request.principal_now, keys, values is Values.BOTH, request.address
     )
     since = _since_of(request)
-    yield context.database.read_barrier()
+    yield from context.wait(request, context.database.read_barrier())
     newest = context.database.store.revision
     if since is not None and since > newest:
         raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
