@@ -18,6 +18,8 @@ Rules:
 * Secrets are checked together only as far as the address could afford that all are
   wrong, so guesses gain nothing by arriving together.  The others wait for their turn,
   and the addresses take turns.
+* A member need not check a secret that another member has checked against the same
+  stored hash (`Guard.voucher_of`).
 * An unknown name costs as much as a wrong secret.
 * Secrets are neither stored nor logged.
 * A token is valid until the user's secret or the key changes.  A member with
@@ -542,6 +544,28 @@ class Guard:
         self._hashing -= 1
         return result
 
+    # Vouchers.
+
+    def voucher_of(self, header: bytes) -> bytes | None:
+        """
+        Return the voucher for the `Authorization` header `header`, or None if this
+        member has not accepted the header.  A voucher tells another member which stored
+        hash the secret has matched, so that it can omit the slow check.
+        """
+        user = self._accepted(self._digest(header))
+        return None if user is None else _voucher(header, user.hashed)
+
+    def accept_voucher(self, header: bytes, voucher: bytes) -> None:
+        """
+        Accept `header` from now on, if `voucher` is for the hash that its user has on
+        this member.  A voucher proves nothing, so it must come from another member.
+        """
+        shown = credentials_of(header)
+        if shown is None or (hashed := self._hash_of(shown[0])) is None:
+            return
+        if hmac.compare_digest(voucher, _voucher(header, hashed)):
+            _remember(self._right, self._digest(header), _Accepted(shown[0], hashed))
+
     # Tokens.
 
     def token_of(self, name: str) -> str:
@@ -659,6 +683,10 @@ def credentials_of(header: bytes) -> tuple[str, bytes] | None:
         return name.decode(), secret
     except UnicodeDecodeError:
         return None
+
+
+def _voucher(header: bytes, hashed: Hashed | None) -> bytes:
+    return hmac.digest(str(hashed).encode(), header, hashlib.sha256)
 
 
 def _remember(table: OrderedDict[Any, Any], key: object, value: Any) -> None:

@@ -14,6 +14,9 @@ Rules:
   no permission is used after its revocation was acknowledged.
 * Each member enforces its own access file.  So the follower checks a secret of that
   file itself, and the leader declines unless it has the same file.
+* The follower and the leader tell each other which password they have checked, and
+  against which stored hash.  So a new leader does not check all passwords again, which
+  takes longer than many leases last, and yet a changed password fails at once.
 * A declined renewal has had no effect, and the follower's API serves it by itself.
 * Nothing is refused after its commit: if the call was sent twice, a refusal becomes an
   unknown outcome.
@@ -24,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, inlineCallbacks, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
@@ -36,6 +39,7 @@ from kvdb.http.turns import Steps, Turns
 from kvdb.queries import renewals
 from kvdb.queries.renewal_codec import (
     MAX_CREDENTIAL_BYTES,
+    NO_VOUCHER,
     CredentialKind,
     Credentials,
     RenewalRequest,
@@ -167,11 +171,31 @@ class RenewalForwarder:
             except (AccessDenied, TooBusy):
                 return LeaderResponse(b"", was_repeated=False)
             credentials = _verified(principal.name)
-        request = RenewalRequest(_access_digest(guard), credentials, leases)
-        response: LeaderResponse = yield self._database.call_leader(
-            encode_request(request)
-        )
+        elif is_secret and guard is not None:
+            return (yield from self._call_with_voucher(guard, credentials, leases))
+        response: LeaderResponse = yield self._send(credentials, leases)
         return response
+
+    def _call_with_voucher(
+        self, guard: Guard, credentials: Credentials, leases: Sequence[int]
+    ) -> Steps[LeaderResponse]:
+        """Forward renewals with an account's password, and exchange vouchers for it."""
+        header = credentials.data
+        data = (guard.voucher_of(header) or NO_VOUCHER) + header
+        vouched = evolve(credentials, kind=CredentialKind.VOUCHED_HEADER, data=data)
+        body, was_repeated = yield self._send(vouched, leases)
+        if body:
+            guard.accept_voucher(header, body[-len(NO_VOUCHER) :])
+            return LeaderResponse(body[: -len(NO_VOUCHER)], was_repeated)
+        # A leader of release 0.4.0 knows no vouchers, and declines such a call.
+        second: LeaderResponse = yield self._send(credentials, leases)
+        return LeaderResponse(second.body, was_repeated or second.was_repeated)
+
+    def _send(
+        self, credentials: Credentials, leases: Sequence[int]
+    ) -> Deferred[LeaderResponse]:
+        request = RenewalRequest(_access_digest(self._guard), credentials, leases)
+        return self._database.call_leader(encode_request(request))
 
     def _settle(self, response: LeaderResponse | Failure, some: _Gathered) -> None:
         self._waiting -= len(some)
@@ -240,10 +264,21 @@ class RenewalServer:
     def serve(self, data: bytes) -> Steps[bytes]:
         """Serve a follower's call, and return the response; an empty one declines."""
         try:
-            digest, credentials, leases = decode_request(data)
+            request = decode_request(data)
         except ValueError:
             return b""
-        guard = self._guard
+        guard, credentials = self._guard, request.credentials
+        if credentials.kind is not CredentialKind.VOUCHED_HEADER:
+            return (yield from self._serve(request))
+        # An empty response would make the follower call again without a voucher.
+        declined = encode_response(None, [_DECLINED] * len(request.leases))
+        response = (yield from self._serve(request)) or declined
+        header = credentials.data[len(NO_VOUCHER) :]
+        voucher = None if guard is None else guard.voucher_of(header)
+        return response + (voucher or NO_VOUCHER)
+
+    def _serve(self, request: RenewalRequest) -> Steps[bytes]:
+        guard, (digest, credentials, leases) = self._guard, request
         try:
             if guard is not None and not guard.is_open:
                 # This member's accounts, and the keys of the leases, may be outdated.
@@ -274,6 +309,10 @@ class RenewalServer:
         match credentials.kind:
             case CredentialKind.HEADER:
                 return guard.identify(data, credentials.address)
+            case CredentialKind.VOUCHED_HEADER:
+                voucher, header = data[: len(NO_VOUCHER)], data[len(NO_VOUCHER) :]
+                guard.accept_voucher(header, voucher)
+                return guard.identify(header, credentials.address)
             case CredentialKind.TOKEN:
                 found = guard.by_token(data.decode("utf-8", "replace"))
             case CredentialKind.NAME:

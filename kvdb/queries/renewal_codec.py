@@ -20,6 +20,9 @@ MAX_CREDENTIAL_BYTES: Final = 2048
 """The longest credentials that a follower forwards to its leader with a renewal.  It
 checks longer ones itself."""
 
+NO_VOUCHER: Final = bytes(32)
+"""Stands in for the voucher of a member that has not checked a client's secret."""
+
 _REQUEST: Final = struct.Struct(">QBHB")
 _NAME_LENGTH: Final = struct.Struct(">H")
 _RESULT: Final = struct.Struct(">BQ")
@@ -33,12 +36,15 @@ class CredentialKind(enum.IntEnum):
     @ivar NAME: a user name that the follower has verified, such as a certificate's.
     @ivar TOKEN: a token of etcd's API.
     @ivar HEADER: the value of an `Authorization` header.
+    @ivar VOUCHED_HEADER: a voucher (`Guard.voucher_of`) or `NO_VOUCHER`, followed by
+        such a value.  The response then ends with the leader's voucher.
     """
 
     NONE = 0
     NAME = 1
     TOKEN = 2
     HEADER = 3
+    VOUCHED_HEADER = 4
 
 
 @frozen(slots=True)
@@ -47,7 +53,7 @@ class Credentials:
     What a client has presented with a renewal.
 
     @ivar address: the client's IP address, by which wrong secrets are counted; empty
-        unless the kind is `HEADER`.
+        unless the credentials are a header.
     """
 
     kind: CredentialKind = CredentialKind.NONE

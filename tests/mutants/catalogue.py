@@ -1667,6 +1667,13 @@ MUTANTS: Final = (
         "self.access is None or check.name not in self._users:",
         tests="tests/etcd/test_rights.py -k password",
     ),
+    Mutant(
+        "a voucher holds although the password has changed",
+        "access/guard.py",
+        "hmac.digest(str(hashed).encode(), header, hashlib.sha256)",
+        'hmac.digest(b"", header, hashlib.sha256)',
+        tests="tests/queries/test_forwarded_renewals.py",
+    ),
     # Watches of ranges.
     Mutant(
         "a watch gets only the last change of a revision",

@@ -4,15 +4,16 @@ import base64
 import json
 
 import pytest
-from twisted.internet.defer import maybeDeferred
+from twisted.internet.defer import maybeDeferred, succeed
 
 from kvdb.access.guard import Guard
 from kvdb.access.rules import Access, Principal, User
-from kvdb.access.secrets import parse_hashed
+from kvdb.access.secrets import Hashed, parse_hashed
 from kvdb.common.key_range import with_prefix
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.health import Condition
 from kvdb.node.leases import leader_calls
+from kvdb.queries.renewal_codec import CredentialKind, decode_request
 from kvdb.raft.messages import MessageType
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
@@ -162,6 +163,53 @@ def test_a_renewal_goes_to_the_next_leader(lagging):
     talk = lagging.begin()
     lagging.lost = set()  # the next leader needs it for a majority
     assert lagging.text_of(talk).split()[1] == "200"
+
+
+@pytest.fixture
+def checked(lagging, monkeypatch):
+    """The secrets that any member checks, once all know the accounts."""
+    lagging.lost = set()
+    lagging.enable_accounts()
+    lagging.cluster.settle()
+    secrets, matches = [], Hashed.matches
+
+    def note(hashed, secret):
+        secrets.append(secret)
+        return matches(hashed, secret)
+
+    monkeypatch.setattr(Hashed, "matches", note)
+    return secrets
+
+
+def test_the_next_leader_does_not_check_a_password_again(lagging, checked):
+    assert lagging.post(basic("al")) == 200
+    successor = lagging.other.pump.node_id
+    lagging.cluster.result(lagging.leader.transfer_leadership(successor))
+    assert lagging.post(basic("al")) == 200
+    assert lagging.calls[-1].to == successor
+    assert checked == [b"al"]
+
+
+def test_a_follower_vouches_in_vain_for_a_changed_password(lagging, checked):
+    assert lagging.post(basic("al")) == 200
+    lagging.lost = {MessageType.APP}
+    for secret, statuses in (("new", [401, 200]), ("al", [200, 401])):
+        hashed = cheap(secret.encode()).encode()
+        lagging.write(ChangeAccounts(AccountChange.SET_SECRET, b"al", secret=hashed))
+        assert [lagging.post(basic("al", one)) for one in ("al", "new")] == statuses
+
+
+def test_a_leader_that_knows_no_vouchers_gets_the_password_alone(lagging):
+    lagging.enable_accounts()
+    calls = lagging.leader.leader_calls
+    serve = calls.serve
+
+    def serve_as_before(data):
+        is_new = decode_request(data).credentials.kind is CredentialKind.VOUCHED_HEADER
+        return succeed(b"") if is_new else serve(data)
+
+    calls.serve = serve_as_before
+    assert [lagging.post(basic("al", one)) for one in ("al", "wrong")] == [200, 401]
 
 
 def test_a_refusal_after_a_lost_response_is_an_unknown_outcome(lagging):
