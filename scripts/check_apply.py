@@ -182,6 +182,8 @@ def faults(tree: ast.AST, beside: str = "") -> list[tuple[int, str]]:
         elif isinstance(node, ast.Constant) and isinstance(node.value, float):
             found.append((node.lineno, f"uses a float: {NAMES['float']}"))
         elif isinstance(node, ast.ExceptHandler) and node.name is not None:
+            if isinstance(node.type, ast.Name) and node.type.id == "StopIteration":
+                continue  # it carries the result of a generator, and no text
             causes = {id(r.cause) for r in ast.walk(node) if isinstance(r, ast.Raise)}
             for used in ast.walk(node):
                 if (

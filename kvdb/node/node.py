@@ -655,6 +655,7 @@ class Node(PumpObserver):
             hears_leader=pump.hears_leader,
             has_unapplied=pump.raw_node.raft.log.last_index()
             > self.store.applied_index,
+            is_applying=self.store.is_preparing,
         )
         self.lease_expiry.ticked(pump.term if is_leading else None)
 

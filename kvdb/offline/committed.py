@@ -22,7 +22,8 @@ from kvdb.node.storage.replica import Replica, continues
 from kvdb.raft.confchange import Changer, decode_conf_change, restore
 from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker
-from kvdb.store.engine.base import Damage, Engine, Pair, View
+from kvdb.store.engine.base import Damage, Engine, LongWrite, Pair, View
+from kvdb.store.engine.memory import MemoryWrite
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 
@@ -49,6 +50,9 @@ class Overlay:
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         self._changes.update(batch)
+
+    def begin_write(self) -> LongWrite:
+        return MemoryWrite(self)
 
     def commit(self) -> None:
         """Move the changes into the engine below, which must be writable for this."""

@@ -208,6 +208,16 @@ class SetMember:
     client_urls: tuple[str, ...] = ()
 
 
+@frozen(slots=True)
+class RecordVersion:
+    """
+    The command that records that all members support the peer protocol `version`.  It
+    raises the store's format, and changes nothing else (`kvdb.store.releases`).
+    """
+
+    version: int
+
+
 LeaseCommand = GrantLease | RenewLease | RenewLeases | EndLease | AdvanceLeaseClock
 Command = (
     Put
@@ -220,6 +230,7 @@ Command = (
     | Transaction
     | LeaseCommand
     | ChangeAccounts
+    | RecordVersion
 )
 
 

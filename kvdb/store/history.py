@@ -6,6 +6,8 @@ The history of keys: replaced records, and the events that replaced them.
                                                 deletion
 ``h``  revision of the last of them             the events of an entry: what changed
                                                 which key
+``h``  revision, number of the part, count of   a part of the events of a large
+       the parts                                revision
 ``b``  revision                                 bytes of history written up to it;
                                                 one such mark for each `MARK_BYTES`
 =====  =======================================  ==================================
@@ -21,7 +23,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from attrs import define, field, frozen
 
@@ -35,11 +37,13 @@ from kvdb.store.codecs.record_codec import (
     encode_event,
 )
 from kvdb.store.commands import Record
-from kvdb.store.engine.base import never_over
+from kvdb.store.engine.base import Pair, never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 
 _U64: Final = struct.Struct(">Q")
+_PART: Final = struct.Struct(">QII")
+_OPERATION_AT: Final = 4  # the position of the operation in an encoded event
 _MAX_REVISION: Final = 2**64 - 1
 _PUT: Final = int(CommandType.PUT)
 _JOINING_PUT: Final = _PUT | JOINS
@@ -50,6 +54,24 @@ The interval, in bytes of history, at which the store records the current revisi
 together with the total size of the history written so far.  Compaction by size chooses
 among those revisions.  The value must be equal on all members, so changing it requires
 a new store format.
+"""
+
+MAX_WHOLE_EVENTS: Final = 2000
+"""
+The most events of one revision that are stored in one record.  No revision has more
+before store format 5, so earlier releases never meet a revision in parts.
+"""
+
+PART_EVENTS: Final = 500
+"""
+The number of events in each record of a revision that has more than `MAX_WHOLE_EVENTS`.
+Both values must be equal on all members, so changing one requires a new store format.
+"""
+
+EventPart: TypeAlias = tuple[int, Sequence[Event], int, int]
+"""
+A revision, some of its events, the number of that part from 0, and the count of the
+revision's parts.  All but large revisions have one part.
 """
 
 
@@ -84,6 +106,20 @@ def history_key(key: bytes, revision: int) -> bytes:
     return _prefix(key) + _U64.pack(_MAX_REVISION - revision)
 
 
+def deletion_records(
+    key: bytes, revision: int, previous: int, old: bytes
+) -> tuple[Pair, Pair]:
+    """
+    The engine records that the history gets when `key` is deleted at `revision`: the
+    mark of the deletion, and the record `old` that was written at `previous`.
+    """
+    prefix = _prefix(key)
+    return (
+        (prefix + _U64.pack(_MAX_REVISION - revision), b""),
+        (prefix + _U64.pack(_MAX_REVISION - previous), old),
+    )
+
+
 def unescape_key(prefix: bytes) -> bytes:
     """
     Extract the client's key from the storage key of one of its past records
@@ -105,18 +141,37 @@ def decode_history_key(name: bytes) -> tuple[bytes, int]:
     return unescape_key(b"v" + prefix), _MAX_REVISION - _U64.unpack(revision)[0]
 
 
+def part_key(revision: int, number: int, count: int) -> bytes:
+    """The storage key of the events in one of the `count` parts of a large revision."""
+    return b"h" + _PART.pack(revision, number, count)
+
+
+def decode_events_name(name: bytes) -> tuple[int, int, int]:
+    """
+    Decode the storage key of a record of events, given without its leading byte `h`,
+    into its last revision, the number of the part, and the count of the parts.
+    """
+    if len(name) == _PART.size:
+        return _PART.unpack(name)
+    return _U64.unpack(name)[0], 0, 1
+
+
 def decode_entry(name: bytes, data: bytes) -> list[tuple[int, list[Event]]]:
     """
     Decode the engine record `name`, which holds the events of one log entry, into the
-    entry's revisions with their events.
+    entry's revisions with their events.  A part of a large revision gives that revision
+    with the part's events.
     """
+    last, _, count = decode_events_name(name[1:])
+    if count > 1:
+        return [(last, decode_events(data))]
     groups: list[list[Event]] = []
     for event in decode_events(data):
         if event.joins:
             groups[-1].append(event)
         else:
             groups.append([event])
-    first = _U64.unpack(name[1:])[0] - len(groups) + 1
+    first = last - len(groups) + 1
     return [(first + i, events) for i, events in enumerate(groups)]
 
 
@@ -134,6 +189,9 @@ class History:
         as in a transaction, since `Store.take_joined` last reset the counter.
     @ivar deleted: bytes of the records that were deleted since the store was opened.
     @ivar deleted_keys: the number of those records.
+    @ivar has_unswept_parts: whether some parts of the revision `swept` are yet to be
+        removed.  That revision counts as swept from its first removed part on, so that
+        nobody reads the rest.
     """
 
     compacted: int = 0
@@ -144,6 +202,16 @@ class History:
     deleted_keys: int = field(default=0, kw_only=True)
     _events: list[bytes] = field(factory=list)
     _records_bytes: int = 0
+    has_unswept_parts: bool = field(default=False, kw_only=True)
+
+    @classmethod
+    def load(
+        cls, batch: WriteBatch, compacted: int, swept: int, written: int
+    ) -> History:
+        """Create the history of a store that has recorded these counters."""
+        name = b"h" + _U64.pack(swept)
+        has_parts = any(batch.engine.scan(name + b"\0", name + b"\xff"))
+        return cls(compacted, swept, written, has_unswept_parts=has_parts)
 
     # Recording changes while an entry is applied.
 
@@ -171,7 +239,7 @@ class History:
         if joins:
             operation = _JOINING_PUT
             self.joined += 1
-        self._events += (EVENT.pack(length, operation, previous, time_ms), key)
+        self._events.append(EVENT.pack(length, operation, previous, time_ms) + key)
 
     def note_delete(
         self,
@@ -190,14 +258,35 @@ class History:
         @param old: the encoded record that was deleted.
         @param joins: whether this change has the same revision as the change before it.
         """
-        batch.changes[history_key(key, previous)] = old
-        batch.changes[history_key(key, revision)] = b""
+        batch.changes.update(deletion_records(key, revision, previous, old))
         self._records_bytes += 2 * len(key) + len(old)
         self.joined += joins
         self.deleted += len(key) + len(old)
         self.deleted_keys += 1
         event = Event(CommandType.DELETE, previous, time_ms, key, joins)
         self._events.append(encode_event(event))
+
+    def note_deletes(
+        self, events: list[bytes], key_bytes: int, record_bytes: int, joins: bool
+    ) -> None:
+        """
+        Like `note_delete` for many keys, whose `deletion_records` the caller writes.
+
+        @param events: the encoded events, all with the flag `JOINS`.
+        @param key_bytes: the bytes of all the keys.
+        @param record_bytes: the bytes of all their encoded records.
+        @param joins: whether the first change has the revision of the change before it.
+        """
+        first = len(self._events)
+        self._events += events
+        if not joins:
+            event = bytearray(events[0])
+            event[_OPERATION_AT] &= ~JOINS
+            self._events[first] = bytes(event)
+        self._records_bytes += 2 * key_bytes + record_bytes
+        self.joined += len(events) - 1 + joins
+        self.deleted += key_bytes + record_bytes
+        self.deleted_keys += len(events)
 
     def keep_record(
         self, batch: WriteBatch, key: bytes, revision: int, record: bytes
@@ -221,19 +310,53 @@ class History:
         """
         Add the put and delete events of the log entry being applied to the write batch,
         as one record.  The record is stored under `revision`, the revision of the
-        entry's last change.
+        entry's last change.  A large revision gets records of its own.
         """
         if self._events:
-            # For speed, all events of an entry share one engine record.
-            events = b"".join(self._events)
-            batch.changes[b"h" + _U64.pack(revision)] = events
             before = self.written
-            self.written += self._records_bytes + len(events)
+            self.written += self._records_bytes
+            if len(self._events) <= MAX_WHOLE_EVENTS:
+                # For speed, all events of an entry share one engine record.
+                self._store_events(batch, b"h" + _U64.pack(revision), self._events)
+            else:
+                self._store_in_parts(batch, revision)
             if before // MARK_BYTES != self.written // MARK_BYTES:
                 mark = _U64.pack(self.written)
                 batch.changes[b"b" + _U64.pack(revision)] = mark
             self._events.clear()
             self._records_bytes = 0
+
+    def _store_events(
+        self, batch: WriteBatch, name: bytes, events: list[bytes]
+    ) -> None:
+        data = batch.changes[name] = b"".join(events)
+        self.written += len(data)
+
+    def _store_in_parts(self, batch: WriteBatch, last: int) -> None:
+        """
+        Store the events of an entry whose last revision is `last`: each large revision
+        in parts, and the revisions between them together.
+        """
+        events = self._events
+        starts = [at for at, one in enumerate(events) if one[_OPERATION_AT] < JOINS]
+        ends = [*starts[1:], len(events)]
+        stored = 0
+        for revision, (start, end) in enumerate(
+            zip(starts, ends, strict=True), last - len(starts) + 1
+        ):
+            if end - start <= MAX_WHOLE_EVENTS:
+                continue
+            if stored < start:
+                self._store_events(
+                    batch, b"h" + _U64.pack(revision - 1), events[stored:start]
+                )
+            firsts = range(start, end, PART_EVENTS)
+            for number, first in enumerate(firsts):
+                part = events[first : min(first + PART_EVENTS, end)]
+                self._store_events(batch, part_key(revision, number, len(firsts)), part)
+            stored = end
+        if stored < len(events):
+            self._store_events(batch, b"h" + _U64.pack(last), events[stored:])
 
     # Reading.
 
@@ -268,7 +391,7 @@ class History:
         """
         if revision <= self.start:
             return None
-        for _, events in self.events(batch, revision - 1):
+        for _, events, _, _ in self.event_parts(batch, revision - 1):
             return events[0].time_ms
         return 0  # a transaction of etcd created a key and deleted it again
 
@@ -276,8 +399,32 @@ class History:
         self, batch: WriteBatch, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        Yield each revision above `after` with its puts and deletes, in order.
+        Yield each revision above `after` with all of its puts and deletes, in order.
+        A large revision takes long to decode, so a member uses `event_parts`.
 
+        @raise CompactedRevision: some of the requested revisions have been compacted.
+        """
+        whole: list[Event] = []
+        parts = self.event_parts(batch, after, just_applied=just_applied)
+        for revision, events, number, count in parts:
+            whole += events
+            if number == count - 1:
+                yield revision, whole
+                whole = []
+
+    def event_parts(
+        self,
+        batch: WriteBatch,
+        after: int,
+        *,
+        first_part: int = 0,
+        just_applied: bool = False,
+    ) -> Iterator[EventPart]:
+        """
+        Yield the puts and deletes of each revision above `after`, in order, and those
+        of a large revision in several parts.
+
+        @param first_part: the part at which the revision `after + 1` begins.
         @param just_applied: also yield revisions that are compacted but not yet removed
             from the storage engine.
         @raise CompactedRevision: some of the requested revisions have been compacted.
@@ -287,21 +434,14 @@ class History:
                 f"events after revision {after} have been compacted: history begins at"
                 f" {self.compacted}"
             )
-        for entry in self._entries(batch, after, _MAX_REVISION):
-            for revision, events in entry:
+        low = b"h" + _U64.pack(after + 1)
+        if first_part:
+            low = part_key(after + 1, first_part, 0)
+        for name, data in batch.engine.scan(low, b"i"):
+            _, number, count = decode_events_name(name[1:])
+            for revision, events in decode_entry(name, data):
                 if revision > after:
-                    yield revision, events
-
-    def _entries(
-        self, batch: WriteBatch, after: int, to: int
-    ) -> Iterator[list[tuple[int, list[Event]]]]:
-        """
-        For each log entry whose last revision r is in `after < r <= to`, yield a list
-        of the entry's revisions with their events.
-        """
-        low, high = b"h" + _U64.pack(after + 1), b"h" + _U64.pack(to) + b"\0"
-        for key, data in batch.engine.scan(low, high):
-            yield decode_entry(key, data)
+                    yield revision, events, number, count
 
     def replaced(self, batch: WriteBatch, event: Event) -> Record | None:
         """
@@ -375,7 +515,7 @@ class History:
         """
         Whether all compacted history has also been deleted from the storage engine.
         """
-        return self.swept >= self.compacted - 1
+        return self.swept >= self.compacted - 1 and not self.has_unswept_parts
 
     def sweep(
         self,
@@ -387,34 +527,36 @@ class History:
         """
         Reclaim the space of compacted history: add to the write batch the deletion of
         about `max_events` of the oldest put and delete events, and of the records that
-        they replaced.  The events of one log entry are always deleted together.
+        they replaced.  The events of one engine record are deleted together.
 
         @param goal: the last revision to remove; by default the one before the
             compacted revision.
-        @param is_over: asked after each entry whether to stop early.
+        @param is_over: asked after each record whether to stop early.
         """
         # Read everything first, so that a failed read changes nothing.
-        entries, count = [], 0
+        entries, count, has_parts = {}, 0, False
         goal = self.compacted - 1 if goal is None else goal
-        for entry in self._entries(batch, self.swept, goal):
-            entries.append(entry)
+        low, high = b"h" + _U64.pack(self.swept) + b"\0", b"h" + _U64.pack(goal + 1)
+        for name, data in batch.engine.scan(low, high):
+            entry = entries[name] = decode_entry(name, data)
             count += sum(len(events) for _, events in entry)
             if count >= max_events or is_over():
-                goal = entry[-1][0]
+                goal, number, parts = decode_events_name(name[1:])
+                has_parts = number < parts - 1
                 break
         low, high = b"b" + _U64.pack(self.swept + 1), b"b" + _U64.pack(goal + 1)
         marks = [key for key, _ in batch.engine.scan(low, high)]
-        for entry in entries:
+        for entry in entries.values():
             self._sweep_entry(batch, entry)
-        batch.changes.update(dict.fromkeys(marks))
-        self.swept = goal
+        batch.changes.update(dict.fromkeys([*entries, *marks]))
+        self.swept, self.has_unswept_parts = goal, has_parts
 
     def _sweep_entry(
         self, batch: WriteBatch, entry: Sequence[tuple[int, Sequence[Event]]]
     ) -> None:
         """
-        Add to the write batch the deletion of one log entry's put and delete events
-        from the history, and of the past records of keys that only those events need.
+        Add to the write batch the deletion of the past records of keys that only the
+        put and delete events in `entry` need.
         """
         changes = batch.changes
         for revision, events in entry:
@@ -423,4 +565,3 @@ class History:
                     changes[history_key(event.key, event.previous)] = None
                 if event.operation is CommandType.DELETE:
                     changes[history_key(event.key, revision)] = None
-        changes[b"h" + _U64.pack(entry[-1][0])] = None

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 from attrs import define
@@ -65,6 +66,12 @@ class IdempotencyTable:
 
     first: int = 0
     next: int = 0
+
+    def records_for(self, tokens: Sequence[bytes]) -> list[bytes]:
+        """The engine keys that commands with the idempotency keys `tokens` may read."""
+        kept_from = self.next + len(tokens) - MAX_IDEMPOTENCY_KEYS
+        dropped = [b"j" + _U64.pack(number) for number in range(self.first, kept_from)]
+        return [b"i" + token for token in tokens] + dropped
 
     def known(self, batch: WriteBatch, token: bytes, mark: bytes) -> Outcome | None:
         """

@@ -12,7 +12,7 @@ that batch.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from attrs import define, field
 
@@ -24,6 +24,7 @@ from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.history import History
 from kvdb.store.leases import LeaseTable
 from kvdb.store.ranges.key_index import KeyIndex, bounds_of
+from kvdb.store.removal import Removal
 from kvdb.store.rolling_hash import RollingHash
 from kvdb.store.transaction import PutKey
 
@@ -51,15 +52,6 @@ class Keyspace:
     revision: int = 0
     recent: RecordCache = field(factory=RecordCache)
     compared: int = 0
-
-    def read_ahead(self, record_keys: Iterable[bytes]) -> None:
-        """
-        Fetch the uncached records of several keys in one engine call, so that the
-        following calls of `current` are faster.
-        """
-        missing = self.recent.missing(record_keys)
-        if len(missing) > 1:
-            self.batch.read_ahead(missing)
 
     def current(self, record_key: bytes) -> bytes | None:
         """
@@ -137,6 +129,22 @@ class Keyspace:
         self.history.note_delete(
             self.batch, key, self.revision, previous, current, time_ms, joins
         )
+
+    def remove_prepared(self, removal: Removal, joins: bool = False) -> None:
+        """
+        Delete the keys of `removal`, which has at least one.  Reads do not see that
+        until the batch is written.
+
+        @param joins: whether this change has the same revision as the change before it.
+        """
+        if not joins:
+            self.revision += 1
+        self.batch.long_write = removal.write
+        self.recent.clear()  # cheaper than removing each key
+        keys, sizes, key_bytes = removal.keys, removal.sizes, removal.key_bytes
+        self.index.note_deletions(self.revision, keys, sizes, removal.last)
+        record_bytes = sizes[-1] - key_bytes + len(keys) * RECORD.size
+        self.history.note_deletes(removal.events, key_bytes, record_bytes, joins)
 
 
 def record_after(put: PutKey, before: Record | None, revision: int) -> Record:

@@ -18,6 +18,7 @@ from kvdb.store.access.accounts import ROOT, AccountState, UserRecord, decode_us
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import RECORD, Event
 from kvdb.store.commands import Member, Record
+from kvdb.store.history import part_key
 from kvdb.store.leases import Lease
 
 _U64: Final = struct.Struct(">Q")
@@ -120,13 +121,18 @@ def check_replaced(found: tuple[int, Record | None], beside: Beside) -> None:
         raise ValueError(f"a record of {record.mod_revision} kept as of {revision}")
 
 
-def check_events(found: tuple[int, Sequence[Event]], beside: Beside) -> None:
+def check_events(found: tuple[int, int, int, Sequence[Event]], beside: Beside) -> None:
     """
     Check the history that is stored for one log entry: its events must be puts and
     deletes, at revisions that the store has reached.
     """
-    last, events = found
-    if not events or events[0].joins:
+    last, number, count, events = found
+    if number >= count:
+        raise ValueError(f"revision {last} has a part {number} of {count}")
+    # A sweep removes the parts in order, so only a later one must exist.
+    if number + 1 < count and beside.get(part_key(last, number + 1, count)) is None:
+        raise ValueError(f"revision {last} lacks its part {number + 1}")
+    if not events or (events[0].joins and not number):
         raise ValueError(f"revision {last} has no first event")
     revisions = sum(not event.joins for event in events)
     if not revisions <= last <= beside.newest:

@@ -47,7 +47,7 @@ from kvdb.store.codecs.record_codec import (
 )
 from kvdb.store.commands import Member, Record
 from kvdb.store.engine.base import Engine, Pair
-from kvdb.store.history import decode_history_key
+from kvdb.store.history import decode_events_name, decode_history_key
 from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
 from kvdb.store.pair_checks import Beside
 from kvdb.store.store_state import BOOTSTRAP_INDEX, StoreFormatError, decode_state
@@ -321,7 +321,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         b"h",
         "events",
         "kvdb.store.history",
-        lambda name, value: (_number(name), decode_events(value)),
+        lambda name, value: (*decode_events_name(name), decode_events(value)),
         None,
         checks.check_events,
     ),

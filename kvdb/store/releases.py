@@ -12,6 +12,7 @@ The numbers below are those versions::
     6      release 0.3.0: many leases renewed together, longer compares
     7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
            continuous backups; no new command or store format
+    8      release 0.5.0: large deletions at one revision
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -30,7 +31,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -45,6 +46,7 @@ from kvdb.store.commands import (
     EndLease,
     GrantLease,
     Put,
+    RecordVersion,
     RegisterInstance,
     RenewLease,
     RenewLeases,
@@ -64,10 +66,10 @@ from kvdb.store.transaction import (
 MIN_VERSION: Final = 1
 """The oldest version of the peer protocol that this release speaks."""
 
-MAX_VERSION: Final = 7
+MAX_VERSION: Final = 8
 """The newest version of the peer protocol that this release speaks."""
 
-NEWEST_STORED_VERSION: Final = 6
+NEWEST_STORED_VERSION: Final = 8
 """
 The newest version of the peer protocol that adds a command or a format, and so the
 newest that a store records.  What later versions add concerns only the two members of
@@ -89,14 +91,21 @@ COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
     SetAlarm: 4,
     AdvanceRevision: 5,
     RenewLeases: 6,
+    RecordVersion: 8,
 }
 """The first protocol version whose members can apply each kind of command."""
 
-NEWEST: Final = RenewLeases(())
+NEWEST: Final = RecordVersion(NEWEST_STORED_VERSION)
 """
-A command that needs the peer protocol version `NEWEST_STORED_VERSION`, and that changes
-no data: it renews no leases.  Applying it raises the store's format version, which
-records that all members support that protocol version.
+The command that raises the store to the newest format, which records that all members
+support the peer protocol version `NEWEST_STORED_VERSION`.
+"""
+
+RECORDING_COMMANDS: Final[Sequence[Command]] = (NEWEST, RenewLeases(()))
+"""
+The commands that change no data and raise the store's format, the newest first.
+Members propose the first one that all of them know.  Version 6 has no `RecordVersion`,
+and renews no leases instead.
 """
 
 OPERATIONS: Final[Mapping[type[Operation], int]] = {
@@ -175,6 +184,12 @@ The first protocol version in which a transaction's compares may read
 ALARM_STOPS_GRANTS: Final = 6
 """The first protocol version that refuses a `GrantLease` while an alarm is active."""
 
+LARGE_CHANGES: Final = 8
+"""
+The first protocol version in which one command may delete `MAX_DELETED_KEYS` keys and
+set `MAX_PUT_KEYS`, instead of `MAX_CHANGED_KEYS` each.
+"""
+
 LEADER_CALLS_VERSION: Final = 7
 """
 The first protocol version with the messages CALL and CALL_RESP, by which a follower has
@@ -213,7 +228,7 @@ From this version on, the state hashes that members compare also leave out why a
 was refused.
 """
 
-STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6}
+STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6, 5: 8}
 """
 The first protocol version that can open each store format.  Snapshots and backups
 contain a store, so the table also applies to them.
@@ -237,6 +252,7 @@ RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
     2: frozenset({b"l", b"a", b"mt", b"u", b"o", b"ma", b"ml"}),
     3: frozenset(),
     4: frozenset({b"mi"}),
+    5: frozenset(),
 }
 """
 The kinds of records that each store format adds, by the prefixes of their keys in the
@@ -271,6 +287,8 @@ def _versions(command: Command) -> Iterator[int]:
             yield LEASED_PUT
     elif isinstance(command, Transaction):
         yield from _parts(command)
+    elif isinstance(command, RecordVersion):
+        yield command.version
     elif isinstance(command, ChangeAccounts):
         yield _since_kind(command.kind)
         if command.grant is not None:

@@ -26,6 +26,8 @@ Rules:
   the entries are batched;
 * each batch includes the applied index, so after a crash the engine shows how far it
   got;
+* an entry may take several calls of `apply`, but changes nothing before the last one
+  (`kvdb.store.preparation`);
 * a command that fails changes nothing and uses no revision; all changes of one command
   have one revision;
 * a new value is written once: the record it replaces moves to the history;
@@ -52,10 +54,8 @@ from kvdb.store.alarms import AlarmTable
 from kvdb.store.codecs.command_codec import (
     Envelope,
     MemberChange,
-    decode_command,
+    UnknownCommand,
     decode_member_change,
-    decode_plain_put,
-    split_commands,
 )
 from kvdb.store.codecs.record_codec import RECORD, encode_conf_state
 from kvdb.store.commands import (
@@ -72,6 +72,7 @@ from kvdb.store.commands import (
     OutcomeStatus,
     Put,
     Reason,
+    RecordVersion,
     RegisterInstance,
     RenewLease,
     RenewLeases,
@@ -92,10 +93,13 @@ from kvdb.store.membership.founding import (
 from kvdb.store.membership.member_ids import MemberIdForm
 from kvdb.store.membership.member_rules import TRANSIENT, refusal, update_refusal
 from kvdb.store.membership.members import MemberTable
+from kvdb.store.pace import Pace, Work
 from kvdb.store.pair_kinds import check_kinds, kind_of
+from kvdb.store.preparation import Prepared, prepare
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
+    NEWEST_STORED_VERSION,
     STORE_FORMATS,
     STRICT_COMPACTION,
     newest_format,
@@ -115,7 +119,7 @@ from kvdb.store.store_state import (
     encode_state,
 )
 from kvdb.store.transaction import Transaction
-from kvdb.store.transactor import end_lease, transact
+from kvdb.store.transactor import Plan, end_lease, transact
 
 __all__ = [
     "BOOTSTRAP_INDEX",
@@ -191,6 +195,8 @@ class Store(StoreReads):
     time_limit: Callable[[], Callable[[], bool]] = field(
         default=lambda: never_over, init=False
     )
+    _pace: Pace = field(factory=Pace, init=False)
+    _preparing: Work[Prepared] | None = field(default=None, init=False)
 
     @classmethod
     def open(cls, engines: Engines) -> Store:
@@ -222,6 +228,7 @@ class Store(StoreReads):
         Switch to `engine`, and rebuild the tables that are kept in memory from it.
         """
         self._batch = WriteBatch(engine)
+        self._preparing = None  # the snapshot covers that entry
         state = self._read_state(engine)
         revision = 0
         if state is not None:
@@ -229,7 +236,7 @@ class Store(StoreReads):
             compacted, swept, first, next_, written = state[5:]
             self.applied_index, self.applied_term = index, term
             self.cluster_id = cluster
-            self._history = History(compacted, swept, written)
+            self._history = History.load(self._batch, compacted, swept, written)
             self._outcomes = IdempotencyTable(first, next_)
         self._members = MemberTable.load(engine, self.format_version)
         self.leases = LeaseTable.load(engine)
@@ -355,10 +362,10 @@ class Store(StoreReads):
         """
         Apply committed entries in order, and return the outcome of each command.
 
-        The method returns early, at the end of an entry, once the commands and the
-        records that they changed or compared are more than `most_changes`, or once
-        the `time_limit` is reached.  The caller reads `applied_index` to learn which
-        entries remain.
+        The method returns early once the commands and the records that they changed or
+        compared are more than `most_changes`, or once the `time_limit` is reached.  The
+        caller reads `applied_index` to learn which entries remain, and passes them
+        again.  The first of them may be partly prepared (`is_preparing`).
 
         @raise UnknownCommand: a later release wrote an entry.
         """
@@ -366,33 +373,41 @@ class Store(StoreReads):
         index = self.applied_index
         term = self.applied_term
         rolling_hash = self.rolling_hash
-        keys, changes = self._keys, self._batch.changes
+        keys, batch = self._keys, self._batch
         current, put = keys.current, keys.put
         accounts = self.accounts.state
         alarms = self.alarms.active
         keys.compared = 0
-        is_over = self.time_limit()
+        is_over = self._pace.is_over = self.time_limit()
         for entry in entries:
-            if len(settled) + len(changes) + keys.compared > most_changes:
+            if len(settled) + len(batch.changes) + keys.compared > most_changes:
                 break
             if settled and is_over():
                 break
-            index += 1
-            assert entry.index == index, f"entry {entry.index} applied as {index}"
-            term = entry.term
-            commands = split_commands(entry.data)
-            puts = list(map(decode_plain_put, commands))
-            # For speed: one engine call for all keys costs less than one for each.
-            if len(puts) > 1:
-                keys.read_ahead([b"k" + put[3] for put in puts if put is not None])
-            for data, plain_put in zip(commands, puts, strict=True):
+            assert entry.index == index + 1, (
+                f"entry {entry.index} applied as {index + 1}"
+            )
+            prepared = self._prepare(entry, index, term)
+            if prepared is None:
+                break
+            commands, plan = prepared
+            index, term = entry.index, entry.term
+            for decoded in commands:
+                if len(decoded) == 2:
+                    envelope, command = decoded
+                    session, sequence = envelope.session, envelope.sequence
+                    if self.format_version < STORE_FORMAT:
+                        self._raise_format(command)
+                    outcome = self._apply_command(command, envelope, entry, plan)
+                    rolling_hash.fold(_hashed_part(outcome))
+                    settled.append((session, sequence, outcome))
+                    continue
                 # The fast path for the most frequent command, which avoids creating
-                # command objects.  An active alarm refuses puts, and only the general
-                # path checks for that.
-                if plain_put is not None and not alarms:
-                    session, sequence, time_ms, key, value, condition, revision = (
-                        plain_put
-                    )
+                # command objects.
+                session, sequence, time_ms, key, value, condition, revision = decoded
+                if alarms:
+                    outcome = Outcome(OutcomeStatus.REFUSED, reason=Reason.ALARM)
+                else:
                     record = current(b"k" + key)
                     failure = (
                         _condition_failure(condition, revision, record)
@@ -400,32 +415,59 @@ class Store(StoreReads):
                         else None
                     )
                     outcome = failure or put(key, value, 0, time_ms, record)
-                    # Members compare this hash, also during a rolling upgrade, so it
-                    # must stay what earlier releases compute: they hash the outcome of
-                    # a conditional put, but not that of an unconditional one (0 is
-                    # `ALWAYS`).  A difference would stop a healthy member as diverged.
-                    if condition:
-                        rolling_hash.fold(
-                            _OUTCOME.pack(outcome.status, outcome.revision)
-                        )
-                else:
-                    envelope, command = decode_command(data)
-                    session, sequence = envelope.session, envelope.sequence
-                    # Raise the format only as far as this command needs, so that an
-                    # earlier release can open the store for as long as possible.  Every
-                    # member raises it at the same entry.
-                    if self.format_version < STORE_FORMAT:
-                        needed = newest_format(STORE_FORMATS, since(command))
-                        self.format_version = max(self.format_version, needed)
-                    outcome = self._apply_command(command, envelope, entry)
-                    rolling_hash.fold(_hashed_part(outcome))
+                # Members compare this hash, also during a rolling upgrade, so it must
+                # stay what earlier releases compute: they hash the outcome of a
+                # conditional or refused put, but not that of another one (0 is
+                # `ALWAYS`).  A difference would stop a healthy member as diverged.
+                if condition or alarms:
+                    rolling_hash.fold(_OUTCOME.pack(outcome.status, outcome.revision))
                 settled.append((session, sequence, outcome))
-            self._history.end_entry(self._batch, keys.revision)
+            self._history.end_entry(batch, keys.revision)
             rolling_hash.ended(index)
-        self._write_batch(index, term)
+            if batch.long_write is not None:
+                break  # the next entry would not see it
+        if self._preparing is None:
+            self._write_batch(index, term)
         if self.accounts.state is not accounts:
             self.accounts_changed()
         return settled
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether `apply` has begun to prepare the next entry, and has paused."""
+        return self._preparing is not None
+
+    def _prepare(self, entry: Entry, index: int, term: int) -> Prepared | None:
+        """
+        Start or continue to prepare `entry`; return None if the time is used up first.
+
+        @param index: the index of the entry before it, which may be in the batch.
+        @param term: the term of that entry.
+        """
+        work = self._preparing or prepare(
+            entry, self._keys, self._outcomes, self.known_version, self._pace
+        )
+        self._preparing = None
+        try:
+            while True:
+                next(work)
+                if index != self.applied_index:
+                    self._write_batch(index, term)
+                if self._pace.is_over():
+                    self._preparing = work
+                    return None
+        except StopIteration as end:
+            prepared: Prepared = end.value
+            return prepared
+
+    def _raise_format(self, command: Command) -> None:
+        """
+        Raise the format as far as `command` needs and no further, so that an earlier
+        release can open the store for as long as possible.  Every member raises it at
+        the same entry.
+        """
+        needed = newest_format(STORE_FORMATS, since(command))
+        self.format_version = max(self.format_version, needed)
 
     def _begin_slice(self) -> Callable[[], bool]:
         return self.time_limit()
@@ -452,31 +494,38 @@ class Store(StoreReads):
         self._keys.index.end_batch()
 
     def _apply_command(
-        self, command: Command, envelope: Envelope, entry: Entry
+        self,
+        command: Command,
+        envelope: Envelope,
+        entry: Entry,
+        plan: Plan | Outcome | None,
     ) -> Outcome:
         """
         Apply one command.  A write whose idempotency key is already known is not
         applied again, and gets its first outcome.
+
+        @param plan: what preparing has found for a long command; otherwise None.
         """
+        if isinstance(command, EndLease):
+            version = self.known_version
+            return end_lease(self._keys, command, envelope.time_ms, version, plan)
         if not isinstance(command, Put | Delete | Transaction):
-            return self._apply_other_command(command, envelope.time_ms, entry)
+            return self._apply_other_command(command, entry)
         token = command.idempotency_key
         if not token:
-            return self._write(command, envelope.time_ms)
+            return self._write(command, envelope.time_ms, plan)
         mark = fingerprint(envelope)
         known = self._outcomes.known(self._batch, token, mark)
         if known is not None:
             return known
-        outcome = self._write(command, envelope.time_ms)
+        outcome = self._write(command, envelope.time_ms, plan)
         # An alarm is temporary.  If its refusal were stored, a retry would still be
         # refused after the alarm has been deactivated.
         if outcome.reason is not Reason.ALARM:
             self._outcomes.remember(self._batch, token, outcome, mark)
         return outcome
 
-    def _apply_other_command(
-        self, command: Command, time_ms: int, entry: Entry
-    ) -> Outcome:
+    def _apply_other_command(self, command: Command, entry: Entry) -> Outcome:
         """Apply a command of a kind that cannot have an idempotency key."""
         match command:
             case RenewLease():
@@ -493,8 +542,14 @@ class Store(StoreReads):
                 if self.alarms.active and self.known_version >= ALARM_STOPS_GRANTS:
                     return Outcome(OutcomeStatus.REFUSED, reason=Reason.ALARM)
                 return self.leases.grant(self._batch, command, entry.index)
-            case EndLease():
-                return end_lease(self._keys, command, time_ms)
+            case RecordVersion():
+                if command.version > NEWEST_STORED_VERSION:
+                    raise UnknownCommand(
+                        f"an entry requires peer protocol {command.version}: a later"
+                        " release of kvdb wrote it.  Start this member with that"
+                        " release"
+                    )
+                return Outcome(OutcomeStatus.DONE)  # `apply` has raised the format
             case AdvanceLeaseClock():
                 # The time was measured by the leader of another term.  Counting it
                 # could count an interval twice, and end leases early.
@@ -519,7 +574,12 @@ class Store(StoreReads):
                 return refused or self._members.update(self._batch, command)
         raise AssertionError(f"{type(command)} has an idempotency key")
 
-    def _write(self, command: Put | Delete | Transaction, time_ms: int) -> Outcome:
+    def _write(
+        self,
+        command: Put | Delete | Transaction,
+        time_ms: int,
+        plan: Plan | Outcome | None,
+    ) -> Outcome:
         """
         Apply a put, a delete or a transaction.  While etcd's alarm `NOSPACE` is active,
         commands that can set a key are refused.
@@ -533,7 +593,7 @@ class Store(StoreReads):
             return self._put(command, time_ms)
         if isinstance(command, Delete):
             return self._delete(command, time_ms)
-        return transact(self._keys, command, time_ms, self.known_version)
+        return transact(self._keys, command, time_ms, self.known_version, plan)
 
     def _put(self, command: Put, time_ms: int) -> Outcome:
         current = self._keys.current(b"k" + command.key)
@@ -588,8 +648,8 @@ class Store(StoreReads):
     def compact_slice(self, max_events: int) -> bool:
         """
         Delete about `max_events` already compacted put and delete events from the
-        storage engine, to reclaim their space.  The events of one log entry are deleted
-        together.  Reads are not affected.
+        storage engine, to reclaim their space.  The events of one engine record are
+        deleted together.  Reads are not affected.
 
         @return: whether compacted events remain to be deleted.
         """

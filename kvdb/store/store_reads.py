@@ -22,7 +22,7 @@ from kvdb.store.commands import Outcome, Record
 from kvdb.store.engine.base import Engine, EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
-from kvdb.store.history import History, KeyChange
+from kvdb.store.history import EventPart, History, KeyChange
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
 from kvdb.store.membership.members import MemberTable
@@ -335,14 +335,29 @@ class StoreReads:
         self, after: int, *, just_applied: bool = False
     ) -> Iterator[tuple[int, Sequence[Event]]]:
         """
-        Yield each revision above `after` with its puts and deletes, in order.
+        Yield each revision above `after` with all of its puts and deletes, in order.
+        A large revision takes long to decode, so a member uses `event_parts`.
 
+        @raise CompactedRevision: some of the requested revisions have been compacted.
+        """
+        return self._history.events(self._batch, after, just_applied=just_applied)
+
+    def event_parts(
+        self, after: int, *, first_part: int = 0, just_applied: bool = False
+    ) -> Iterator[EventPart]:
+        """
+        Yield the puts and deletes of each revision above `after`, in order, and those
+        of a large revision in several parts.
+
+        @param first_part: the part at which the revision `after + 1` begins.
         @param just_applied: whether `after` was the newest revision before the current
             iteration of the event loop.  Changes that were both applied and compacted
             in this iteration are then included.
         @raise CompactedRevision: some of the requested revisions have been compacted.
         """
-        return self._history.events(self._batch, after, just_applied=just_applied)
+        return self._history.event_parts(
+            self._batch, after, first_part=first_part, just_applied=just_applied
+        )
 
     def replaced(self, event: Event) -> Record | None:
         """

@@ -14,14 +14,16 @@ from typing import Final
 
 STATE_KEY: Final = b"ms"
 
-STORE_FORMAT: Final = 4
+STORE_FORMAT: Final = 5
 """
 The newest store format that this release reads and writes.
 
 Format 2 added several changes at one revision (transactions), leases, users, alarms and
 the names of members.  Format 3 added jumps in the revision (`AdvanceRevision`).  Format
 4 raised the number of keys that a transaction may compare, and added the record which
-says that clients of etcd see member ids with their bits rotated.
+says that clients of etcd see member ids with their bits rotated.  Format 5 raised the
+number of keys that one command may change, and keeps the events of a large revision in
+several records.
 """
 
 BOOTSTRAP_INDEX: Final = 1

@@ -8,7 +8,7 @@ revision is here, since the whole transaction fails if that revision is not avai
 
 Rules: all compares, also those of nested transactions, see the state before the
 transaction; all changes have one revision; no key is changed twice; the keys that one
-transaction may change and compare are bounded, as it blocks every member while it is
+transaction may change and compare are bounded, as later entries wait while it is
 applied.
 
 A transaction and its parts are not modified once they are built.  The classes are not
@@ -26,16 +26,31 @@ from attrs import define
 
 from kvdb.common.key_range import KeyRange
 
+MAX_DELETED_KEYS: Final = 100_000
+"""
+The maximum number of keys that one command may delete.  A key that several deletions of
+a transaction match counts once for each deletion.
+"""
+
+MAX_DELETED_BYTES: Final = 64 << 20
+"""
+The maximum bytes of keys and values that one command may delete.  The limit is checked
+before each key, so the last one may exceed it.
+"""
+
+MAX_PUT_KEYS: Final = 16_384
+"""The maximum number of keys that one transaction may set."""
+
 MAX_CHANGED_KEYS: Final = 1000
 """
-The maximum number of keys that one transaction may change.  A key that several
-deletions match counts once for each deletion.
+The maximum number of keys that one command may delete, and also set, until all members
+support the higher `MAX_DELETED_KEYS` and `MAX_PUT_KEYS` (`kvdb.store.releases`).
 """
 
 MAX_REPLACED_BYTES: Final = 8 << 20
 """
-The maximum bytes of records that one transaction may delete.  The limit is checked
-before each record, so the last record may exceed it.
+The maximum bytes of records that one command may delete until all members support the
+higher `MAX_DELETED_BYTES`.  The last record may exceed it.
 """
 
 MAX_COMPARED_KEYS: Final = 50_000

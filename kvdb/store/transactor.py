@@ -1,6 +1,9 @@
 """
 Applies transactions, and ends leases: the changes of many keys at one revision.
 
+Each command is first planned, which only reads and may pause (`kvdb.store.pace`), and
+then executed.
+
 Rules: everything that can fail is checked before the first change; a transaction that
 fails changes nothing; the work is bounded in keys and in bytes.
 """
@@ -8,10 +11,10 @@ fails changes nothing; the work is bounded in keys and in bytes.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-from attrs import define
+from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
 from kvdb.store.codecs.record_codec import RECORD
@@ -21,13 +24,19 @@ from kvdb.store.commands import (
     OutcomeStatus,
     Reason,
 )
+from kvdb.store.engine.base import Pair
 from kvdb.store.keyspace import Keyspace
-from kvdb.store.releases import LONG_COMPARES
+from kvdb.store.pace import Pace, Work, finish
+from kvdb.store.releases import LARGE_CHANGES, LONG_COMPARES
+from kvdb.store.removal import PREPARED_FROM_KEYS, Removal, prepare_removal
 from kvdb.store.transaction import (
     FORMER_COMPARED_KEYS,
     MAX_CHANGED_KEYS,
     MAX_COMPARED_BYTES,
     MAX_COMPARED_KEYS,
+    MAX_DELETED_BYTES,
+    MAX_DELETED_KEYS,
+    MAX_PUT_KEYS,
     MAX_REPLACED_BYTES,
     Compare,
     DeleteKeys,
@@ -38,6 +47,7 @@ from kvdb.store.transaction import (
 )
 
 _MISSING: Final = RECORD.pack(0, 0, 0, 0)
+_HEADER_BYTES: Final = RECORD.size
 
 _FIELDS: Final = {Target.CREATE: 0, Target.MOD: 1, Target.VERSION: 2, Target.LEASE: 3}
 """The position in `RECORD` of each number that a compare can test."""
@@ -60,8 +70,34 @@ class _CompareBudget:
     size: int = MAX_COMPARED_BYTES
 
 
+@define(slots=True, eq=False)
+class Plan:
+    """
+    What a transaction or the end of a lease will change.  It is valid until the next
+    command is applied.
+
+    @ivar steps: the operations of a transaction's chosen branches.
+    @ivar deleted: for each deletion, its keys with their records, or their prepared
+        removal.  The end of a lease has one deletion.
+    @ivar branches: 1 or 0 for whether the compares held, as in `Outcome.results`.
+    @ivar is_unfinished: whether a lease has more keys than `deleted`.
+    """
+
+    steps: _Steps
+    deleted: list[_Found | Removal]
+    branches: list[int] = field(factory=list)
+    is_unfinished: bool = False
+
+
+_NO_PAUSES: Final = Pace()
+
+
 def transact(
-    keys: Keyspace, transaction: Transaction, time_ms: int | None, version: int
+    keys: Keyspace,
+    transaction: Transaction,
+    time_ms: int | None,
+    version: int,
+    plan: Plan | Outcome | None = None,
 ) -> Outcome:
     """
     Apply a transaction to `keys`, or only evaluate a read-only transaction.
@@ -69,8 +105,26 @@ def transact(
     @param time_ms: when the transaction was proposed; None to evaluate a read-only one.
     @param version: the protocol version that all members support
         (`kvdb.store.releases`).
+    @param plan: the result of `plan_transaction`, if the caller has it.
     @return: the outcome, whose revision is that of the changes, or the store's revision
         if nothing changed.
+    """
+    plan = plan or finish(plan_transaction(keys, transaction, version, _NO_PAUSES))
+    if isinstance(plan, Outcome):
+        return plan
+    if time_ms is None:
+        assert all(isinstance(one, ReadAt) for one in plan.steps), "a read changes keys"
+        return Outcome(OutcomeStatus.DONE, keys.revision, results=tuple(plan.branches))
+    return _change(keys, plan, time_ms)
+
+
+def plan_transaction(
+    keys: Keyspace, transaction: Transaction, version: int, pace: Pace
+) -> Work[Plan | Outcome]:
+    """
+    Evaluate a transaction without changing anything, and return its plan or refusal.
+
+    @param version: the protocol version that all members support.
     """
     # Earlier releases refuse at the lower limit.  While one may be a member, all
     # members must, or their states would differ.
@@ -78,23 +132,25 @@ def transact(
     budget = _CompareBudget(most)
     branches: list[int] = []
     try:
-        steps = _choose_steps(keys, transaction, budget, branches)
-        deleted = _find_deleted(keys, steps)
+        steps = yield from _choose_steps(keys, transaction, budget, branches, pace)
+        deleted = yield from _find_deleted(keys, steps, version, pace)
     except _TooManyKeys:
         return _refused(Reason.TOO_MANY_KEYS)
     finally:
         keys.compared += most - budget.keys
-    reason = _find_refusal(keys, steps)
+    reason = _find_refusal(keys, steps, version)
     if reason is not None:
         return _refused(reason)
-    if time_ms is None:
-        assert all(isinstance(step, ReadAt) for step in steps), "a change while reading"
-        return Outcome(OutcomeStatus.DONE, keys.revision, results=tuple(branches))
-    return _change(keys, steps, deleted, branches, time_ms)
+    return Plan(steps, deleted, branches)
 
 
 def _refused(reason: Reason) -> Outcome:
     return Outcome(OutcomeStatus.REFUSED, reason=reason)
+
+
+def _scan(keys: Keyspace, wanted: KeyRange, pace: Pace) -> Iterator[Pair | None]:
+    """Yield the keys of a range with their records, and None for each pause."""
+    return pace.scan(lambda low: keys.scan(KeyRange(low, wanted.high)), wanted.low)
 
 
 # Compares.
@@ -105,7 +161,8 @@ def _choose_steps(
     transaction: Transaction,
     budget: _CompareBudget,
     branches: list[int],
-) -> _Steps:
+    pace: Pace,
+) -> Work[_Steps]:
     """
     Evaluate a transaction's compares, and return the operations of the chosen branch,
     with nested transactions replaced by their chosen operations.
@@ -115,26 +172,35 @@ def _choose_steps(
     """
     held = 1
     for compare in transaction.compares:
-        if not _holds(keys, compare, budget):
+        if compare.keys.is_one_key:
+            budget.keys -= 1
+            holds = _matches(compare, keys.current(b"k" + compare.keys.low))
+        else:
+            holds = yield from _holds_in_range(keys, compare, budget, pace)
+            if pace.is_over():  # a scan that finds little checks no time
+                yield
+        if not holds:
             held = 0
             break
     branches.append(held)
     steps: _Steps = []
     for operation in transaction.success if held else transaction.failure:
         if isinstance(operation, Transaction):
-            steps += _choose_steps(keys, operation, budget, branches)
+            steps += yield from _choose_steps(keys, operation, budget, branches, pace)
         else:
             steps.append(operation)
     return steps
 
 
-def _holds(keys: Keyspace, compare: Compare, budget: _CompareBudget) -> bool:
-    if compare.keys.is_one_key:
-        budget.keys -= 1
-        record = keys.current(b"k" + compare.keys.low)
-        return _matches(compare, record)
+def _holds_in_range(
+    keys: Keyspace, compare: Compare, budget: _CompareBudget, pace: Pace
+) -> Work[bool]:
     is_empty = True
-    for _, record in keys.scan(compare.keys):
+    for pair in _scan(keys, compare.keys, pace):
+        if pair is None:
+            yield
+            continue
+        record = pair[1]
         if budget.keys <= 0 or budget.size < 0:
             raise _TooManyKeys
         budget.keys -= 1
@@ -160,42 +226,65 @@ def _matches(compare: Compare, record: bytes | None) -> bool:
 # Checks.
 
 
-def _find_deleted(keys: Keyspace, steps: _Steps) -> list[_Found]:
+def _deletion_limits(version: int) -> tuple[int, int, bool]:
+    """
+    The keys and the bytes that one command may delete while all members support the
+    protocol `version`, and whether the bytes are those of keys and values.  Otherwise
+    they are those of the encoded records.
+    """
+    # Earlier releases stop at the lower limits.  While one may be a member, all members
+    # must, or their states would differ.
+    if version >= LARGE_CHANGES:
+        return MAX_DELETED_KEYS, MAX_DELETED_BYTES, True
+    return MAX_CHANGED_KEYS, MAX_REPLACED_BYTES, False
+
+
+def _find_deleted(
+    keys: Keyspace, steps: _Steps, version: int, pace: Pace
+) -> Work[list[_Found | Removal]]:
     """
     For each deletion among `steps`, list the keys that it deletes, with their records.
     """
-    deleted: list[_Found] = []
+    deleted: list[_Found | Removal] = []
+    ranges = [step.keys for step in steps if isinstance(step, DeleteKeys)]
+    if not ranges:
+        return deleted
+    most_keys, most_bytes, counts_keys = _deletion_limits(version)
     seen: set[bytes] = set()
     read = size = 0
-    for step in steps:
-        if not isinstance(step, DeleteKeys):
-            continue
+    for wanted in ranges:
         found: _Found = []
-        for key, record in _in_range(keys, step.keys):
-            if read >= MAX_CHANGED_KEYS or size > MAX_REPLACED_BYTES:
-                raise _TooManyKeys
-            read += 1
-            size += len(record)
-            if key in seen:
+        for pair in _in_range(keys, wanted, pace):
+            if pair is None:
+                yield
                 continue
-            seen.add(key)
-            found.append((key, record))
+            if read >= most_keys or size > most_bytes:
+                raise _TooManyKeys
+            key, record = pair
+            read += 1
+            size += len(record) + (len(key) - _HEADER_BYTES if counts_keys else 0)
+            if key not in seen:
+                found.append(pair)
         deleted.append(found)
+        if pace.is_over():  # a scan that finds little checks no time
+            yield
+        if len(deleted) < len(ranges):
+            seen.update([key for key, _ in found])
     return deleted
 
 
-def _in_range(keys: Keyspace, wanted: KeyRange) -> Iterable[tuple[bytes, bytes]]:
+def _in_range(keys: Keyspace, wanted: KeyRange, pace: Pace) -> Iterable[Pair | None]:
     if not wanted.is_one_key:
-        return keys.scan(wanted)
+        return _scan(keys, wanted, pace)
     record = keys.current(b"k" + wanted.low)
     return [] if record is None else [(wanted.low, record)]
 
 
-def _find_refusal(keys: Keyspace, steps: _Steps) -> Reason | None:
+def _find_refusal(keys: Keyspace, steps: _Steps, version: int) -> Reason | None:
     """The reason to refuse a transaction's operations; None if all can be applied."""
     puts = [step.key for step in steps if isinstance(step, PutKey)]
     puts.sort()
-    if len(puts) > MAX_CHANGED_KEYS:
+    if len(puts) > (MAX_PUT_KEYS if version >= LARGE_CHANGES else MAX_CHANGED_KEYS):
         return Reason.TOO_MANY_KEYS
     if len(set(puts)) < len(puts):
         return Reason.DUPLICATE_KEY
@@ -222,16 +311,31 @@ def _find_refusal(keys: Keyspace, steps: _Steps) -> Reason | None:
 # Changes.
 
 
-def _change(
-    keys: Keyspace,
-    steps: _Steps,
-    deleted: list[_Found],
-    results: list[int],
-    time_ms: int,
-) -> Outcome:
+def prepare_deletions(
+    keys: Keyspace, plan: Plan, time_ms: int, pace: Pace
+) -> Work[None]:
+    """
+    If `plan` deletes many keys, prepare that, so that executing it is quick.  The
+    command must be the last one in its entry.
+    """
+    if sum(map(len, plan.deleted)) < PREPARED_FROM_KEYS:
+        return
+    # The prepared changes will precede those in the batch, so pause to have the changes
+    # of earlier entries written.
+    yield
+    write, revision = keys.batch.engine.begin_write(), keys.revision + 1
+    ranges = iter([step.keys for step in plan.steps if isinstance(step, DeleteKeys)])
+    for at, found in enumerate(plan.deleted):
+        assert isinstance(found, list), "prepared twice"
+        plan.deleted[at] = yield from prepare_removal(
+            found, next(ranges, None), revision, time_ms, write, pace
+        )
+
+
+def _change(keys: Keyspace, plan: Plan, time_ms: int) -> Outcome:
     joins = False
-    following = iter(deleted)
-    for step in steps:
+    results, following = plan.branches, iter(plan.deleted)
+    for step in plan.steps:
         if isinstance(step, PutKey):
             current = keys.current(b"k" + step.key)
             value, lease = step.value, step.lease
@@ -251,39 +355,79 @@ def _change(
     return Outcome(OutcomeStatus.DONE, keys.revision, results=tuple(results))
 
 
-def _remove_all(keys: Keyspace, found: _Found, time_ms: int, joins: bool) -> None:
-    for key, record in found:
-        keys.rolling_hash.fold(key)
-        keys.remove(key, time_ms, record, joins)
-        joins = True
+def _remove_all(
+    keys: Keyspace, found: _Found | Removal, time_ms: int, joins: bool
+) -> None:
+    if isinstance(found, list):
+        for key, record in found:
+            keys.rolling_hash.fold(key)
+            keys.remove(key, time_ms, record, joins)
+            joins = True
+    elif found:
+        keys.rolling_hash.fold(b"".join(found.keys))
+        keys.remove_prepared(found, joins)
 
 
-def end_lease(keys: Keyspace, command: EndLease, time_ms: int) -> Outcome:
+# Leases.
+
+
+def plan_end_of_lease(
+    keys: Keyspace, command: EndLease, version: int, pace: Pace
+) -> Work[Plan | Outcome]:
     """
-    Delete the keys of a lease at one revision, and then the lease itself.
+    Find the keys that the end of a lease deletes, without changing anything.  Return
+    the outcome instead if the lease does not end.
 
-    @return: the status UNFINISHED if the lease has more keys than one command may
-        delete.  The next command deletes more of them, at another revision.
+    @param version: the protocol version that all members support.
     """
     lease = keys.leases.by_id.get(command.lease_id)
     if lease is None:
         return Outcome(OutcomeStatus.NOT_FOUND)
     if command.renewed_index not in (0, lease.renewed_index):
         return Outcome(OutcomeStatus.CONDITION_FAILED)
+
+    def attached_from(low: bytes) -> Iterator[Pair]:
+        for key in keys.leases.keys_of(keys.batch, lease.id, low):
+            record = keys.current(b"k" + key)
+            assert record is not None, "a key attached to a lease exists"
+            yield key, record
+
+    most_keys, most_bytes, counts_keys = _deletion_limits(version)
     found: _Found = []
     size = 0
-    is_unfinished = False
-    for key in keys.leases.keys_of(keys.batch, lease.id):
-        if len(found) >= MAX_CHANGED_KEYS or size > MAX_REPLACED_BYTES:
-            is_unfinished = True
-            break
-        record = keys.current(b"k" + key)
-        assert record is not None, "a key attached to a lease exists"
-        found.append((key, record))
-        size += len(record)
-    _remove_all(keys, found, time_ms, joins=False)
-    if is_unfinished:
-        keys.leases.begin_to_end(keys.batch, lease)
+    # The keys may be far apart, so each may need a read from the disk.
+    for pair in pace.scan(attached_from, b"", timed_bytes=0):
+        if pair is None:
+            yield
+        elif len(found) >= most_keys or size > most_bytes:
+            return Plan([], [found], is_unfinished=True)
+        else:
+            found.append(pair)
+            size += len(pair[1]) + (len(pair[0]) - _HEADER_BYTES if counts_keys else 0)
+    return Plan([], [found])
+
+
+def end_lease(
+    keys: Keyspace,
+    command: EndLease,
+    time_ms: int,
+    version: int = 0,
+    plan: Plan | Outcome | None = None,
+) -> Outcome:
+    """
+    Delete the keys of a lease at one revision, and then the lease itself.
+
+    @param version: the protocol version that all members support.
+    @param plan: the result of `plan_end_of_lease`, if the caller has it.
+    @return: the status UNFINISHED if the lease has more keys than one command may
+        delete.  The next command deletes more of them, at another revision.
+    """
+    plan = plan or finish(plan_end_of_lease(keys, command, version, _NO_PAUSES))
+    if isinstance(plan, Outcome):
+        return plan
+    _remove_all(keys, plan.deleted[0], time_ms, joins=False)
+    if plan.is_unfinished:
+        keys.leases.begin_to_end(keys.batch, keys.leases.by_id[command.lease_id])
         return Outcome(OutcomeStatus.UNFINISHED, keys.revision)
-    keys.leases.remove(keys.batch, lease.id)
+    keys.leases.remove(keys.batch, command.lease_id)
     return Outcome(OutcomeStatus.DONE, keys.revision)

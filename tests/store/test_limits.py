@@ -48,6 +48,7 @@ from kvdb.store.commands import (
     LeaseCommand,
     OutcomeStatus,
     Put,
+    RecordVersion,
     RegisterInstance,
     RenewLease,
     RenewLeases,
@@ -144,6 +145,7 @@ def largest() -> Iterator[Command]:
     yield Transaction(success=leased)
     yield RenewLease(LEASE)
     yield RenewLeases((LEASE,) * 1000)
+    yield RecordVersion(8)
     yield AdvanceLeaseClock(1, 2**64 - 1)
     yield EndLease(LEASE)
     yield Compact(2)

@@ -202,8 +202,8 @@ class WritesTests(StoreTestCase):
 
     def test_a_store_of_a_later_release_is_refused(self) -> None:
         self.store.format_version = 7
-        self.do(Put(b"k", b""))
-        with self.assertRaisesRegex(StoreFormatError, "format 7.*reads 4"):
+        self.store._write_batch(1, 1)
+        with self.assertRaisesRegex(StoreFormatError, "format 7.*reads 5"):
             self.store._load(self.store.engine)
 
     def test_size(self) -> None:

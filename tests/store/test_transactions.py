@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.raft.messages import Entry
+from kvdb.store import transactor
 from kvdb.store.codecs.command_codec import (
     UnknownCommand,
     decode_command,
@@ -34,6 +35,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
+from kvdb.store.store_state import STORE_FORMAT
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
     MAX_COMPARED_BYTES,
@@ -336,8 +338,19 @@ def test_nesting_is_limited() -> None:
         decode_command(encode_command(1, 2, 3, Transaction(success=(deep,))))
 
 
-def test_one_transaction_deletes_a_limited_number_of_keys() -> None:
+@pytest.fixture(params=[4, STORE_FORMAT])
+def limited_store(request, monkeypatch) -> Store:
+    """A store of either format whose limit on deletions is `MAX_CHANGED_KEYS`."""
     store = new_store()
+    store.format_version = request.param
+    if request.param == STORE_FORMAT:
+        monkeypatch.setattr(transactor, "MAX_CHANGED_KEYS", 1)
+        monkeypatch.setattr(transactor, "MAX_DELETED_KEYS", MAX_CHANGED_KEYS)
+    return store
+
+
+def test_one_transaction_deletes_a_limited_number_of_keys(limited_store: Store) -> None:
+    store = limited_store
     many = [Put(b"k%04d" % number, b"v") for number in range(MAX_CHANGED_KEYS + 1)]
     apply(store, many)
     revision = store.revision
@@ -350,8 +363,8 @@ def test_one_transaction_deletes_a_limited_number_of_keys() -> None:
     assert store.revision == revision + 1
 
 
-def test_deletions_of_the_same_keys_read_a_limited_number() -> None:
-    store = new_store()
+def test_deletions_of_the_same_keys_read_a_limited_number(limited_store: Store) -> None:
+    store = limited_store
     apply(store, [Put(b"k%04d" % number, b"v") for number in range(100)])
     deletion = DeleteKeys(ALL_KEYS)
     most = MAX_CHANGED_KEYS // 100
@@ -372,8 +385,8 @@ def test_compares_of_ranges_read_a_limited_number_of_bytes() -> None:
         assert (outcome.status is OutcomeStatus.DONE) == is_allowed
 
 
-def test_a_lease_with_many_keys_ends_in_parts() -> None:
-    store = new_store()
+def test_a_lease_with_many_keys_ends_in_parts(limited_store: Store) -> None:
+    store = limited_store
     apply(store, [GrantLease(7, 30)])
     apply(
         store,

@@ -19,6 +19,8 @@ Rules:
 * Time since the last proof is provisional: it is taken back if it was an outage.
 * Slow is not an outage.  One long wait for a commit cannot be told from a disk that
   hangs, but if commits are slow again and again, equally long waits are counted.
+* Renewals wait behind an entry that takes long to apply.  So leases are extended after
+  such an entry as after an outage, however short it was.
 """
 
 from __future__ import annotations
@@ -44,6 +46,11 @@ LONG_OUTAGE_SECONDS: Final = 3.0
 """If the cluster cannot commit for at least this many seconds, which is longer than an
 ordinary election, leases are extended afterwards so that their clients can reconnect.
 Clients get at least this long to reconnect, however short their TTL is."""
+
+LONG_ENTRY_SECONDS: Final = 0.2
+"""If applying one entry takes at least this many seconds, leases are extended so that
+the renewals which have waited for it come first.  A shorter wait fits into the margin
+that is added to every TTL."""
 
 START_OUTAGE_SECONDS: Final = 30.0
 """How many seconds the cluster is assumed to have been unavailable if it had no leader
@@ -158,6 +165,7 @@ class WorkingTime(RealTime):
         factory=lambda: deque([0.0] * RECENT_COMMITS, maxlen=RECENT_COMMITS)
     )
     _slow_seconds: float = 0.0
+    _applying_since: float | None = None  # in real time
 
     @property
     def _longest_wait(self) -> float:
@@ -192,7 +200,12 @@ class WorkingTime(RealTime):
         return reconnect_deadline(self._outages, ttl)
 
     def ticked(
-        self, *, is_leading: bool, hears_leader: bool, has_unapplied: bool = False
+        self,
+        *,
+        is_leading: bool,
+        hears_leader: bool,
+        has_unapplied: bool = False,
+        is_applying: bool = False,
     ) -> None:
         """
         Record whether this member is the leader or has just heard from the leader.  If
@@ -201,6 +214,7 @@ class WorkingTime(RealTime):
 
         @param has_unapplied: whether this member's log has entries that wait to be
             committed or applied.
+        @param is_applying: whether this member is in the middle of applying an entry.
         """
         now = self.clock.seconds()
         self._has_ticked = True
@@ -208,6 +222,10 @@ class WorkingTime(RealTime):
             self._unapplied_since = None
         elif self._unapplied_since is None:
             self._unapplied_since = now
+        if not is_applying:
+            self._applying_since = None
+        elif self._applying_since is None:
+            self._applying_since = now
         if self._was_paused(now) or not (is_leading or hears_leader):
             self._is_interrupted = True
         elif not (is_leading or self._is_interrupted):
@@ -237,13 +255,18 @@ class WorkingTime(RealTime):
                 self._remember(Outage(self._proven, waited))
         else:
             self._proven += waited
-        # At most once in a tick: a slow commit is often applied in several quick parts.
-        if self._has_ticked and not lost_contact:
+        applying = 0.0 if self._applying_since is None else now - self._applying_since
+        if applying >= LONG_ENTRY_SECONDS:
+            # This is no slow commit, or the next long entry would age leases by more
+            # than the extension makes up for.
+            self._remember(Outage(self._proven, applying))
+        elif self._has_ticked and not lost_contact:
+            # At most once in a tick: a slow commit is often applied in quick parts.
             since = self._unapplied_since
             self._note_commit_wait(0.0 if since is None else now - since)
         self._proved_at = self._ticked_at = now
         self._is_interrupted = self._has_ticked = False
-        self._unapplied_since = None
+        self._unapplied_since = self._applying_since = None
 
     def _note_commit_wait(self, seconds: float) -> None:
         """Adapt to a commit for which entries have waited `seconds` in the log."""

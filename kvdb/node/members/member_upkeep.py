@@ -38,9 +38,9 @@ from kvdb.store.membership.member_rules import CAUGHT_UP_ENTRIES, can_commit
 from kvdb.store.releases import (
     COMMAND_VERSIONS,
     FOUNDING_FORMAT,
-    NEWEST,
-    NEWEST_STORED_VERSION,
+    RECORDING_COMMANDS,
     STORE_FORMATS,
+    since,
 )
 from kvdb.wal.starts import NO_INSTANCE
 
@@ -145,18 +145,21 @@ class MemberUpkeep(PumpObserver):
 
     def _record_upgrade(self) -> None:
         membership = self.membership
-        is_recorded = membership.store.known_version >= NEWEST_STORED_VERSION
         if self.pump.full or self.pump.gate.others_full:
             # An earlier release may need less space, so keep a downgrade possible.
             return
-        if not is_recorded and membership.capabilities.has(NEWEST_STORED_VERSION):
-            if not membership.store.id_rotation:
-                # This precedes the new format, at which a founder that has only just
-                # started would propose to rotate the ids that clients already know.
-                self._announce_plain_ids()
-            self._start_task(
-                "upgrade", self.pump.node_id, partial(self.pump.write, NEWEST)
-            )
+        for command in RECORDING_COMMANDS:
+            version = since(command)
+            if membership.store.known_version >= version:
+                return
+            if membership.capabilities.has(version):
+                if not membership.store.id_rotation:
+                    # This precedes the new format, at which a founder that has only
+                    # just started would propose to rotate the ids that clients know.
+                    self._announce_plain_ids()
+                write = partial(self.pump.write, command)
+                self._start_task("upgrade", self.pump.node_id, write)
+                return
 
     def _check_founders(self) -> None:
         """

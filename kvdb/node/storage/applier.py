@@ -8,9 +8,11 @@ The apply thread: applies committed entries to the store, in order, a slice per 
 
 Rules:
 
-* a slice ends when its time is used up (`kvdb.common.lanes`), and at the latest after
-  `APPLY_SLICE_BYTES` or `APPLY_SLICE_CHANGES`: no response to an append, and no
-  heartbeat, waits for a long apply;
+* applying runs in a lane (`kvdb.common.lanes`), however many events call for it in one
+  turn.  A slice ends when its time is used up, also within an entry
+  (`kvdb.store.preparation`), and at the latest after `APPLY_SLICE_BYTES` or
+  `APPLY_SLICE_CHANGES`: no response to an append, and no heartbeat, waits for a long
+  apply;
 * reads are released in a lane, since one entry can release any number of them;
 * a membership change is durable before the next entry is acted upon
   (`LogWriter.remember`);
@@ -37,7 +39,7 @@ from kvdb.telemetry.histogram import Histogram
 
 APPLY_SLICE_BYTES: Final = 128 << 10
 """The bytes of entries after which the applier ends its reactor turn, so that network
-events are not delayed.  A turn applies at least one entry, whatever its size."""
+events are not delayed.  A turn begins at least one entry, whatever its size."""
 
 APPLY_SLICE_CHANGES: Final = 512
 """The number of commands and of changed or compared engine records after which the
@@ -75,10 +77,11 @@ class Applier:
     latency: Histogram = field(factory=Histogram)
     queue: deque[Message] = field(factory=deque)
     _term: int = 0
+    _applying: Lane = field(init=False)
     _releasing: Lane = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._releasing = Lane(self.clock)
+        self._applying, self._releasing = Lane(self.clock), Lane(self.clock)
         # The store has no clock of its own.
         self.store.time_limit = partial(time_limit, self.clock)
 
@@ -87,7 +90,12 @@ class Applier:
         self.queue.append(message)
 
     def apply_slice(self) -> None:
-        """Apply as many queued entries to the store as one reactor turn allows."""
+        """
+        Apply as many queued entries to the store as this reactor turn allows.  The
+        caller must call again in a later turn while `queue` is not empty.
+        """
+        if self._applying.is_over():
+            return
         message = self.queue[0]
         entries = message.entries
         # Skip entries that an installed snapshot already covers.
@@ -142,7 +150,8 @@ class Applier:
             # Proposals accepted in earlier terms can no longer commit: queue them
             # again.
             self.proposals.applied_term(self._term)
-        self.applied(store.applied_index - before, commands)
+        if store.applied_index > before:
+            self.applied(store.applied_index - before, commands)
 
     def _apply_normal(self, entries: Sequence[Entry]) -> int:
         """

@@ -42,6 +42,7 @@ from kvdb.store.commands import (
     GrantLease,
     LeaseCommand,
     Put,
+    RecordVersion,
     RegisterInstance,
     RenewLease,
     RenewLeases,
@@ -68,6 +69,7 @@ class CommandType(enum.IntEnum):
     SET_ALARM = 12
     ADVANCE_REVISION = 13
     RENEW_LEASES = 14
+    RECORD_VERSION = 15
 
 
 class UnknownCommand(Exception):
@@ -177,7 +179,7 @@ def encode_command(
 
 
 def _encode_numbers(
-    command: RegisterInstance | AdvanceRevision | LeaseCommand,
+    command: RegisterInstance | AdvanceRevision | RecordVersion | LeaseCommand,
 ) -> bytes:
     """Encode a command whose arguments are numbers."""
     if isinstance(command, RegisterInstance):
@@ -188,6 +190,8 @@ def _encode_numbers(
         return bytes([CommandType.ADVANCE_LEASE_CLOCK]) + numbers
     if isinstance(command, AdvanceRevision):
         return bytes([CommandType.ADVANCE_REVISION]) + _U64.pack(command.revision)
+    if isinstance(command, RecordVersion):
+        return bytes([CommandType.RECORD_VERSION]) + _U64.pack(command.version)
     if isinstance(command, RenewLeases):
         ids = command.lease_ids
         return struct.pack(f">B{len(ids)}Q", CommandType.RENEW_LEASES, *ids)
@@ -281,6 +285,8 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
         return envelope, Compact(*_U64.unpack(body))
     if operation == CommandType.ADVANCE_REVISION:
         return envelope, AdvanceRevision(*_U64.unpack(body))
+    if operation == CommandType.RECORD_VERSION:
+        return envelope, RecordVersion(*_U64.unpack(body))
     if operation == CommandType.REGISTER_INSTANCE:
         return envelope, RegisterInstance(*_TWO_U64.unpack(body))
     if operation == CommandType.GRANT_LEASE:

@@ -14,7 +14,7 @@ into a new one, which then replaces the current one in one step.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
 from attrs import define
@@ -99,6 +99,22 @@ class View(Protocol):
         """
 
 
+class LongWrite(Protocol):
+    """
+    One atomic write to a storage engine that is collected in several steps.  Its
+    changes take effect in the order in which they were added, and not before `commit`.
+    """
+
+    def add(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Add the setting of keys, and the removal of those whose value is None."""
+
+    def remove_range(self, low: bytes, high: bytes) -> None:
+        """Add the removal of all records with `low <= key < high`."""
+
+    def commit(self) -> None:
+        """Write all changes atomically."""
+
+
 class Engine(Protocol):
     """
     An ordered map from bytes to bytes, in which the store keeps its data.
@@ -121,6 +137,9 @@ class Engine(Protocol):
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         """Atomically set the keys in `batch`, and remove those whose value is None."""
+
+    def begin_write(self) -> LongWrite:
+        """Start a write that is too large to be collected in one step."""
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         """

@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.store.engine.base import Engine, Pair
+from kvdb.store.engine.base import Engine, LongWrite, Pair
 
 
 class _Missing:
@@ -33,25 +33,35 @@ class WriteBatch:
     Pending changes to an engine, which reads see at once and `write` stores atomically.
 
     @ivar changes: the new value of each engine key; None to remove the key.
+    @ivar ahead: values that `read_many` has returned, which `read` need not fetch
+        again.  They are dropped when the batch is written.
+    @ivar long_write: prepared changes that are written together with `changes`, before
+        them.  Reads do not see them, so the batch must be written before the next
+        command.
     """
 
     engine: Engine
     changes: dict[bytes, bytes | None] = field(factory=dict)
     _sorted: list[bytes] = field(factory=list)
-    _ahead: dict[bytes, bytes | None] = field(factory=dict)
+    ahead: dict[bytes, bytes | None] = field(factory=dict)
+    long_write: LongWrite | None = None
 
     def read_ahead(self, keys: Sequence[bytes]) -> None:
-        """
-        Fetch the values of `keys` in one engine call, so that the following calls of
-        `read` are faster.  The values are dropped when the batch is written.
-        """
-        self._ahead = dict(zip(keys, self.engine.get_many(keys), strict=True))
+        """Fetch `keys` in one engine call, so that reading them is faster."""
+        self.ahead = dict(zip(keys, self.read_many(keys), strict=True))
+
+    def read_many(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
+        """Like `read` for each of `keys`, but with one call of the engine."""
+        values = self.engine.get_many(keys)
+        if self.changes:
+            return list(map(self.changes.get, keys, values))
+        return values
 
     def read(self, key: bytes) -> bytes | None:
         """The value at `key`, including the changes of the batch, or None."""
         found = self.changes.get(key, _MISSING)
         if isinstance(found, _Missing):
-            found = self._ahead.pop(key, _MISSING)
+            found = self.ahead.pop(key, _MISSING)
             if isinstance(found, _Missing):
                 return self.engine.get(key)
         return found
@@ -94,8 +104,13 @@ class WriteBatch:
 
     def write(self) -> None:
         """Write the batch to the engine, and start an empty one."""
-        self.engine.write(self.changes)
+        if self.long_write is None:
+            self.engine.write(self.changes)
+        else:
+            self.long_write.add(self.changes.items())
+            self.long_write.commit()
+            self.long_write = None
         self.changes = {}
-        self._ahead = {}
+        self.ahead = {}
         if self._sorted:
             self._sorted = []

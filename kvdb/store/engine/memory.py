@@ -7,7 +7,7 @@ engine would lose.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from attrs import define, field
@@ -36,6 +36,27 @@ class MemoryView:
 
     def close(self) -> None:
         """Do nothing, because a view in memory holds no files."""
+
+
+@define(slots=True, eq=False)
+class MemoryWrite:
+    """A `LongWrite` to an engine that keeps its changes in memory."""
+
+    _engine: Engine
+    _changes: dict[bytes, bytes | None] = field(factory=dict)
+    _ranges: list[tuple[bytes, bytes]] = field(factory=list)
+
+    def add(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        self._changes.update(changes)
+
+    def remove_range(self, low: bytes, high: bytes) -> None:
+        self._ranges.append((low, high))
+        self.add([(key, None) for key in self._changes if low <= key < high])
+
+    def commit(self) -> None:
+        scan = self._engine.scan
+        removed = {key: None for keys in self._ranges for key, _ in scan(*keys)}
+        self._engine.write({**removed, **self._changes})
 
 
 @define(slots=True, eq=False)
@@ -76,6 +97,9 @@ class MemoryEngine:
                 pairs.pop(key, None)
             else:
                 pairs[key] = value
+
+    def begin_write(self) -> MemoryWrite:
+        return MemoryWrite(self)
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         return MemoryView(self._pairs, self.corrupt_keys, self.damage).scan(low, high)

@@ -29,7 +29,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
@@ -56,6 +56,7 @@ from kvdb.store.engine.base import (
     Engine,
     EngineError,
     EngineUnreadable,
+    LongWrite,
     Pair,
 )
 from kvdb.store.engine.compactions import (
@@ -258,6 +259,38 @@ class RocksView:
 
 
 @define(slots=True, eq=False)
+class RocksWrite:
+    """
+    A `LongWrite` to a RocksDB database.
+
+    @ivar _write: writes one of RocksDB's batches to the database.
+    """
+
+    _write: Callable[[WriteBatch], None]
+    _batch: WriteBatch = field(factory=partial(WriteBatch, raw_mode=True))
+
+    def add(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        _add_changes(self._batch, changes)
+
+    def remove_range(self, low: bytes, high: bytes) -> None:
+        self._batch.delete_range(low, high)
+
+    def commit(self) -> None:
+        self._write(self._batch)
+
+
+def _add_changes(
+    writes: WriteBatch, changes: Iterable[tuple[bytes, bytes | None]]
+) -> None:
+    put = writes.put
+    for key, value in changes:
+        if value is None:
+            writes.delete(key)
+        else:
+            put(key, value)
+
+
+@define(slots=True, eq=False)
 class RocksEngine:
     """
     The `Engine` that keeps its records in the RocksDB database at `path`.
@@ -306,11 +339,13 @@ class RocksEngine:
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         writes = WriteBatch(raw_mode=True)
-        for key, value in batch.items():
-            if value is None:
-                writes.delete(key)
-            else:
-                writes.put(key, value)
+        _add_changes(writes, batch.items())
+        self._write(writes)
+
+    def begin_write(self) -> LongWrite:
+        return RocksWrite(self._write)
+
+    def _write(self, writes: WriteBatch) -> None:
         try:
             self._db.write(writes, self._write_options)
         except Exception as error:
@@ -521,6 +556,10 @@ class RocksReader:
             raise EngineError(str(error).replace(self.scratch, self.path)) from error
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> None:
+        """Fail with an assertion, because this engine is read-only."""
+        raise AssertionError(f"a write to {self.path}, which is read-only")
+
+    def begin_write(self) -> LongWrite:
         """Fail with an assertion, because this engine is read-only."""
         raise AssertionError(f"a write to {self.path}, which is read-only")
 

@@ -203,15 +203,22 @@ class KeyBlocks:
             self._unbalanced[first] = None
         return first
 
-    def rebalance(self, scan: Scanner | None) -> None:
+    def rebalance(
+        self,
+        scan: Scanner | None,
+        time_limit: Callable[[], Callable[[], bool]] = lambda: never_over,
+    ) -> None:
         """
         Merge the blocks that `change` has made small, and split those that it has made
         too large.  A block that cannot be split within one slice becomes a gap.
 
         @param scan: reads the state that the blocks describe; None if it must not be
             read now.
+        @param time_limit: starts the slice, and returns whether its time is used up.
         """
-        read = _Slice()
+        if not self._unbalanced:
+            return
+        read = _Slice(is_late=time_limit())
         while self._unbalanced:
             first = next(reversed(self._unbalanced))
             block = self.find(first)

@@ -22,6 +22,7 @@ Rules:
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -30,11 +31,11 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.common.key_range import KeyRange
-from kvdb.store.codecs.record_codec import RECORD, Event
+from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.engine.base import EngineError, Pair, never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
-from kvdb.store.history import History, history_key
+from kvdb.store.history import EventPart, History, history_key
 from kvdb.store.ranges.block_cache import BlockCache, Records
 from kvdb.store.ranges.key_blocks import KeyBlocks
 from kvdb.store.ranges.past_blocks import PastBlocks, PastRevisions
@@ -134,10 +135,36 @@ class KeyIndex:
             if block is not None:
                 self.cache.resize(block, block.write(key, new))
 
+    def note_deletions(
+        self,
+        revision: int,
+        keys: Sequence[bytes],
+        sizes: Sequence[int],
+        last: Sequence[Pair],
+    ) -> None:
+        """
+        Like `note_change` for the deletion of many keys, in time for each block.
+
+        @param keys: the deleted keys, in order.
+        @param sizes: for each position in `keys`, and for its end, the bytes of the
+            keys and values before it.
+        @param last: the last `RECENT_CHANGES` of the keys, with their records.
+        """
+        blocks, start = self.blocks, 0
+        while start < len(keys):
+            end = blocks.end(blocks.find(keys[start]))
+            stop = len(keys) if end is None else bisect_left(keys, end, start)
+            size = sizes[start] - sizes[stop]
+            self.cache.drop(blocks.change(keys[start], start - stop, size))
+            start = stop
+        self._changes.extend(
+            [(revision, key, RECORD.unpack_from(old)[1], -1) for key, old in last]
+        )
+
     def end_batch(self) -> None:
         """Split and merge blocks, now that the engine has the batch's changes."""
         try:
-            self.blocks.rebalance(self._scan)
+            self.blocks.rebalance(self._scan, self.time_limit)
         except EngineError:
             # The entries are applied, and that must not fail because of the index.  The
             # engine has noted any damage, which the member's health reports.
@@ -297,15 +324,17 @@ class KeyIndex:
         newest = self._changes[-1][0] if self._changes else self._opened_at
         return self._past.get(revision, keys, self.blocks, newest)
 
-    def events(self, after: int) -> Iterator[tuple[int, Sequence[Event]]]:
+    def events(self, after: int, first_part: int = 0) -> Iterator[EventPart]:
         """
-        Yield each revision above `after` with its changes, for `PastBlocks.undo_slice`.
+        Yield the changes of the revisions above `after`, for `PastBlocks.undo_slice`.
 
         @raise CompactedRevision: the changes are no longer in the engine.
         """
         if self._is_closed:
             raise CompactedRevision("a snapshot has replaced the history")
-        return self._history.events(self._batch, after, just_applied=True)
+        return self._history.event_parts(
+            self._batch, after, first_part=first_part, just_applied=True
+        )
 
 
 def bounds_of(keys: KeyRange) -> tuple[bytes, bytes]:

@@ -12,15 +12,15 @@ Rule: the blocks of a revision never change, except that their gaps are counted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
 from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
 from kvdb.store.codecs.command_codec import CommandType
-from kvdb.store.codecs.record_codec import Event
 from kvdb.store.errors import CompactedRevision
+from kvdb.store.history import EventPart
 from kvdb.store.ranges.key_blocks import KeyBlocks
 
 MAX_PAST_REVISIONS: Final = 1024
@@ -35,8 +35,11 @@ belong to one revision.  A block that is copied takes 24 bytes.
 UNDONE_AT_ONCE: Final = 500
 """The number of changes after which undoing them in a copy of the blocks pauses."""
 
-Events: TypeAlias = Callable[[int], Iterator[tuple[int, Sequence[Event]]]]
-"""A function that yields each revision after a given one with its changes, in order."""
+Events: TypeAlias = Callable[[int, int], Iterator[EventPart]]
+"""
+A function that yields the changes after a given revision, in order, from a given part
+of the next revision on.
+"""
 
 
 @define(slots=True, eq=False, repr=False)
@@ -48,12 +51,14 @@ class PastBlocks:
     @ivar _undone: the revision up to which the changes have been undone.
     @ivar _newest: the revision at which the blocks were copied.
     @ivar _budget: how many more changes are cheaper to undo than counting the keys.
+    @ivar _undone_parts: how many parts of the next revision have been undone.
     """
 
     blocks: KeyBlocks
     _undone: int = 0
     _newest: int = 0
     _budget: int = 0
+    _undone_parts: int = 0
 
     def undo_slice(self, events: Events) -> bool:
         """Undo some more of the later changes, and return whether all are undone."""
@@ -72,7 +77,9 @@ class PastBlocks:
 
     def _undo(self, events: Events) -> None:
         pause_at = self._budget - UNDONE_AT_ONCE
-        for revision, changes in events(self._undone):
+        for revision, changes, number, count in events(
+            self._undone, self._undone_parts
+        ):
             if revision > self._newest:
                 break
             for event in changes:
@@ -81,7 +88,8 @@ class PastBlocks:
                     self.blocks.change(event.key, 1, 0)
                 elif not event.previous:
                     self.blocks.change(event.key, -1, 0)
-            self._undone = revision
+            self._undone_parts = (number + 1) % count
+            self._undone = revision - 1 if self._undone_parts else revision
             self._budget -= len(changes)
             if self._budget <= pause_at:
                 return

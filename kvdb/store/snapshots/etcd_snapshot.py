@@ -45,7 +45,12 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import RECORD, decode_record
 from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Pair, View
 from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.history import decode_entry, history_key
+from kvdb.store.history import (
+    PART_EVENTS,
+    decode_entry,
+    decode_events_name,
+    history_key,
+)
 from kvdb.store.leases import decode_lease
 from kvdb.store.snapshots.etcd_accounts import auth_pairs, role_pairs, user_pairs
 from kvdb.wal.filesystem import DiskFull
@@ -220,8 +225,11 @@ class EtcdSnapshot:
                 notes.changes[_NOTE + _U64.pack(revision) + name] = _U64.pack(length)
                 yield length
         for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
+            first = decode_events_name(name[1:])[1] * PART_EVENTS
             for revision, events in decode_entry(name, data):
-                for number, event in enumerate(events if revision > start else ()):
+                for number, event in enumerate(
+                    events if revision > start else (), first
+                ):
                     key, newest = event.key, revision
                     if revision > self.compacted and 0 < event.previous <= start:
                         yield self._replaced(event.previous, 0, key)

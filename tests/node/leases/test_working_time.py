@@ -1,6 +1,6 @@
 """The clocks of leases count slow commits, but neither outages nor pauses."""
 
-from itertools import cycle
+from itertools import chain, cycle
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -46,11 +46,14 @@ class SlowLeader:
         self.syncing = []
         self._begin_commit()
 
-    def run(self, seconds):
+    def run(self, seconds, is_applying=False):
         for _ in range(round(seconds / TICK)):
             self.clock.advance(TICK)
             self.time.ticked(
-                is_leading=True, hears_leader=False, has_unapplied=bool(self.syncing)
+                is_leading=True,
+                hears_leader=False,
+                has_unapplied=bool(self.syncing),
+                is_applying=is_applying,
             )
             self.expiry.ticked(1)
 
@@ -116,3 +119,21 @@ def test_the_log_never_makes_a_renewal_older_than_it_is(commits):
         # What the log makes up for later is charged to a lease that was renewed then.
         assert max(lags, default=0) - lag < MAX_CLOCK_STEP_MS / 1000 + GRACE_SECONDS
         lags.append(lag)
+
+
+@pytest.mark.parametrize("entry_seconds", [1.0, 2.5, 8.0])
+def test_a_renewal_that_has_waited_for_a_long_entry_keeps_its_lease(entry_seconds):
+    leader = SlowLeader(TICK / 2)
+    leader.propose(GrantLease(1, 1))
+    for _ in range(4):  # repeated long entries must not pass for slow commits
+        leader.run(0.7)
+        leader.commit_seconds = chain([entry_seconds - TICK / 2], cycle([TICK / 2]))
+        leader.propose(RenewLease(99))
+        leader.run(entry_seconds - TICK, is_applying=True)
+        # The renewal has waited at its read barrier, so it is proposed only now.
+        leader.run(3 * TICK)
+        leader.propose(RenewLease(1))
+        leader.run(2 * TICK)
+        assert 1 in leader.leases.by_id
+    leader.run(5)
+    assert not leader.leases.by_id

@@ -1,0 +1,110 @@
+"""
+Prepares the deletion of many keys in slices, so that it takes effect in one short step.
+
+Rules: preparing changes nothing that a reader can see; `Keyspace.remove_prepared` then
+leaves the state that `Keyspace.remove` would leave for each of the keys.
+"""
+
+from __future__ import annotations
+
+from itertools import accumulate
+from typing import Final
+
+from attrs import define, field
+
+from kvdb.common.key_range import KeyRange
+from kvdb.store.codecs.command_codec import CommandType
+from kvdb.store.codecs.record_codec import EVENT, JOINS, RECORD
+from kvdb.store.engine.base import LongWrite, Pair
+from kvdb.store.history import deletion_records
+from kvdb.store.leases import attachment
+from kvdb.store.pace import Pace, Work
+from kvdb.store.ranges.key_index import RECENT_CHANGES, bounds_of
+
+PREPARED_FROM_KEYS: Final = 512
+"""
+The number of keys from which a command's deletions are prepared in slices.  Fewer are
+deleted in one turn of the reactor, which takes a few milliseconds.
+"""
+
+KEYS_AT_ONCE: Final = 64
+"""The keys whose deletion is prepared between two checks of the time."""
+
+_JOINING_DELETE: Final = int(CommandType.DELETE) | JOINS
+
+
+@define(slots=True, eq=False, repr=False)
+class Removal:
+    """
+    The prepared deletion of some keys at one revision.
+
+    @ivar write: has the changes to the engine, apart from the events.
+    @ivar keys: the keys, in order.
+    @ivar sizes: for each position in `keys`, and for its end, the bytes of the keys and
+        values before it.
+    @ivar events: the encoded event of each key, all with the flag `JOINS`.
+    @ivar key_bytes: the bytes of the keys alone.
+    @ivar last: the last keys with their records, as many as `KeyIndex` remembers.
+    """
+
+    write: LongWrite
+    keys: list[bytes] = field(factory=list)
+    sizes: list[int] = field(factory=lambda: [0])
+    events: list[bytes] = field(factory=list)
+    key_bytes: int = 0
+    last: list[Pair] = field(factory=list)
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+
+def prepare_removal(
+    found: list[Pair],
+    whole: KeyRange | None,
+    revision: int,
+    time_ms: int,
+    write: LongWrite,
+    pace: Pace,
+) -> Work[Removal]:
+    """
+    Prepare the deletion of keys at `revision`.
+
+    @param found: the keys with their current records, in order.  The list is emptied,
+        so that the records are not held twice.
+    @param whole: a range in which no key remains after the command; None if not known.
+    """
+    removal = Removal(write, last=found[-RECENT_CHANGES:])
+    # One marker for the range halves the time of the final write.  But each marker
+    # slows reads a little until it is compacted, so short ranges get none.
+    is_marked = whole is not None and len(found) >= PREPARED_FROM_KEYS
+    if whole is not None and is_marked:
+        write.remove_range(*bounds_of(whole))
+    found.reverse()
+    while found:
+        some = found[: -KEYS_AT_ONCE - 1 : -1]
+        del found[-KEYS_AT_ONCE:]
+        _add(removal, some, revision, time_ms)
+        if not is_marked:
+            write.add([(b"k" + key, None) for key, _ in some])
+        if pace.is_over():
+            yield
+    return removal
+
+
+def _add(removal: Removal, some: list[Pair], revision: int, time_ms: int) -> None:
+    """Add to `removal` what deleting `some` keys changes besides their records."""
+    changes: list[tuple[bytes, bytes | None]] = []
+    add_event, pack_event = removal.events.append, EVENT.pack
+    for key, record in some:
+        _, previous, _, lease = RECORD.unpack_from(record)
+        changes += deletion_records(key, revision, previous, record)
+        add_event(pack_event(len(key), _JOINING_DELETE, previous, time_ms) + key)
+        if lease:
+            changes.append((attachment(lease, key), None))
+    removal.write.add(changes)
+    keys = [key for key, _ in some]
+    removal.keys += keys
+    removal.key_bytes += sum(map(len, keys))
+    header = RECORD.size
+    sizes = [len(key) + len(record) - header for key, record in some]
+    removal.sizes += accumulate(sizes, initial=removal.sizes.pop())
