@@ -35,6 +35,7 @@ __all__ = [
     "MembershipRefused",
     "NoLeader",
     "NoSpace",
+    "NoSpaceForHistory",
     "NodeStatus",
     "NotCapable",
     "OutcomeUnknown",
@@ -82,6 +83,13 @@ class OutcomeUnknown(DatabaseError):
 
 class NoSpace(DatabaseError):
     """The request was refused without any effect, because a member's disk is full."""
+
+
+class NoSpaceForHistory(NoSpace):
+    """
+    A large deletion was refused without any effect, because a member's disk is full and
+    the deleted values would be copied to the history.  Smaller deletions may succeed.
+    """
 
 
 class TooLong(DatabaseError):

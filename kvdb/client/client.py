@@ -593,8 +593,9 @@ class Client(LeaseCalls, ClusterCalls):
         Delete all keys that begin with `prefix`, which must not be empty.  No slash is
         added, so the prefix `/app` also deletes `/apple`.
 
-        More than 1000 keys are deleted in parts, at several revisions.  If the outcome
-        of such a deletion was unknown, a retry deletes and counts only what is left.
+        More than 100,000 keys or 64 MiB are deleted in parts, at several revisions.  If
+        the outcome of such a deletion was unknown, a retry deletes and counts only what
+        is left.
 
         @raise OutcomeUnknown: keys may have been deleted, or may yet be.
         """

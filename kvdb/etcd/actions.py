@@ -192,16 +192,18 @@ class CallActions:
     ) -> None:
         """Finish the action of a unary call whose handler has returned `response`."""
         result = Result.OK
+        message: Any = response
         if isinstance(response, LongResponse):
             action.size += response.length
+            message = response.head
+        elif isinstance(response, bytes):
+            action.size += len(response)
         else:
-            is_encoded = isinstance(response, bytes)
-            message: Any = response
-            action.size += len(message) if is_encoded else message.ByteSize()
-            if action.operation.kind is Kind.CHANGE:
-                if is_encoded:
-                    message = method.response.FromString(message)
-                result = self._note_change(action, request, message)
+            action.size += message.ByteSize()
+        if action.operation.kind is Kind.CHANGE:
+            if isinstance(message, bytes):
+                message = method.response.FromString(message)
+            result = self._note_change(action, request, message)
         action.finish(result, "OK")
 
     def _note_change(self, action: Action, request: Any, response: Any) -> Result:

@@ -22,6 +22,7 @@ from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
 from kvdb.http.tasks import start
 from kvdb.http.turns import Steps, Turns
+from kvdb.queries.deletion import Deletions
 from kvdb.queries.range_query import SortMemory
 from kvdb.rights.lease_rights import may_use
 from kvdb.rights.rechecks import wait_and_check
@@ -39,8 +40,12 @@ of `--max-txn-ops`.  As in etcd, the limit for a nested transaction is reduced b
 the transactions around it use.
 """
 
-MAX_ALL_OPERATIONS: Final = 4096
-"""The limit on all compares and operations of a transaction, with nested ones."""
+MAX_ALL_OPERATIONS: Final = 16_384
+"""
+The limit on all compares and operations of a transaction, with nested ones.  A member
+validates and encodes a request in one turn of the reactor, which takes about 0.2 s at
+this limit.
+"""
 
 DEFAULT_MAX_KEY_BYTES: Final = 4096
 """The default limit on the length of a key that is written, in bytes."""
@@ -69,6 +74,7 @@ class Backend:
     @ivar sorting: the memory shared by range reads that are not sorted by key.
     @ivar max_txn_ops: the limit on the compares of a transaction, and on the operations
         in each of its branches.
+    @ivar deletions: owns the deletions that proceed in parts.
     @ivar _cached_header: the term, revision and result of the last `encoded_header`.
     """
 
@@ -80,6 +86,7 @@ class Backend:
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
     sorting: SortMemory = field(factory=SortMemory)
     max_txn_ops: int = field(default=MAX_OPERATIONS, kw_only=True)
+    deletions: Deletions = field(factory=Deletions, kw_only=True)
     _header: ResponseHeader = field(factory=ResponseHeader)
     _cached_header: tuple[int, int, bytes] = (-1, -1, b"")
     _cached_rotation: int = 0

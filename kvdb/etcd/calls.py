@@ -84,11 +84,14 @@ class LongResponse:
         are in consecutive pieces.
     @ivar close: releases what the pieces are made from; always called once, also if not
         all pieces were taken.
+    @ivar head: the response to a write without its repeated field, serialized, which
+        tells the audit log what has changed.
     """
 
     length: int
     pieces: Iterator[bytes]
     close: Callable[[], None]
+    head: bytes = b""
 
 
 UnaryResponse: TypeAlias = Message | bytes | LongResponse

@@ -28,6 +28,7 @@ from kvdb.etcd.services.watch import Watches
 from kvdb.etcd.transactions.txn import Txn
 from kvdb.etcd.version import VERSION
 from kvdb.http.turns import Turns
+from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.telemetry.limits import LimitHits
 
@@ -44,6 +45,7 @@ def make_services(
     version: str = VERSION,
     limit_hits: LimitHits | None = None,
     forwarder: RenewalForwarder | None = None,
+    deletions: Deletions | None = None,
 ) -> Services:
     """
     Create the handlers of all methods of etcd's API, for both gRPC and JSON.
@@ -57,6 +59,7 @@ def make_services(
     @param limit_hits: counts the watches that a limit refuses; by default, a new
         counter.
     @param forwarder: passes renewals of leases to the leader; None to serve them here.
+    @param deletions: owns the deletions that proceed in parts; by default, a new owner.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(
@@ -67,6 +70,7 @@ def make_services(
         max_request_bytes=max_request_bytes,
         max_key_bytes=max_key_bytes,
         max_txn_ops=max_txn_ops,
+        deletions=deletions or Deletions(),
     )
     keys, auth = KV(backend), Auth(backend)
     services = {

@@ -62,11 +62,18 @@ def kv_encoder(keys_only: bool) -> Encoder:
     return _encode_each_key if keys_only else _encode_each
 
 
+def encode_previous(found: Iterable[Found]) -> list[bytes]:
+    """Serialize each record as one of a `DeleteRangeResponse`'s `prev_kvs`."""
+    return _encode_each(found, tag=b"\x1a")
+
+
 def _encode_each_key(found: Iterable[Found]) -> list[bytes]:
     return _encode_each(found, keys_only=True)
 
 
-def _encode_each(found: Iterable[Found], keys_only: bool = False) -> list[bytes]:
+def _encode_each(
+    found: Iterable[Found], keys_only: bool = False, tag: bytes = b"\x12"
+) -> list[bytes]:
     parts: list[bytes] = []
     # The loop runs for every record, and local names are faster than global ones.
     whole, low, mask, unpack, start = (
@@ -98,7 +105,7 @@ def _encode_each(found: Iterable[Found], keys_only: bool = False) -> list[bytes]
                 b"\x30" + whole[lease] if lease else b"",
             )
         )
-        parts.append(b"\x12" + whole[len(one)] + one)
+        parts.append(tag + whole[len(one)] + one)
     return parts
 
 

@@ -154,6 +154,7 @@ class Site(server.Site):
         connections.
     @param is_for_probes: whether all of the server's requests are served in the lane of
         health checks.
+    @param stop_work: ends the work that outlives its requests, when the server stops.
     """
 
     noisy = False
@@ -172,11 +173,13 @@ class Site(server.Site):
         calls: Calls | None = None,
         make_http2: Callable[[Site], HTTP2] | None = None,
         is_for_probes: bool = False,
+        stop_work: Callable[[], None] = lambda: None,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self._fast_path = fast_path
         self._label_of = label_of
+        self._stop_work = stop_work
         self._streams = streams
         self._max_connections = max_connections
         self._clock: IReactorTime = kwargs["reactor"]
@@ -335,8 +338,9 @@ class Site(server.Site):
                 if not channel.busy:
                     channel.loseConnection()
             if not self.open:
-                return
+                break
             yield deferLater(clock, FINISH_STEP)
+        self._stop_work()
         for channel in list(self.open):
             channel.transport.abortConnection()
 

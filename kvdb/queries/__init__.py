@@ -6,7 +6,7 @@ Begin with `range_query`.
 ::
 
     range_query, folded_keys           read ranges, also folded at a delimiter
-    deletion                           deletes ranges
+    deletion, deletion_parts           delete ranges
     transaction_reads, changed_view    the reads in a transaction, and what they see
     checksum                           a checksum over all keys, to compare members
     renewals                           renewals of leases, which share commands

@@ -1,14 +1,16 @@
 """
-Deletions of ranges of any size.
+Deletions of ranges of any size, and the ends of leases.
 
-Up to `MAX_CHANGED_KEYS` keys are deleted at once, at one revision.  More keys are
-deleted in parts, one after the other, since a command blocks every member while it is
-applied: others may see a part of the deletion, and a key that is created meanwhile may
-be deleted or not.  The keys of a lease are also deleted in parts.
+A deletion is one command, and takes one revision, if the store accepts it
+(`kvdb.store.transaction`).  A larger range is deleted in parts, one after the other
+(`kvdb.queries.deletion_parts`), and others may see it partly deleted.  The keys of a
+larger lease are deleted in parts too, which the leader continues if nobody else does.
 
 Rules:
 
-* an error says that nothing was done only if no key was deleted;
+* an error says that nothing was done only if no key was deleted, and none will be;
+* a deletion in parts belongs to the member, not to its request.  It ends when the range
+  is deleted, when one part has failed too often, or when the member stops;
 * after each part of a range there is a pause as long as the part took: half of the time
   is left to other requests, on all members.
 """
@@ -16,39 +18,72 @@ Rules:
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from itertools import islice
 from typing import Final
 
-from attrs import frozen
-from twisted.internet.defer import Deferred, inlineCallbacks
+from attrs import define, field, frozen
+from twisted.internet.defer import CancelledError, Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from kvdb.common.key_range import KeyRange
-from kvdb.database import Database, NoSpace
+from kvdb.database import (
+    Database,
+    DatabaseError,
+    NoSpace,
+    NoSpaceForHistory,
+    OutcomeUnknown,
+    Stopping,
+    Unavailable,
+)
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.after_commit import after_commit
+from kvdb.queries.deletion_parts import Part, PartSize
 from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason
+from kvdb.store.engine.base import EngineError
+from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS
+from kvdb.store.releases import LARGE_CHANGES
 from kvdb.store.transaction import DeleteKeys, Transaction
+from kvdb.telemetry.limits import Limit
 
-KEYS_IN_PART: Final = 128
+log = Logger(namespace="kvdb.queries")
+
+KEYS_IN_LARGE_PART: Final = 8192
 """The most keys deleted at one revision when a range is too large to delete at once."""
 
-BYTES_IN_PART: Final = 256 << 10
+BYTES_IN_LARGE_PART: Final = 4 << 20
 """
-The bytes of values deleted at one revision when a range is too large to delete at once.
-The last value of each part may exceed this size.
+The bytes of keys and records deleted at one revision when a range is too large to
+delete at once.  The last record of each part may exceed this size.  A part also
+compares its keys, so it must stay below `MAX_COMPARED_BYTES`.
 """
 
+KEYS_IN_PART: Final = 128
+"""
+The most keys in one part of a deletion while a disk is full, or while a member may run
+an earlier release, which serves nothing else as long as it applies a command.
+"""
+
+BYTES_IN_PART: Final = 256 << 10
+"""The bytes of keys and records after which a part of at most `KEYS_IN_PART` ends."""
+
 WAIT_SECONDS: Final = 0.1
+"""Seconds before the retry of a part of a deletion that a full disk has refused."""
+
+RETRY_SECONDS: Final = 1.0
 """
-Seconds to wait before retrying when a large range is deleted in several commands and a
-full disk refuses one of them.
+Seconds before the retry of a part of a deletion that has failed for another reason
+than a full disk, such as a change of leader.
 """
+
 MAX_WAITS: Final = 30
 """
-The most retries of one command when a large range is deleted in several commands and
-the disk is full.  The retries give the earlier commands time to free space.
+The most retries of one part of a deletion.  The retries give the earlier parts time to
+free space, and the cluster time to elect a leader.
 """
+
+MAX_DELETIONS_IN_PARTS: Final = 64
+"""The most ranges that one member deletes in parts at the same time."""
 
 
 class DeletionRefused(Exception):
@@ -74,70 +109,204 @@ class Deletion:
     parts: int = 1
 
 
+@define(slots=True, eq=False)
+class Deletions:
+    """The owner of a member's deletions in parts, which outlive their requests."""
+
+    _running: dict[_DeletionInParts, Deferred[None]] = field(factory=dict)
+    _is_stopped: bool = False
+
+    def start(self, deletion: _DeletionInParts) -> None:
+        """
+        Run `deletion` until it ends, or until `stop`.
+
+        @raise Unavailable: `MAX_DELETIONS_IN_PARTS` deletions are running, or the
+            member stops.
+        """
+        if self._is_stopped:
+            raise Stopping
+        if len(self._running) >= MAX_DELETIONS_IN_PARTS:
+            raise Unavailable(
+                f"{MAX_DELETIONS_IN_PARTS} ranges are being deleted in parts, which is"
+                " the maximum",
+                "Retry, or ask another member.",
+                limit=Limit.DELETIONS_IN_PARTS,
+            )
+        running = self._running[deletion] = deletion.run()
+        running.addBoth(self._forget, deletion)
+
+    def _forget(self, _: object, deletion: _DeletionInParts) -> None:
+        del self._running[deletion]
+
+    def stop(self) -> None:
+        """End all deletions in parts, because the member stops."""
+        self._is_stopped = True
+        for running in list(self._running.values()):
+            running.cancel()
+
+
 def delete_range(
-    database: Database, keys: KeyRange, turns: Turns, idempotency_key: bytes = b""
+    database: Database,
+    keys: KeyRange,
+    turns: Turns,
+    idempotency_key: bytes = b"",
+    owner: Deletions | None = None,
 ) -> Deferred[Deletion]:
     """
     Delete all keys in a range: atomically if possible, or in several commands, each
-    with its own revision, if the range has too many keys.
+    with its own revision, if the range is too large.  Cancelling the Deferred does not
+    end the deletion.
 
     @param idempotency_key: keeps a retry from being applied twice, but only if the
         deletion is atomic.  Repeating a deletion in several commands deletes the keys
         that are left.
+    @param owner: bounds and ends the deletions in parts; by default, a new one.
     @raise DeletionRefused: the idempotency key was used for another request.
     """
+    done: Deferred[Deletion] = Deferred()
 
-    def finish(outcome: Outcome) -> Deletion | Deferred[Deletion]:
+    def continue_in_parts() -> None:
+        deletion = _DeletionInParts(
+            database, turns, done, keys, database.store.revision
+        )
+        (owner or Deletions()).start(deletion)
+
+    def applied(outcome: Outcome) -> None:
         if outcome.status is OutcomeStatus.DONE:
-            return Deletion(outcome.revision, outcome.results[-1])
-        if outcome.reason is not Reason.TOO_MANY_KEYS:
+            done.callback(Deletion(outcome.revision, outcome.results[-1]))
+        elif outcome.reason is Reason.TOO_MANY_KEYS:
+            continue_in_parts()
+        else:
             raise DeletionRefused(outcome)
-        return _delete_in_parts(database, keys, turns)
+
+    def refused(failure: Failure) -> Deferred[None]:
+        failure.trap(NoSpaceForHistory)
+        # The command was not applied, so this member may lack writes that were
+        # acknowledged before the request.  They must not count as newer, and be spared.
+        return database.read_barrier().addCallback(lambda _: continue_in_parts())
 
     command = Transaction(success=[DeleteKeys(keys)], idempotency_key=idempotency_key)
-    return database.write(command).addCallback(finish)
+    database.write(command).addCallbacks(applied, refused).addErrback(done.errback)
+    return done
 
 
-@inlineCallbacks
-def _delete_in_parts(
-    database: Database, keys: KeyRange, turns: Turns
-) -> Steps[Deletion]:
-    deleted = parts = waits = 0
-    low = keys.low
-    while True:
-        yield turns.turn()
-        with _partly_deleted(bool(deleted)):
-            high = _end_of_part(database, KeyRange(low, keys.high))
-            command = Transaction(success=[DeleteKeys(KeyRange(low, high))])
-            began = turns.clock.seconds()
+@define(slots=True, eq=False)
+class _DeletionInParts:
+    """
+    Deletes the keys of a range that were written at or before the revision `began`.
+
+    @ivar _done: gets the result or the first error, unless the caller has gone away.
+    @ivar _rest: the end of the range, which is still to be deleted; None after the end.
+    @ivar _most_keys: shrinks while writes into the range make parts fail.
+    @ivar _may_have_deleted: whether any part was applied, or has an unknown outcome.
+    """
+
+    _database: Database
+    _turns: Turns
+    _done: Deferred[Deletion]
+    _rest: KeyRange | None
+    _began: int
+    _most_keys: int = field(factory=lambda: KEYS_IN_LARGE_PART)
+    _is_short_of_space: bool = False
+    _may_have_deleted: bool = False
+    _revision: int = 0
+    _deleted: int = 0
+    _parts: int = 0
+
+    @inlineCallbacks
+    def run(self) -> Steps[None]:
+        """Delete all parts, and notify the caller.  The Deferred never fails."""
+        try:
+            while self._rest is not None:
+                yield from self._delete_part_patiently(self._rest)
+        except Exception as error:
+            reason = Stopping() if isinstance(error, CancelledError) else error
+            if not isinstance(reason, DatabaseError | EngineError):
+                log.failure("a deletion in parts has failed")
+            elif self._may_have_deleted:
+                log.warn(
+                    "a deletion in parts has ended after {count} keys, so repeat it to"
+                    " delete the rest: {reason}",
+                    count=self._deleted,
+                    reason=str(reason),
+                )
+            self._report(reason)
+            return
+        if not self._done.called:
+            revision = self._revision or self._database.store.revision
+            self._done.callback(Deletion(revision, self._deleted, self._parts))
+
+    def _report(self, error: Exception) -> None:
+        """Pass `error` to the caller, if it still waits."""
+        if self._done.called:
+            return
+        try:
+            with _partly_deleted(self._may_have_deleted):
+                raise error
+        except Exception:
+            self._done.errback(Failure())
+
+    def _delete_part_patiently(self, rest: KeyRange) -> Steps[None]:
+        """Delete the first part of `rest`, and retry after temporary failures."""
+        for waits in range(MAX_WAITS + 1):
             try:
-                outcome: Outcome = yield database.write(command)
+                yield from self._delete_part(rest)
+                return
             except NoSpace:
-                if waits >= MAX_WAITS:
+                if waits == MAX_WAITS:
                     raise
-                waits += 1
-                yield deferLater(turns.clock, WAIT_SECONDS)
-                continue
+                self._is_short_of_space, seconds = True, WAIT_SECONDS
+            except (Unavailable, OutcomeUnknown) as error:
+                self._may_have_deleted |= isinstance(error, OutcomeUnknown)
+                is_final = waits == MAX_WAITS or isinstance(error, Stopping)
+                if is_final or not self._may_have_deleted:
+                    raise
+                # The retries may take minutes, and the count may be wrong by now.
+                self._report(error)
+                seconds = RETRY_SECONDS
+            yield deferLater(self._turns.clock, seconds)
+
+    def _delete_part(self, rest: KeyRange) -> Steps[None]:
+        store, clock, size = self._database.store, self._turns.clock, self._part_size()
+        part = Part(rest, self._began, size)
+        while part.rest is not None and not part.is_full:
+            yield self._turns.turn()
+            read = store.read(part.rest, min(PART_KEYS, size.keys + 1), PART_BYTES)
+            part.add(read.found(), read.rest)
+        if part.is_empty:
+            self._rest = None
+            return
+        proposed_at = clock.seconds()
+        try:
+            outcome: Outcome = yield self._database.write(part.command())
+        except CancelledError:
+            self._may_have_deleted = True  # a proposal cannot be withdrawn
+            raise
+        # A part is refused if long values were written into it since it was read.
+        spared: bytes | None = rest.low
         if outcome.status is OutcomeStatus.DONE:
-            parts, waits = parts + 1, 0
-            deleted += outcome.results[-1]
-            if high == keys.high:
-                return Deletion(outcome.revision, deleted, parts)
-            assert high is not None, "a part that is not the last one has an end"
-            low = high
-            yield deferLater(turns.clock, turns.clock.seconds() - began)
+            spared = part.first_spared_by(outcome)
+            if count := part.deleted_by(outcome):
+                self._may_have_deleted, self._revision = True, outcome.revision
+                self._deleted += count
+                self._parts += 1
+        if spared is None:
+            self._rest, self._most_keys = part.rest, 2 * size.keys
+        else:
+            self._rest = KeyRange(spared, rest.high)
+            self._most_keys = max(1, size.keys // 2)
+        if self._rest is not None:
+            yield deferLater(clock, clock.seconds() - proposed_at)
 
-
-def _end_of_part(database: Database, rest: KeyRange) -> bytes | None:
-    """The exclusive upper bound of the next part to delete from the range `rest`."""
-    size = 0
-    found = database.store.range(rest, KEYS_IN_PART + 1)
-    for key, record in islice(found, KEYS_IN_PART):
-        size += len(record.value)
-        if size > BYTES_IN_PART:
-            return key + b"\0"
-    following = next(found, None)
-    return rest.high if following is None else following[0]
+    def _part_size(self) -> PartSize:
+        database = self._database
+        if (
+            database.store.known_version < LARGE_CHANGES
+            or self._is_short_of_space
+            or database.is_full()
+        ):
+            return PartSize(min(self._most_keys, KEYS_IN_PART), BYTES_IN_PART)
+        return PartSize(min(self._most_keys, KEYS_IN_LARGE_PART), BYTES_IN_LARGE_PART)
 
 
 def _partly_deleted(has_changed: bool = True) -> AbstractContextManager[None]:

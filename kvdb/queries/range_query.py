@@ -30,6 +30,7 @@ from attrs import define, field, frozen
 from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
 
 from kvdb.common.key_range import KeyRange
+from kvdb.database import Unavailable
 from kvdb.http.turns import Steps, Turns
 from kvdb.queries.changed_view import ChangedView
 from kvdb.store.codecs.record_codec import RECORD
@@ -319,6 +320,7 @@ class _Serializer:
 
     query: RangeQuery
     encode: Encoder
+    has_committed: bool = False
     kept: list[bytes] = field(factory=list)
     selected: int = 0
     kept_bytes: int = 0
@@ -348,7 +350,13 @@ class _Serializer:
         if not self.is_long:
             return RangeResult(view.revision, count, more, serialized=self.kept)
         assert isinstance(view, RangeView), "a transaction's result is never streamed"
-        view.hold()
+        try:
+            view.hold()
+        except Unavailable:
+            # Each view beyond the limit follows a deletion of over `MAX_KEPT_BYTES`,
+            # and is closed when its client has read nothing for a while.
+            if not self.has_committed:
+                raise
         long = LongRange(self.size, self.query, view, self.encode)
         return RangeResult(view.revision, count, more, long=long)
 
@@ -492,6 +500,7 @@ def run_query(
     encode: Encoder | None = None,
     memory: SortMemory | None = None,
     slot: Slot | None = None,
+    has_committed: bool = False,
 ) -> Steps[RangeResult]:
     """
     Run a range query on `view`, pausing regularly so that other requests can run.
@@ -504,6 +513,8 @@ def run_query(
     @param memory: the budget that this query shares with other queries.
     @param slot: the permit to hold a large result, if several queries of one request
         share it; the caller then releases it.
+    @param has_committed: whether the query's request has changed keys, so that the
+        limit on slow readers must not refuse it.
     @raise Unavailable: the result is long, and there are too many slow readers.
     """
     shared = memory or SortMemory()
@@ -511,7 +522,7 @@ def run_query(
     def new_collector() -> _Collector | _Serializer:
         if encode is None or query.is_sorted:
             return _Collector(query, shared)
-        return _Serializer(query, encode)
+        return _Serializer(query, encode, has_committed)
 
     own_slot = Slot(shared)
     slot = slot or own_slot

@@ -24,6 +24,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Steps, Turns
 from kvdb.http.web_pages import Hosts, Origins
+from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.rights.rechecks import wait_and_check
 from kvdb.store.commands import Command, Outcome
@@ -84,6 +85,7 @@ class Context:
     @ivar exposition, rates: functions that return the member's Prometheus metrics, and
         its rates and latencies of the last hour; None if the member has no metrics.
     @ivar forwarder: passes renewals of leases to the leader; None to serve them here.
+    @ivar deletions: owns the deletions that proceed in parts.
     @ivar last_events: caches the changes that were last sent to a watch, with their
         encoding, so that other watches can reuse it.  There is one entry for each
         choice of values in events: none, the new one, or both old and new.
@@ -99,6 +101,7 @@ class Context:
     exposition: Exposition | None
     rates: Rates | None
     forwarder: RenewalForwarder | None = None
+    deletions: Deletions = field(factory=Deletions)
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)
 

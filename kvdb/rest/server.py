@@ -24,6 +24,7 @@ from kvdb.http.turns import Turns
 from kvdb.http2.connection import HTTP2Connection
 from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService
+from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder, RenewalServer
 from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
@@ -67,6 +68,7 @@ def make_site(
     database.serve_calls(
         RenewalServer(database, turns, guard, Renewals(database, clock)).serve
     )
+    deletions = Deletions()
     services = make_services(
         database,
         clock,
@@ -78,6 +80,7 @@ def make_site(
         version=settings.etcd_version,
         limit_hits=limit_hits,
         forwarder=forwarder,
+        deletions=deletions,
     )
     activity = Activity(database, clock, guard, audit)
     actions = CallActions(activity, database)
@@ -92,6 +95,7 @@ def make_site(
         exposition=exposition,
         rates=rates,
         forwarder=forwarder,
+        deletions=deletions,
     )
     calls = GrpcService(
         services,
@@ -140,6 +144,7 @@ def make_site(
         is_urgent=partial(_is_urgent, settings.has_probes),
         calls=calls,
         make_http2=make_http2,
+        stop_work=deletions.stop,
     )
     site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample
     return site

@@ -37,6 +37,8 @@ from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
     MAX_COMPARED_BYTES,
     MAX_COMPARED_KEYS,
+    MAX_DELETED_BYTES,
+    MAX_DELETED_KEYS,
     MAX_REPLACED_BYTES,
     PutKey,
     Transaction,
@@ -84,9 +86,11 @@ need no check.
 APPLIED_LIMITS: Final[Mapping[Reason, tuple[Limit, str]]] = {
     Reason.TOO_MANY_KEYS: (
         Limit.TRANSACTION_KEYS,
-        f"a transaction changes more than {MAX_CHANGED_KEYS} keys or"
-        f" {MAX_REPLACED_BYTES >> 20} MiB, or compares more than"
-        f" {MAX_COMPARED_KEYS} keys or {MAX_COMPARED_BYTES >> 20} MiB",
+        f"a transaction deletes more than {MAX_DELETED_KEYS} keys or"
+        f" {MAX_DELETED_BYTES >> 20} MiB, or compares more than"
+        f" {MAX_COMPARED_KEYS} keys or {MAX_COMPARED_BYTES >> 20} MiB; until all"
+        f" members are upgraded, it may set or delete only {MAX_CHANGED_KEYS} keys and"
+        f" {MAX_REPLACED_BYTES >> 20} MiB",
     ),
     Reason.TOO_MANY_LEASES: (
         Limit.LEASES,

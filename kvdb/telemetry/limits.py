@@ -97,6 +97,7 @@ class Limit(Enum):
     # Members.
     WAITING_WRITES = "refused a write: too many are waiting"
     WAITING_RENEWALS = "refused a renewal of a lease: too many are waiting"
+    DELETIONS_IN_PARTS = "refused a large deletion: too many are in progress"
     WAITING_READS = "refused a read: too many are waiting"
 
 

@@ -90,7 +90,7 @@ ABSENT: Final = {**ONE, "target": "CREATE", "result": "EQUAL", "create_revision"
 
 USES_LEASE: Final = "write:/l/ write:/m/"
 UPDATES: Final = "read:/a/ write:/a/"
-SMALL_PARTS: Final = {"kvdb.store.transactor.MAX_CHANGED_KEYS": 1}
+SMALL_PARTS: Final = {"kvdb.store.transactor.MAX_DELETED_KEYS": 1}
 
 
 def both_reads(
@@ -144,8 +144,8 @@ ETCD: Final = (
          f"write:/a/ {USES_LEASE}", "Transaction"),
     Path("delete", WRITE, "KV/DeleteRange", ALL, "write:/a/", "Transaction"),
     Path("delete in parts", WRITE, "KV/DeleteRange", ALL, "write:/a/",
-         "Transaction range",
-         limits={**SMALL_PARTS, "kvdb.queries.deletion.KEYS_IN_PART": 1}),
+         "Transaction read",
+         limits={**SMALL_PARTS, "kvdb.queries.deletion.KEYS_IN_LARGE_PART": 1}),
     Path("delete with the previous values", WRITE, "KV/DeleteRange",
          {**ALL, "prev_kv": True}, UPDATES, "Transaction"),
     Path("compact", WRITE, "KV/Compact", {"revision": 2}, "admin", "Compact"),

@@ -12,6 +12,7 @@ from kvdb.database import OutcomeUnknown, Stopping, Unavailable
 from kvdb.etcd.messages import (
     CampaignRequest,
     DeleteRangeRequest,
+    DeleteRangeResponse,
     LockRequest,
     PutRequest,
     RangeRequest,
@@ -30,8 +31,8 @@ from kvdb.store.engine.base import EngineDamaged
 from kvdb.store.history import history_key
 from kvdb.store.ranges import shared_views
 from kvdb.store.ranges.shared_views import MAX_HELD_VIEWS, REOPENED_FROM
-from kvdb.store.transaction import MAX_CHANGED_KEYS
 from tests.etcd.busy_member import QUEUE, Member
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import Server
 
 OWNER = {
@@ -95,7 +96,8 @@ def test_short_reads_succeed_while_slow_readers_hold_all_views(monkeypatch):
     deleted = member.call(
         member.kv.delete_range, DeleteRangeRequest(key=b"other", prev_kv=True)
     )
-    assert [one.key for one in deleted.prev_kvs] == [b"other"]
+    [previous] = DeleteRangeResponse.FromString(deleted).prev_kvs
+    assert previous.key == b"other"
     assert all(isinstance(response, bytes) for [response] in ranges)
     assert all(one.sent[-1].range_response.count == 40 for one in streams)
 
@@ -273,13 +275,14 @@ def test_a_damaged_store_after_an_http_transaction_is_an_unknown_outcome():
     assert store.get(b"/a").value == b"1"
 
 
-def test_a_damaged_store_during_a_deletion_in_parts_is_an_unknown_outcome():
+def test_a_damaged_store_during_a_deletion_in_parts_is_an_unknown_outcome(monkeypatch):
+    limit_deletions(monkeypatch.setattr, 100, 10)
     member = Member()
-    member.fill(MAX_CHANGED_KEYS + 200)
+    member.fill(500)
     result = []
     keys, turns = with_prefix(b"lock/"), member.backend.turns
     deletion.delete_range(member.database, keys, turns).addBoth(result.append)
-    member.store.engine.corrupt_keys = frozenset({b"klock/01100"})
+    member.store.engine.corrupt_keys = frozenset({b"klock/00490"})
     member.finish()
     assert isinstance(result[0].value, OutcomeUnknown)
     assert str(result[0].value).startswith("some of the keys were deleted")

@@ -62,7 +62,7 @@ def test_the_largest_transaction_fits_an_entry():
     assert server.database.store.get(b"k").value == put.value
 
 
-@pytest.mark.parametrize("limit", [2, 1000])
+@pytest.mark.parametrize("limit", [2, 5000])
 def test_the_number_of_operations_in_a_transaction(limit):
     server = Server(RestSettings(max_txn_ops=limit))
     site, method = server.site(), "etcdserverpb.KV/Txn"
@@ -74,8 +74,8 @@ def test_the_number_of_operations_in_a_transaction(limit):
 
 
 def test_the_limit_on_all_operations_holds_without_nesting():
-    server = Server(RestSettings(max_txn_ops=4096))
-    site, reads = server.site(), [{"request_range": {"key": b"k"}}] * 2049
+    server = Server(RestSettings(max_txn_ops=16384))
+    site, reads = server.site(), [{"request_range": {"key": b"k"}}] * 8193
     request = TxnRequest(success=reads, failure=reads)
     status = status_of(server, site, "etcdserverpb.KV/Txn", request)
     assert status == Code.INVALID_ARGUMENT

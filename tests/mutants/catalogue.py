@@ -1641,8 +1641,8 @@ MUTANTS: Final = (
     Mutant(
         "a deletion in parts counts only the last part",
         "queries/deletion.py",
-        "            deleted += outcome.results[-1]\n",
-        "            deleted = outcome.results[-1]\n",
+        "self._deleted += count\n",
+        "self._deleted = count\n",
         tests="tests/queries tests/rest/handlers/test_listing.py",
     ),
     # Checks after a wait.
@@ -1712,17 +1712,17 @@ MUTANTS: Final = (
     ),
     # Ends of parts, caches, and crossings.
     Mutant(
-        "a part of a deletion ends before its long record",
-        "queries/deletion.py",
-        'return key + b"\\0"',
-        "return key",
-        tests="tests/queries/test_part_ends.py",
+        "a deletion in parts deletes a key that was written after it began",
+        "queries/deletion_parts.py",
+        "Relation.LESS, self._began + 1)",
+        "Relation.GREATER, 0)",
+        tests="tests/queries/test_deletion.py",
     ),
     Mutant(
         "the next part of a deletion begins a key late",
-        "queries/deletion.py",
-        "low = high\n",
-        'low = high + b"\\0"\n',
+        "queries/deletion_parts.py",
+        "KeyRange(key, self.rest.high)",
+        'KeyRange(key + b"\\0", self.rest.high)',
         tests="tests/queries/test_part_ends.py",
     ),
     Mutant(

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.task import Clock
 
-from kvdb.common.key_range import ALL_KEYS
-from kvdb.database import DatabaseError, OutcomeUnknown, Unavailable
+from kvdb.common.key_range import ALL_KEYS, KeyRange
+from kvdb.database import DatabaseError, NoSpaceForHistory, OutcomeUnknown, Unavailable
 from kvdb.http.turns import Turns
-from kvdb.queries.deletion import delete_range, end_lease
+from kvdb.queries import deletion as deletion_module
+from kvdb.queries.deletion import Deletions, delete_range, end_lease
 from kvdb.store.commands import (
     Command,
     EndLease,
@@ -20,10 +22,12 @@ from kvdb.store.commands import (
     OutcomeStatus,
     Put,
 )
-from kvdb.store.transaction import MAX_CHANGED_KEYS
+from kvdb.store.transaction import Transaction
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import LocalDatabase
 
-KEYS = MAX_CHANGED_KEYS + 9
+LIMIT = 200
+KEYS = LIMIT + 9
 
 
 class Failing(LocalDatabase):
@@ -34,13 +38,14 @@ class Failing(LocalDatabase):
     def write(self, command: Command) -> Deferred[Outcome]:
         if self.left is not None:
             self.failure = None if self.left else Unavailable("no leader")
-            self.left -= 1
+            self.left = max(0, self.left - 1)
         return super().write(command)
 
 
 @pytest.fixture
-def database() -> Failing:
-    """Many keys, all attached to lease 7."""
+def database(monkeypatch: pytest.MonkeyPatch) -> Failing:
+    """Too many keys for one revision, all attached to lease 7."""
+    limit_deletions(monkeypatch.setattr, LIMIT, 64)
     database = Failing()
     database.write(GrantLease(7, 60))
     for number in range(KEYS):
@@ -58,9 +63,17 @@ def result(deferred: Deferred[Any]) -> Any:
 def delete_all(database: Failing) -> Any:
     clock = Clock()
     deletion = delete_range(database, ALL_KEYS, Turns(clock))
+    settle(clock)
+    return result(deletion)
+
+
+def settle(clock: Clock) -> None:
     while clock.getDelayedCalls():
         clock.advance(1)
-    return result(deletion)
+
+
+def left(database: Failing) -> list[bytes]:
+    return [key for key, _ in database.store.range(ALL_KEYS, 10_000)]
 
 
 @pytest.mark.parametrize(
@@ -91,6 +104,100 @@ def test_parts_leave_half_of_the_time_to_other_requests(database: Failing) -> No
         assert not database.held
         clock.advance(0.01)
     assert result(deletion).deleted == KEYS
+
+
+@pytest.mark.parametrize("during_first_command", [False, True])
+def test_a_deletion_goes_on_without_its_caller(
+    database: Failing, during_first_command: bool
+) -> None:
+    clock = Clock()
+    database.hold = during_first_command
+    deletion = delete_range(database, ALL_KEYS, Turns(clock))
+    deletion.cancel()
+    assert type(result(deletion)) is CancelledError
+    assert left(database)
+    database.hold = False
+    for waiting in database.held:
+        waiting.callback(database.outcomes[-1])
+    settle(clock)
+    assert not left(database)
+
+
+def test_a_deletion_goes_on_after_a_change_of_leader(database: Failing) -> None:
+    clock = Clock()
+    database.left = 2
+    deletion = delete_range(database, ALL_KEYS, Turns(clock))
+    clock.advance(0)
+    assert type(result(deletion)) is OutcomeUnknown
+    database.left = database.failure = None
+    settle(clock)
+    assert not left(database)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_keys_that_are_written_meanwhile_are_spared(
+    database: Failing, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    random, written, write = Random(seed), set(), database.write
+    overwritten, first = 0, len(database.outcomes)
+
+    def write_after_others(command: Command) -> Deferred[Outcome]:
+        nonlocal overwritten
+        assert len(database.outcomes) < 5000, "it makes no progress"
+        for _ in range(3 * seed if len(database.outcomes) > first else 0):
+            key = b"%04d" % random.randrange(KEYS) + random.choice([b"", b"+"])
+            is_old = key not in written and database.store.get(key) is not None
+            overwritten += is_old
+            written.add(key)
+            write(Put(key, b"new"))
+        return write(command)
+
+    monkeypatch.setattr(database, "write", write_after_others)
+    assert delete_all(database).deleted == KEYS - overwritten
+    assert left(database) == sorted(written)
+
+
+def test_a_full_disk_gets_small_parts(
+    database: Failing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deletion_module, "KEYS_IN_PART", 10)
+    write, database.full = database.write, True
+
+    def refuse_the_whole(command: Command) -> Deferred[Outcome]:
+        assert isinstance(command, Transaction)
+        is_part = isinstance(command.success[0], Transaction)
+        return write(command) if is_part else fail(NoSpaceForHistory("full"))
+
+    monkeypatch.setattr(database, "write", refuse_the_whole)
+    deletion = delete_all(database)
+    assert (deletion.deleted, deletion.parts, database.barriers) == (KEYS, 21, 1)
+
+
+def test_the_owner_bounds_and_ends_deletions(
+    database: Failing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deletion_module, "MAX_DELETIONS_IN_PARTS", 1)
+    limit_deletions(monkeypatch.setattr, 10)
+    clock, owner = Clock(), Deletions()
+    first = delete_range(database, ALL_KEYS, Turns(clock), owner=owner)
+    second = delete_range(database, ALL_KEYS, Turns(clock), owner=owner)
+    assert type(result(second)) is Unavailable
+    owner.stop()
+    assert type(result(first)) is OutcomeUnknown
+    settle(clock)
+    assert len(left(database)) == KEYS - 10
+
+
+def test_a_finished_deletion_leaves_its_place_to_the_next(
+    database: Failing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deletion_module, "MAX_DELETIONS_IN_PARTS", 1)
+    limit_deletions(monkeypatch.setattr, 10)
+    clock, owner = Clock(), Deletions()
+    for keys in (KeyRange(b"", b"0100"), ALL_KEYS):
+        delete_range(database, keys, Turns(clock), owner=owner)
+        settle(clock)
+    assert not left(database)
 
 
 def test_an_error_tells_whether_keys_of_a_lease_were_deleted(database: Failing) -> None:

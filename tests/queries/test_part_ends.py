@@ -24,6 +24,10 @@ def servers(monkeypatch):
     for name, limit in {
         "queries.deletion.KEYS_IN_PART": 2,
         "queries.deletion.BYTES_IN_PART": LONG // 2,
+        "queries.deletion.KEYS_IN_LARGE_PART": 2,
+        "queries.deletion.BYTES_IN_LARGE_PART": LONG // 2,
+        "store.transactor.MAX_DELETED_KEYS": 3,
+        "store.transactor.MAX_DELETED_BYTES": LONG // 2,
         "store.transactor.MAX_CHANGED_KEYS": 3,
         "store.transactor.MAX_REPLACED_BYTES": LONG // 2,
         "rest.listing.MAX_PAGE_BYTES": LONG // 2,

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.http.turns import Turns
 from kvdb.queries import range_query
-from kvdb.queries.deletion import KEYS_IN_PART, delete_range
+from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (
     NoMemory,
     RangeQuery,
@@ -26,7 +26,8 @@ from kvdb.queries.range_query import (
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Put
 from kvdb.store.ranges import range_part
-from kvdb.store.transaction import MAX_CHANGED_KEYS, Target
+from kvdb.store.transaction import Target
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import LocalDatabase
 
 
@@ -180,10 +181,11 @@ def test_a_cancelled_query_releases_its_view() -> None:
     assert not database.store.open_ranges
 
 
-def test_deletions_in_parts() -> None:
+def test_deletions_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_deletions(monkeypatch.setattr, 1000, 128)
     database = LocalDatabase()
     clock = SlowClock()
-    fill(database, MAX_CHANGED_KEYS)
+    fill(database, 1000)
     revision = database.store.revision
     half = KeyRange(b"/", b"/000500")
     deletion, _ = finish(clock, delete_range(database, half, Turns(clock)))
@@ -192,10 +194,10 @@ def test_deletions_in_parts() -> None:
         1,
         revision + 1,
     )
-    fill(database, MAX_CHANGED_KEYS + 1)
+    fill(database, 1001)
     deletion, _ = finish(clock, delete_range(database, ALL_KEYS, Turns(clock)))
-    assert deletion.deleted == MAX_CHANGED_KEYS + 1
-    assert deletion.parts == -(-deletion.deleted // KEYS_IN_PART)
+    assert deletion.deleted == 1001
+    assert deletion.parts == 8
     assert deletion.revision == database.store.revision
     assert not list(database.store.range(ALL_KEYS, 1))
 

@@ -6,8 +6,8 @@ from twisted.internet.task import Clock
 from kvdb.database import NoLeader, Unavailable
 from kvdb.queries import renewals
 from kvdb.queries.renewals import RENEW_SECONDS, Renewals
-from kvdb.store import transactor
 from kvdb.store.commands import EndLease, GrantLease, Put
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import LocalDatabase
 
 
@@ -70,7 +70,7 @@ def test_failed_renewals_do_not_count_against_the_limit(client):
 
 def test_a_lease_that_is_ending_is_not_renewed(client, monkeypatch):
     """The lease still exists, but some of its keys are already deleted."""
-    monkeypatch.setattr(transactor, "MAX_CHANGED_KEYS", 1)
+    limit_deletions(monkeypatch.setattr, 1)
     client.database.write(Put(b"a", b"", lease=1))
     client.database.write(Put(b"b", b"", lease=1))
     client.database.write(EndLease(1))

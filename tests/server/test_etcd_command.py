@@ -87,7 +87,7 @@ def test_the_defaults_are_those_of_etcd():
         ("--auto-compaction-retention 0s", "history", 0),
         ("--max-txn-ops 7", "max-txn-ops", 7),
         ("--max-txn-ops 0", "max-txn-ops", 128),
-        ("--max-txn-ops 100000", "max-txn-ops", 4096),
+        ("--max-txn-ops 100000", "max-txn-ops", 16384),
         ("--tls-min-version TLS1.3", "tls-min-version", "TLS1.3"),
         ("--cipher-suites TLS_AES_128_GCM_SHA256", "tls-min-version", "TLS1.3"),
         ("--log-level fatal", "log-level", "critical"),
@@ -205,9 +205,9 @@ def test_suites_that_kvdb_lacks_are_left_out():
 
 
 def test_a_transaction_size_that_kvdb_cannot_always_serve_gets_a_warning():
-    assert not translated("--max-txn-ops 1000").warnings
-    [warning] = translated("--max-txn-ops 1001").warnings
-    assert "changes more than 1000 keys" in warning
+    assert not translated("--max-txn-ops 16384").warnings
+    [warning] = translated("--max-txn-ops 16385").warnings
+    assert "more than 16384 compares and operations" in warning
 
 
 @pytest.mark.parametrize(

@@ -10,11 +10,11 @@ from itertools import chain
 from typing import Any, Final
 
 from attrs import define
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import CancelledError, Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
 from kvdb.access.rights import ADMIN, Need, reads, writes
-from kvdb.common.key_range import one_key
+from kvdb.common.key_range import KeyRange, one_key
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend, range_of, signed, unsigned
 from kvdb.etcd.calls import Caller, LongResponse, Pending, Services, UnaryResponse
@@ -29,7 +29,7 @@ from kvdb.etcd.messages import (
     PutResponse,
     RangeRequest,
 )
-from kvdb.etcd.wire import encode_counts, encode_kvs, kv_encoder
+from kvdb.etcd.wire import encode_counts, encode_kvs, encode_previous, kv_encoder
 from kvdb.http.turns import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
@@ -37,16 +37,14 @@ from kvdb.queries.range_query import (
     Found,
     NoMemory,
     RangeQuery,
-    Slot,
     TooLarge,
     run_query,
-    run_query_patiently,
 )
-from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.codecs.record_codec import RECORD, encode_record
 from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
 from kvdb.store.limits import APPLIED_LIMITS
 from kvdb.store.ranges.range_part import PART_KEYS
+from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.transaction import DeleteKeys, PutKey, Target, Transaction
 from kvdb.telemetry.limits import Limit
 
@@ -357,7 +355,7 @@ class KV:
     @inlineCallbacks
     def delete_range(
         self, request: DeleteRangeRequest, caller: Caller
-    ) -> Steps[DeleteRangeResponse]:
+    ) -> Steps[UnaryResponse]:
         """
         Serve `DeleteRange`: delete keys, and return their records if `prev_kv` is set.
         """
@@ -369,7 +367,9 @@ class KV:
             needs = [writes(keys), reads(keys)] if request.prev_kv else [writes(keys)]
             yield backend.linearize(caller, needs)
         if not request.prev_kv:
-            deletion = yield delete_range(backend.database, keys, backend.turns)
+            deletion = yield delete_range(
+                backend.database, keys, backend.turns, owner=backend.deletions
+            )
             return DeleteRangeResponse(
                 header=backend.header(deletion.revision), deleted=deletion.deleted
             )
@@ -384,23 +384,35 @@ class KV:
         response = DeleteRangeResponse(
             header=backend.header(outcome.revision), deleted=deleted
         )
-        if deleted:
+        if not deleted:
+            return response
+        with after_commit():
             # The view is opened in the turn of the outcome, because a compaction could
             # discard the deleted records before a later turn.
-            changes = TransactionReads(store, command, outcome)
-            view: Any = changes.view()
-            turns, memory = backend.turns, backend.sorting
-            slot = Slot(memory)
-            try:
-                yield turns.turn()
-                with after_commit():
-                    query = RangeQuery(keys)
-                    result = yield run_query_patiently(query, view, turns, memory, slot)
-            finally:
-                changes.close()
-                slot.release()
-            response.prev_kvs.extend([key_value(one) for one in result.records])
-        return response
+            view = store.open_range_before(outcome.revision)
+            return (yield from self._add_previous(response, keys, view))
+
+    def _add_previous(
+        self, response: DeleteRangeResponse, keys: KeyRange, view: RangeView
+    ) -> Steps[UnaryResponse]:
+        """
+        Complete the `response` to a deletion with the records that `keys` had in
+        `view`, and close the view.  Many records are read as the client receives them.
+        """
+        turns, memory = self.backend.turns, self.backend.sorting
+        try:
+            yield turns.turn()
+        except CancelledError:
+            view.close()
+            raise
+        result = yield run_query(
+            RangeQuery(keys), view, turns, encode_previous, memory, has_committed=True
+        )
+        head = response.SerializeToString()
+        if long := result.long:
+            pieces = chain([head], long.pieces())
+            return LongResponse(len(head) + long.size, pieces, long.close, head)
+        return b"".join([head, *result.serialized])
 
     # Compact.
 

@@ -23,9 +23,9 @@ from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.errors import EtcdError
 from kvdb.etcd.messages import RangeRequest, ResponseOp, TxnResponse
-from kvdb.etcd.services.kv import check_outcome, key_value, key_value_of, query_of
+from kvdb.etcd.services.kv import check_outcome, key_value_of, query_of
 from kvdb.etcd.transactions.txn_plan import Plan, WithPrevious
-from kvdb.etcd.wire import encode_counts, encode_kvs
+from kvdb.etcd.wire import encode_counts, encode_kvs, encode_previous
 from kvdb.http.turns import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.changed_view import ChangedView
@@ -43,6 +43,7 @@ from kvdb.queries.range_query import (
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.store.codecs.record_codec import encode_record
 from kvdb.store.commands import Outcome
+from kvdb.store.ranges.range_part import PART_KEYS
 from kvdb.store.transaction import DeleteKeys, PutKey
 from kvdb.telemetry.limits import Limit
 
@@ -229,7 +230,7 @@ class _Responder:
                     result = yield run_query_patiently(
                         read.query, view, turns, memory, slot
                     )
-                self._fill(read.part, read.query, result)
+                yield from self._fill_in_slices(read, result)
                 self.fill_short_ranges()
         except TooLarge as error:
             raise self._too_large() from error
@@ -243,17 +244,35 @@ class _Responder:
 
         @raise EtcdError: the earlier reads already exceed `MAX_RESPONSE_BYTES`.
         """
+        self._add_counts(part, result)
+        self._add_records(part, query, result.records)
+
+    def _fill_in_slices(self, read: _RangeRead, result: RangeResult) -> Steps[None]:
+        """Like `_fill` for a long `result`, with pauses for other requests."""
+        self._add_counts(read.part, result)
+        for start in range(0, len(result.records), PART_KEYS):
+            if start:
+                yield self.backend.turns.turn()
+            records = result.records[start : start + PART_KEYS]
+            self._add_records(read.part, read.query, records)
+
+    def _add_counts(self, part: ResponseOp, result: RangeResult) -> None:
+        """Begin to fill `part`, unless the response is already too large."""
         if self.size > MAX_RESPONSE_BYTES:
             raise self._too_large()
-        records = result.records or ()
+        if not part.HasField("response_delete_range"):
+            counts = encode_counts(result.count, result.more)
+            part.response_range.MergeFromString(counts)
+
+    def _add_records(
+        self, part: ResponseOp, query: RangeQuery, records: Sequence[Found]
+    ) -> None:
         self.size += _size_of(records)
         if part.HasField("response_delete_range"):
-            found = [key_value(one) for one in records]
-            part.response_delete_range.prev_kvs.extend(found)
+            previous = b"".join(encode_previous(records))
+            part.response_delete_range.MergeFromString(previous)
         else:
-            kvs = encode_kvs(records, query.keys_only)
-            counts = encode_counts(result.count, result.more)
-            part.response_range.MergeFromString(kvs + counts)
+            part.response_range.MergeFromString(encode_kvs(records, query.keys_only))
 
     def _too_large(self) -> EtcdError:
         """

@@ -38,7 +38,7 @@ from kvdb.etcd.calls import (
     call_unary,
 )
 from kvdb.etcd.errors import Code, EtcdError, error_of
-from kvdb.etcd.messages import METHODS, Method
+from kvdb.etcd.messages import METHODS, Method, TxnResponse
 from kvdb.etcd.transports.json_codec import json_of, message_of, slices_of
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
@@ -249,12 +249,32 @@ class Gateway:
 
     @inlineCallbacks
     def _respond_in_slices(self, message: Message) -> Steps[Response]:
-        whole = JsonObject()
         parts = []
-        for fields in slices_of(message, JSON_SLICE):
-            parts.append(whole.add(fields))
+        for text in _json_pieces(message):
+            parts.append(text)
             yield self.turns.turn()
-        return Response(200, b"".join([*parts, whole.end()]), _HEADERS)
+        return Response(200, b"".join(parts), _HEADERS)
+
+
+def _json_pieces(message: Message) -> Iterator[bytes]:
+    """Yield the JSON text of a large response in pieces, each of which is quick."""
+    whole = JsonObject()
+    if isinstance(message, TxnResponse):
+        # One element of `responses` may have any number of records.
+        yield whole.add({"header": json_of(message.header)})
+        if message.succeeded:
+            yield whole.add({"succeeded": True})
+        for number, operation in enumerate(message.responses):
+            [(kind, response)] = operation.ListFields()
+            yield b"," if number else b',"responses":['
+            yield b'{"%s":' % kind.name.encode()
+            yield from _json_pieces(response)
+            yield b"}"
+        yield b"]}" if message.responses else b"}"
+        return
+    for fields in slices_of(message, JSON_SLICE):
+        yield whole.add(fields)
+    yield whole.end()
 
 
 def method_at(path: bytes) -> Method | None:

@@ -8,7 +8,7 @@ that would free some.
 Rules:
 
 * commands that add data are refused if this member's disk is full, or if those with
-  space are no majority;
+  space are no majority.  So are large deletions, which first add to the history;
 * as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
   writes are hardly delayed; when it is full, nothing is proposed, appended or applied.
 """
@@ -16,18 +16,24 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from attrs import define
 
-from kvdb.database import NoSpace
+from kvdb.common.key_range import KeyRange
+from kvdb.database import NoSpace, NoSpaceForHistory
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.store.commands import Command, Delete, EndLease, adds_data
 from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
 from kvdb.store.store import Store
-from kvdb.store.transaction import Transaction
+from kvdb.store.transaction import (
+    MAX_CHANGED_KEYS,
+    MAX_REPLACED_BYTES,
+    DeleteKeys,
+    Transaction,
+)
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 SLOW_BYTES_PER_SECOND: Final = 32 << 20
@@ -87,6 +93,27 @@ class WriteGate:
             # Deleted values are copied to the history, so more deletions could use up
             # the space that the next flush needs.
             raise NoSpace(str(full), "Retry; with --history 0, compact first.")
+        if full and isinstance(command, Transaction) and self._deletes_much(command):
+            raise NoSpaceForHistory(
+                str(full),
+                f"Delete at most {MAX_CHANGED_KEYS} keys and"
+                f" {MAX_REPLACED_BYTES >> 20} MiB at a time, or free some space.",
+            )
+
+    def _deletes_much(self, transaction: Transaction) -> bool:
+        """
+        Whether the history of what `transaction` may delete could exceed the space that
+        a full disk keeps in reserve.  A flush that does not fit ends the process.
+        """
+        keys = size = 0
+        for deleted in _deleted_ranges(transaction):
+            usage = self._store.usage(deleted)
+            if usage is None:
+                return True  # too many keys to count at once
+            keys, size = keys + usage.keys, size + usage.size
+            if keys > MAX_CHANGED_KEYS or (keys > 1 and size > MAX_REPLACED_BYTES):
+                return True
+        return False
 
     @property
     def why_slow(self) -> str:
@@ -129,3 +156,12 @@ class WriteGate:
         more = SLOW_BYTES_PER_SECOND * seconds * part**2
         self.allowance = min(self.allowance, 0) + more
         self._warnings.warn("backlog", self.why_slow)
+
+
+def _deleted_ranges(transaction: Transaction) -> Iterator[KeyRange]:
+    """Yield the ranges of several keys that any branch of `transaction` deletes."""
+    for step in (*transaction.success, *transaction.failure):
+        if isinstance(step, Transaction):
+            yield from _deleted_ranges(step)
+        elif isinstance(step, DeleteKeys) and not step.keys.is_one_key:
+            yield step.keys

@@ -261,7 +261,11 @@ def delete(context: Context, request: ApiRequest) -> Steps[Response]:
     token = idempotency_key_of(request.header("idempotency-key"))
     try:
         deletion: Deletion = yield delete_range(
-            context.database, with_prefix(prefix), context.turns, token
+            context.database,
+            with_prefix(prefix),
+            context.turns,
+            token,
+            context.deletions,
         )
     except DeletionRefused as error:
         raise refused(error.outcome) from error

@@ -249,6 +249,8 @@ _KEYS: Final[dict[Row, Operation]] = {
             _IDEMPOTENCY_KEY,
         ),
         errors=(414,),
+        description="Up to 100,000 keys and 64 MiB are deleted at one revision, and"
+        " more in parts.",
     ),
     ("POST", "/_/txn"): Operation(
         "runTransaction",

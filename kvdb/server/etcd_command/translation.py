@@ -32,7 +32,6 @@ from kvdb.server.etcd_command.peer_flags import PeerFlags, listeners_in
 from kvdb.server.etcd_command.sources import Configuration, Given
 from kvdb.store.limits import MAX_STORED_BYTES
 from kvdb.store.membership.peer_urls import read_url
-from kvdb.store.transaction import MAX_CHANGED_KEYS
 from kvdb.tls.policy import TLS_12_SUITES, TLS_13, TLS_13_SUITES, standard_name
 from kvdb.wal.data_directory import RealDirectories, has_log
 
@@ -284,11 +283,10 @@ def _transaction_size(
     if count < 1:
         warn(f"{given.origin} is ignored: {count} would refuse every transaction")
         return {}
-    if count > MAX_CHANGED_KEYS:
+    if count > MAX_ALL_OPERATIONS:
         warn(
-            f"{given.origin}: kvdb still refuses a transaction that changes more than"
-            f" {MAX_CHANGED_KEYS} keys, or has more than {MAX_ALL_OPERATIONS} compares"
-            " and operations in all"
+            f"{given.origin}: kvdb still refuses a transaction that has more than"
+            f" {MAX_ALL_OPERATIONS} compares and operations in all"
         )
     return {"max-txn-ops": str(min(count, MAX_ALL_OPERATIONS))}
 

@@ -237,7 +237,7 @@ def test_nested_operations_are_bounded() -> None:
     )
     too_many = "etcdserver: too many operations in txn request"
     assert (
-        world.txn(*[nested] * 30) == f"{too_many}: the limit is 4096, with nested ones"
+        world.txn(*[nested] * 30) == f"{too_many}: the limit is 16384, with nested ones"
     )
 
 

@@ -4,7 +4,6 @@ import pytest
 
 from kvdb.common.key_range import with_prefix
 from kvdb.queries.deletion import end_lease
-from kvdb.store import transactor
 from kvdb.store.commands import (
     EndLease,
     GrantLease,
@@ -16,6 +15,7 @@ from kvdb.store.commands import (
 from kvdb.store.transaction import PutKey, Transaction
 from tests.node.cluster import Cluster
 from tests.node.leases.writing import write
+from tests.support.deletion_limits import limit_deletions
 
 LEASE = 7
 PART = 3
@@ -26,7 +26,7 @@ LONG = 3600
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr(transactor, "MAX_CHANGED_KEYS", PART)
+    limit_deletions(monkeypatch.setattr, PART)
     cluster = Cluster(3, tick=0.1)
     cluster.leader()
     return cluster

@@ -10,8 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.access.rules import parse_access
 from kvdb.store.commands import EndLease, GrantLease, Put
 from kvdb.store.leases import Lease, LeaseTable
-from kvdb.store.transaction import MAX_CHANGED_KEYS
 from tests.support.access_files import Guarded, cheap
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import Reply, Server
 
 ID = "000000000000002a"
@@ -112,7 +112,8 @@ class LeaseTests(SynchronousTestCase):
         self.assertEqual(len(self.database.store.leases.by_id), 2)
 
     def test_the_end_of_a_lease_with_many_keys(self) -> None:
-        count = 2 * MAX_CHANGED_KEYS + 5
+        limit_deletions(self.patch, 10)
+        count = 25
         self.database.write(GrantLease(42, 60))
         for number in range(count):
             self.database.write(Put(b"/%05d" % number, b"", lease=42))

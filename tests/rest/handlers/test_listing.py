@@ -17,7 +17,7 @@ from kvdb.rest.handlers import listing
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.store import Store
-from kvdb.store.transaction import MAX_CHANGED_KEYS
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import Server
 
 
@@ -282,9 +282,10 @@ class ListingTests(SynchronousTestCase):
         self.assertEqual(self.delete("?prefix=/")["deleted"], 0)
 
     def test_deletion_of_many_keys(self) -> None:
-        self.put(*[b"/%d" % number for number in range(MAX_CHANGED_KEYS + 9)])
+        limit_deletions(self.patch, 10)
+        self.put(*[b"/%d" % number for number in range(19)])
         found = self.delete("?prefix=/")
-        self.assertEqual(found["deleted"], MAX_CHANGED_KEYS + 9)
+        self.assertEqual(found["deleted"], 19)
         self.assertEqual(found["revision"], self.server.database.store.revision)
 
     def test_a_bare_plus_deletes_nothing(self) -> None:

@@ -1,0 +1,36 @@
+"""A full disk lacks the space for the history of a large deletion, so it gets parts."""
+
+import pytest
+
+from kvdb.common.key_range import ALL_KEYS, KeyRange
+from kvdb.database import NoSpaceForHistory
+from kvdb.http.turns import Turns
+from kvdb.node.writes import write_gate
+from kvdb.queries import deletion
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
+from tests.node.cluster import Cluster
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("MAX_CHANGED_KEYS", 20), ("MAX_REPLACED_BYTES", 200)]
+)
+def test_a_full_disk_takes_a_large_deletion_only_in_parts(monkeypatch, limit, value):
+    monkeypatch.setattr(write_gate, limit, value)
+    monkeypatch.setattr(deletion, "KEYS_IN_PART", 10)
+    cluster, results = Cluster(1), []
+    node = cluster.leader()
+    node.write(Transaction(success=[PutKey(b"%02d" % n, b"value") for n in range(60)]))
+    cluster.run(1)
+    # Less than the log keeps in reserve, and more than a flush needs.
+    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
+    cluster.run(1)
+    assert node.is_full()
+    nested = Transaction(failure=[Transaction(success=[DeleteKeys(ALL_KEYS)])])
+    node.write(nested).addBoth(results.append)
+    for keys in (KeyRange(b"", b"20"), ALL_KEYS):
+        done = deletion.delete_range(node, keys, Turns(cluster.clock))
+        done.addBoth(results.append)
+        cluster.run(2)
+    refused, small, large = results
+    assert refused.check(NoSpaceForHistory)
+    assert (small.deleted, small.parts, large.deleted, large.parts) == (20, 1, 40, 4)
