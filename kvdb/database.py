@@ -331,6 +331,42 @@ class Change:
     replaced: Record | None = None
 
 
+SliceEncoder = Callable[[Sequence[Change], bool], bytes]
+"""
+Encodes one slice of a large revision, given its changes and whether it is the last.
+Watches with equal encoders share the result, so an encoder must be hashable.
+"""
+
+
+class SlicedChanges(Protocol):
+    """
+    The changes of one revision that a watch selects, if they are too large to be held
+    in memory.  They are read in slices, which are numbered from 0.  A slice may be
+    asked for again at any time, but for the first time only after the one before it.
+
+    Each method may read one slice from the store, and raise a `DatabaseError`.
+    """
+
+    @property
+    def revision(self) -> int:
+        """The revision of all the changes."""
+
+    def read(self, number: int) -> Sequence[Change]:
+        """The changes of the slice `number`, of which there is at least one."""
+
+    def is_last(self, number: int) -> bool:
+        """Whether no slice follows the slice `number`."""
+
+    def encoded(self, number: int, encoder: SliceEncoder) -> bytes:
+        """
+        The slice `number` as `encoder` encodes it.  A caller that waits for its client
+        must not keep the result, but ask again, so that memory stays bounded.
+        """
+
+    def size(self, number: int, encoder: SliceEncoder) -> int:
+        """The length of `encoded(number, encoder)`, which is remembered."""
+
+
 class WatchListener(Protocol):
     """
     Receives the changes of a watch.  Its methods may pause or cancel the watch; they
@@ -339,6 +375,16 @@ class WatchListener(Protocol):
 
     def changed(self, changes: Sequence[Change]) -> None:
         """Receive all changes of one revision that the watch selects."""
+
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        """
+        Receive the changes of a revision that is too large for `changed`.
+
+        @return: the steps of the work, each of which handles at most one slice.  They
+            are taken while the watch is not paused, and the watch gets nothing else
+            until the last.  If the watch ends earlier, the remaining steps are dropped.
+            A step may pass on an error of `changes`, which ends the watch.
+        """
 
     def progress(self, revision: int) -> None:
         """Learn that the watch has delivered all of its changes up to `revision`."""

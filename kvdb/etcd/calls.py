@@ -152,6 +152,26 @@ class Responses(Protocol):
     def send(self, message: Message | bytes) -> None:
         """Send one response to the client, as a message or already serialized."""
 
+    @staticmethod
+    def encode_elements(kind: type[Message], serialized: bytes) -> bytes:
+        """
+        Convert a `serialized` response of the class `kind`, which has only elements of
+        one repeated field, into the form that `send_piece` takes.  The result is the
+        same for all calls of one transport, so they can share it.
+        """
+
+    def begin_long(self, head: Message, name: str, length: int) -> None:
+        """
+        Begin a response that is too long to be held in memory.  It has the fields of
+        `head`, and in the repeated field `name` the elements that follow.  Until these
+        are complete, nothing else may be sent, and `fail` aborts the call.
+
+        @param length: the bytes of all results of `encode_elements`; more than 0.
+        """
+
+    def send_piece(self, data: bytes) -> None:
+        """Send the next bytes of the elements that `begin_long` has announced."""
+
     def finish(self) -> None:
         """End the call with success."""
 

@@ -255,6 +255,7 @@ MODULES: Final = {
 """The successor of each module that has moved, was merged, or has become a package."""
 
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "kvdb.node.watches": {"CHANGE_BYTES": "kvdb.node.large_revisions:CHANGE_BYTES"},
     "kvdb.deploy.administrator": {
         "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
     },

@@ -24,6 +24,10 @@ STREAM_LINGER_SECONDS: Final = 60.0
 """How long a client may take to read the rest of a streaming response that has
 ended.  It is the last response on its connection, and gets as long as any other."""
 
+PIECE_BYTES: Final = 32 << 10
+"""The most bytes of a large revision that are written to a watch's client at once.  The
+next piece waits while the client's connection is full."""
+
 
 class Source(Protocol):
     """The producer of a streaming response's body, such as a watch or a backup."""

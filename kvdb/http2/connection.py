@@ -226,6 +226,14 @@ class ServedStream:
         return True
 
     @property
+    def is_half_full(self) -> bool:
+        connection = self._connection
+        if self._is_closed or not connection.is_full_for(self.number, FULL_BYTES // 2):
+            return False
+        connection.full_streams[self] = None
+        return True
+
+    @property
     def is_congested(self) -> bool:
         if self._is_closed or not self._connection.is_congested:
             return False

@@ -114,6 +114,13 @@ class Stream(Protocol):
         """
 
     @property
+    def is_half_full(self) -> bool:
+        """
+        Like `is_full`, but true from half of `FULL_BYTES`.  A handler that stops here,
+        and writes at most the other half at once, never fills its stream.
+        """
+
+    @property
     def local_address(self) -> Any:
         """
         The server's address to which the client connected, as `getHost` returns it.

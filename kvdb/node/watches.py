@@ -6,6 +6,8 @@ Watches: deliver changes of keys, in order, to the clients that asked for them.
                       +-- behind: reads history, a slice per turn
     Watches.watch() --+        |  (caught up)
                       +-- live: gets changes as they are applied
+                               |  (a revision is large)
+                      +-- sending: gets that revision in slices, and then is behind
                                |  (its connection is full)
                       +-- paused: only its position is kept
 
@@ -21,6 +23,9 @@ Rules:
   the newest at their start: no watch waits for readers that never catch up;
 * the changes delivered in one turn are bounded in number and in bytes; watches that
   did not get a change in that turn get it in the next;
+* a large revision is delivered in slices, as each client reads it, and a compaction
+  does not interrupt it (`kvdb.node.large_revisions`).  Watches of other keys wait only
+  until its keys have been searched;
 * a paused watch waits for its reader indefinitely.  If its history was compacted in the
   meantime, it ends when the reader returns;
 * in an outage, the watches that have asked for it end, since they wait for nothing.
@@ -29,6 +34,7 @@ Rules:
 from __future__ import annotations
 
 import enum
+from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
 
@@ -36,7 +42,7 @@ from attrs import define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvdb.common.key_range import KeyRange, with_prefix
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import Lane, time_limit
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -46,6 +52,13 @@ from kvdb.database import (
     SlowWatch,
     Unavailable,
     WatchListener,
+)
+from kvdb.former_names import keep_former_names
+from kvdb.node.large_revisions import (
+    LargeRevision,
+    LargeRevisions,
+    SelectedChanges,
+    size_of,
 )
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import Event
@@ -70,9 +83,13 @@ MAX_TOLD_BYTES_PER_TURN: Final = 1 << 20
 turn, all further deliveries wait for a later turn.  A change counts once for each watch
 that receives it."""
 
-CHANGE_BYTES: Final = 100
-"""The approximate bytes that a change takes in a watch's response besides its key and
-values."""
+MAX_WHOLE_BYTES: Final = 512 << 10
+"""Bytes of one revision's changes above which a watch gets them in slices, as its
+client reads them.  A single change is always delivered whole."""
+
+MAX_STEPS_PER_TURN: Final = 128
+"""The most steps that the delivery of large revisions takes in one reactor turn.  A
+step searches one part of a revision, or handles one slice for one watch."""
 
 PROGRESS_SECONDS: Final = 10.0
 """The default time between the notifications that give an up-to-date watch the current
@@ -88,11 +105,13 @@ _Kind = TypeVar("_Kind", bytes, KeyRange)
 class WatchState(enum.Enum):
     """
     Whether a watch gets changes as they are applied (`LIVE`), reads them from history
-    (`BEHIND`), waits for its client to read (`PAUSED`), or has ended.
+    (`BEHIND`), gets a large revision in slices (`SENDING`), waits for its client to
+    read (`PAUSED`), or has ended.
     """
 
     LIVE = enum.auto()
     BEHIND = enum.auto()
+    SENDING = enum.auto()
     PAUSED = enum.auto()
     ENDED = enum.auto()
 
@@ -130,10 +149,49 @@ class Turn:
         """
         self._changes += len(changes)
         for change in changes:
-            self._bytes += CHANGE_BYTES + len(change.key)
-            for record in (change.record, change.replaced):
-                if record is not None:
-                    self._bytes += len(record.value)
+            self._bytes += size_of(change)
+
+    def count_unsent(self) -> None:
+        """
+        Count changes that were read only to find that they must be sent in slices.
+        """
+        self._bytes += MAX_WHOLE_BYTES
+
+
+@define(slots=True, eq=False)
+class Delivery:
+    """A large revision that one watch is getting, with the steps that remain."""
+
+    large: LargeRevision
+    steps: Iterator[None]
+
+
+@define(slots=True, eq=False)
+class Search:
+    """
+    The search of a revision that is stored in `count` parts for the keys that watches
+    select.  It takes several reactor turns.
+
+    @ivar searched: the number of parts searched so far.
+    @ivar found: for each watched range of keys, the parts that have events in it.
+    """
+
+    large: LargeRevision
+    count: int
+    searched: int = 0
+    found: dict[KeyRange, list[int]] = field(factory=dict)
+
+    def search_part(self, index: WatchIndex) -> None:
+        """Search the next part for the keys of the watches in `index`."""
+        groups = {
+            id(alike): alike
+            for event in self.large.part(self.searched)
+            for alike in index.matching(event.key)
+        }
+        for alike in groups.values():
+            keys = next(iter(alike)).selection.keys
+            self.found.setdefault(keys, []).append(self.searched)
+        self.searched += 1
 
 
 @define(slots=True, eq=False)
@@ -144,6 +202,7 @@ class StoreWatch:
     @ivar position: the revision up to which all selected changes were delivered.  While
         the watch is up to date (state `LIVE`), this may lag behind the store's
         revision, because only changes of the watched keys advance it.
+    @ivar delivery: the large revision after `position`, while the watch is getting it.
     """
 
     _watches: Watches
@@ -151,14 +210,15 @@ class StoreWatch:
     listener: WatchListener
     position: int
     state: WatchState = WatchState.BEHIND
+    delivery: Delivery | None = None
 
     @property
     def is_current(self) -> bool:
-        return self.state is WatchState.LIVE
+        return self.state is WatchState.LIVE or self.state is WatchState.SENDING
 
     @property
     def has_delivered_all(self) -> bool:
-        return self.is_current and not self._watches.is_store_ahead
+        return self.state is WatchState.LIVE and not self._watches.is_store_ahead
 
     def pause(self) -> None:
         self._watches.pause(self)
@@ -276,13 +336,22 @@ class Watches:
     _ending_in_outage: dict[StoreWatch, None] = field(factory=dict)
     _leaderless_since: float | None = None
     _lane: Lane = field(init=False)  # for reading history, which may be on the disk
+    large_revisions: LargeRevisions = field(init=False)
+    _sending: OrderedDict[StoreWatch, None] = field(init=False, factory=OrderedDict)
+    _live_search: Search | None = field(init=False, default=None)
+    _past_search: Search | None = field(init=False, default=None)
 
     def __attrs_post_init__(self) -> None:
         self._lane = Lane(self.clock)
+        self.large_revisions = LargeRevisions(self.store, self.clock)
         self._delivered_revision = self.store.revision
 
     def __len__(self) -> int:
-        return len(self._live.watches) + len(self._behind) + len(self._paused)
+        waiting = len(self._behind) + len(self._sending) + len(self._paused)
+        return len(self._live.watches) + waiting
+
+    def _all(self) -> list[StoreWatch]:
+        return [*self._live.watches, *self._behind, *self._sending, *self._paused]
 
     @property
     def paused(self) -> int:
@@ -293,13 +362,14 @@ class Watches:
     def is_store_ahead(self) -> bool:
         """
         Whether the store has changes that were not yet offered to the live watches, as
-        it has between the installation of a snapshot and the next tick.
+        it has between the installation of a snapshot and the next tick, or while a
+        large revision is searched.
         """
         return self._delivered_revision != self.store.revision
 
     def slow(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""
-        for watch in (*self._behind, *self._paused):
+        for watch in (*self._behind, *self._sending, *self._paused):
             position = watch.position
             if watch in self._reading.watches:
                 position = max(position, self._cursor)
@@ -334,7 +404,7 @@ class Watches:
 
     def pause(self, watch: StoreWatch) -> None:
         """Stop delivering to `watch`, whose client accepts no more data for now."""
-        if watch.state in (WatchState.LIVE, WatchState.BEHIND):
+        if watch.state not in (WatchState.PAUSED, WatchState.ENDED):
             if watch.state is WatchState.LIVE:
                 watch.position = max(watch.position, self._delivered_revision)
             self._remove(watch)
@@ -353,9 +423,14 @@ class Watches:
             self._remove(watch)
             self._ending_in_outage.pop(watch, None)
             watch.state = WatchState.ENDED
+            self._end_delivery(watch)
 
     def _place(self, watch: StoreWatch) -> None:
-        if watch.position >= self._delivered_revision == self.store.revision:
+        if watch.delivery is not None:
+            watch.state = WatchState.SENDING
+            self._sending[watch] = None
+            self._wake()
+        elif watch.position >= self._delivered_revision == self.store.revision:
             watch.state = WatchState.LIVE
             self._live.add(watch)
             self._progress_due[watch] = self.clock.seconds() + self.progress_seconds
@@ -372,6 +447,8 @@ class Watches:
             del self._behind[watch]
             if watch in self._reading.watches:
                 self._reading.remove(watch)
+        elif watch.state is WatchState.SENDING:
+            del self._sending[watch]
         else:
             del self._paused[watch]
 
@@ -381,8 +458,9 @@ class Watches:
 
     def end_all(self, error: DatabaseError) -> None:
         """End all watches with `error`."""
-        for watch in [*self._live.watches, *self._behind, *self._paused]:
-            self._end(watch, error)
+        for watch in self._all():
+            if watch.state is not WatchState.ENDED:  # with another one of its client
+                self._end(watch, error)
 
     def end_refused(self, why: str) -> None:
         """
@@ -390,7 +468,7 @@ class Watches:
 
         @param why: what has changed about the accounts or permissions.
         """
-        for watch in [*self._live.watches, *self._behind, *self._paused]:
+        for watch in self._all():
             if watch.state is not WatchState.ENDED:  # with another one of its client
                 error = watch.selection.refusal(why)
                 if error is not None:
@@ -402,15 +480,21 @@ class Watches:
         """
         Deliver the store's newly applied changes to the watches that are up to date.
         """
+        if self._live_search is not None:
+            return  # later revisions follow when the search has ended
         if self._live.watches and self._delivered_revision != self.store.revision:
             self._deliver_live()
-        self._delivered_revision = self.store.revision
+        if self._live_search is None:
+            self._delivered_revision = self.store.revision
 
     def _deliver_live(self) -> None:
         turn = Turn()
         try:
-            newest = self.store.events(self._delivered_revision, just_applied=True)
-            for revision, events in newest:
+            newest = self.store.event_parts(self._delivered_revision, just_applied=True)
+            for revision, events, _, parts in newest:
+                if parts > 1:
+                    self._live_search = self._begin_search(revision, parts)
+                    return
                 if not self._deliver(self._live, revision, events, turn):
                     self._fall_behind()
                     return
@@ -440,6 +524,27 @@ class Watches:
         return Change(
             revision, event.key, record, event.previous, event.time_ms, replaced
         )
+
+    def _changes(
+        self,
+        revision: int,
+        events: Sequence[Event],
+        numbers: Sequence[int],
+        with_replaced: bool,
+    ) -> list[Change]:
+        """
+        Read the changes of the `events` with the indexes `numbers`.  Return none if
+        they are too large to be delivered at once.
+        """
+        if len(numbers) == 1:
+            return [self._change(revision, events[numbers[0]], with_replaced)]
+        changes, size = [], 0
+        for number in numbers:
+            changes.append(self._change(revision, events[number], with_replaced))
+            size += size_of(changes[-1])
+            if size > MAX_WHOLE_BYTES:
+                return []
+        return changes
 
     def _deliver(
         self, index: WatchIndex, revision: int, events: Sequence[Event], turn: Turn
@@ -475,10 +580,12 @@ class Watches:
                 changes = made.get(wanted)
                 if changes is None:
                     # Shared by all that select the same, so that they are encoded once.
-                    changes = made[wanted] = [
-                        self._change(revision, events[number], wanted[1])
-                        for number in numbers
-                    ]
+                    changes = made[wanted] = self._changes(revision, events, *wanted)
+                    if not changes:
+                        turn.count_unsent()
+                if not changes:
+                    self._begin_delivery(watch, revision, (0,))
+                    continue
                 watch.position = revision
                 self.told_events += len(changes)
                 turn.count(changes)
@@ -507,11 +614,13 @@ class Watches:
                 if watch.state is not WatchState.ENDED:  # by another one's listener
                     self._end(watch, error)
         self._notify_progress(now)
+        self.large_revisions.close_idle_views()
 
     def _notify_progress(self, now: float) -> None:
         for _ in range(min(MAX_PROGRESS_PER_TICK, len(self._progress_due))):
-            watch = next(iter(self._progress_due))
-            if self._progress_due[watch] > now:
+            # A notification can fill a stream, which then pauses all of its watches.
+            watch = next(iter(self._progress_due), None)
+            if watch is None or self._progress_due[watch] > now:
                 return
             del self._progress_due[watch]
             self._progress_due[watch] = now + self.progress_seconds
@@ -520,27 +629,138 @@ class Watches:
     def stop(self) -> None:
         """
         Cancel the scheduled reading of past changes for the watches that have not
-        reached the current revision yet.
+        reached the current revision yet, and the searches of large revisions.
         """
         if self._call is not None:
             self._call.cancel()
             self._call = None
+        self._end_live_search()
+        self._end_past_search()
+
+    # Large revisions.
+
+    def _begin_search(self, revision: int, parts: int) -> Search:
+        self._wake()
+        return Search(self.large_revisions.acquire(revision), parts)
+
+    def _continue_search(self, search: Search, index: WatchIndex) -> bool:
+        """
+        Search the next few parts of a large revision.  After the last, begin to deliver
+        the revision to the watches in `index` that select a part of it.
+
+        @return: whether the search is complete.
+        """
+        is_over = time_limit(self.clock)
+        for _ in range(MAX_STEPS_PER_TURN):
+            search.search_part(index)
+            if search.searched == search.count:
+                break
+            if is_over():
+                return False
+        else:
+            return False
+        revision = search.large.revision
+        for watch in list(index.watches):
+            parts = search.found.get(watch.selection.keys)
+            if parts is not None and watch.position < revision:
+                self._begin_delivery(watch, revision, parts)
+        return True
+
+    def _continue_live_search(self, search: Search) -> None:
+        try:
+            if not self._continue_search(search, self._live):
+                return
+            self._delivered_revision = search.large.revision
+        except (CompactedRevision, EngineDamaged, EngineUnreadable):
+            self._fall_behind()  # reading the history ends them if the error persists
+        self._end_live_search()
+
+    def _end_live_search(self) -> None:
+        if self._live_search is not None:
+            self.large_revisions.release(self._live_search.large)
+            self._live_search = None
+
+    def _end_past_search(self) -> None:
+        if self._past_search is not None:
+            self.large_revisions.release(self._past_search.large)
+            self._past_search = None
+
+    def _begin_delivery(
+        self, watch: StoreWatch, revision: int, parts: Sequence[int]
+    ) -> None:
+        """Make `watch` get its changes in the `parts` of `revision` in slices."""
+        large = self.large_revisions.acquire(revision)
+        changes = large.select(watch.selection, parts)
+        self._remove(watch)
+        watch.position = revision - 1
+        watch.delivery = Delivery(large, self._steps(watch, changes))
+        self._place(watch)
+
+    def _steps(self, watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
+        if not changes.is_last(0):
+            yield from watch.listener.changed_in_slices(changes)
+            watch.position = changes.revision
+        # A watch that selects little of the revision gets that in the usual way.  Its
+        # listener sets the position back if it cannot take the changes yet.
+        while watch.position < changes.revision:
+            watch.position = changes.revision
+            watch.listener.changed(changes.read(0))
+            if watch.position < changes.revision:
+                yield
+        self.told_events += changes.count
+
+    def _send_slices(self) -> None:
+        """
+        Let the watches that are getting large revisions take a few steps in turns.
+        """
+        is_over = time_limit(self.clock)
+        for _ in range(MAX_STEPS_PER_TURN):
+            if not self._sending or is_over():
+                return
+            watch = next(iter(self._sending))
+            self._sending.move_to_end(watch)
+            assert watch.delivery is not None, "a watch is sending without a revision"
+            try:
+                next(watch.delivery.steps)
+            except StopIteration:
+                self._end_delivery(watch)
+                if watch.state is WatchState.SENDING:
+                    self._remove(watch)
+                    self._place(watch)
+            except CompactedRevision:
+                self._end_compacted(watch)
+            except (EngineDamaged, EngineUnreadable) as error:
+                self._end(watch, error)
+
+    def _end_delivery(self, watch: StoreWatch) -> None:
+        if watch.delivery is not None:
+            self.large_revisions.release(watch.delivery.large)
+            watch.delivery = None
 
     # History.
 
     def _wake(self) -> None:
         if self._call is None:
-            self._call = self.clock.callLater(0, self._read_slice)
+            self._call = self.clock.callLater(0, self._next_turn)
+
+    def _next_turn(self) -> None:
+        """Continue all work that takes several reactor turns."""
+        self._call = None
+        if self._live_search is not None:
+            self._continue_live_search(self._live_search)
+        self.applied()  # a snapshot or a search may have left changes undelivered
+        self._send_slices()
+        self._read_slice()
+        if self._behind or self._sending or self._live_search is not None:
+            self._wake()
 
     def _read_slice(self) -> None:
         """
         Read the next few past changes from the store's history, and deliver them to the
-        watches that have not reached the current revision yet.  If any of those remain,
-        continue in a later reactor turn.
+        watches that have not reached the current revision yet.
         """
-        self._call = None
-        self.applied()  # a snapshot may have brought changes not yet delivered
         if not self._reading.watches:
+            self._end_past_search()
             self._begin_pass()
         if self._reading.watches:
             try:
@@ -554,13 +774,12 @@ class Watches:
                 for watch in list(self._reading.watches):
                     if watch.state is not WatchState.ENDED:  # by another one's listener
                         self._end(watch, error)
-            if self._cursor >= self._goal:
+            if self._cursor >= self._goal or not self._reading.watches:
+                self._end_past_search()
                 for watch in list(self._reading.watches):
                     self._remove(watch)
                     watch.position = max(watch.position, self._cursor)
                     self._place(watch)
-        if self._behind:
-            self._wake()
 
     def _begin_pass(self) -> None:
         for watch in list(self._behind):
@@ -592,14 +811,25 @@ class Watches:
         watches that are catching up, and return the revision up to which the history
         was read.
         """
+        if (search := self._past_search) is not None:
+            if not self._continue_search(search, self._reading):
+                return self._cursor
+            self._end_past_search()
+            return search.large.revision
         turn = Turn()
         count = 0
-        for revision, events in self.store.events(self._cursor):
+        for revision, events, _, parts in self.store.event_parts(self._cursor):
             if count >= SLICE_EVENTS or not self._reading.watches:
                 return revision - 1
             if count and self._lane.is_over():
+                return revision - 1
+            if parts > 1:
+                self._past_search = self._begin_search(revision, parts)
                 return revision - 1
             count += len(events)
             if not self._deliver(self._reading, revision, events, turn):
                 return revision - 1
         return self.store.revision
+
+
+keep_former_names(__name__)

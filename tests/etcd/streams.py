@@ -51,6 +51,15 @@ class MemoryStream:
     frames: list[Any] = field(factory=list)
     expected: list[int] = field(factory=list)
     ended: bool = False
+    _room: int | None = None
+
+    @property
+    def is_half_full(self) -> bool:
+        return self.is_full
+
+    def allow(self, sends: int | None) -> None:
+        """Make the stream full after `sends` more calls of `send`; None for never."""
+        self._room, self.is_full = sends, False
 
     def respond(self, headers: Headers) -> None:
         assert not self.ended and not self.frames and headers[0][0] == b":status"
@@ -59,6 +68,9 @@ class MemoryStream:
     def send(self, data: bytes) -> None:
         assert not self.ended and self.frames, "there are headers first"
         self.frames.append(data)
+        if self._room is not None:
+            self._room -= 1
+            self.is_full = self._room <= 0
 
     def end(self, trailers: Headers) -> None:
         assert not self.ended

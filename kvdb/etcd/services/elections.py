@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from attrs import define, evolve, field
@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from kvdb.access.rights import Need, reads, writes
 from kvdb.common.key_range import one_key
-from kvdb.database import Change, DatabaseError, Watch
+from kvdb.database import Change, DatabaseError, SlicedChanges, Watch
 from kvdb.etcd.backend import Backend, unsigned
 from kvdb.etcd.calls import Caller, Responses, Services
 from kvdb.etcd.errors import Code, EtcdError, empty_key, error_of
@@ -238,6 +238,10 @@ class Observer:
 
     def changed(self, changes: Sequence[Change]) -> None:
         self._read_leader()
+
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        self._read_leader()
+        return iter(())
 
     def progress(self, revision: int) -> None: ...
 

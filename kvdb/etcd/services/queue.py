@@ -15,7 +15,8 @@ leader.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import itertools
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, evolve, frozen
@@ -30,6 +31,7 @@ from kvdb.database import (
     Database,
     DatabaseError,
     Selection,
+    SlicedChanges,
     Watch,
 )
 from kvdb.etcd.backend import Backend, unsigned
@@ -72,6 +74,14 @@ class _DeletionWaiter:
         if any(change.record is None for change in changes):
             self._watch.cancel()
             self.done.callback(None)
+
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        for number in itertools.count():
+            is_last = changes.is_last(number)
+            self.changed(changes.read(number))
+            yield
+            if is_last:
+                return
 
     def progress(self, revision: int) -> None: ...
 

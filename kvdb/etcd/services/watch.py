@@ -8,6 +8,8 @@ Rules:
 
 * A watch is announced before its events, and all events of a revision are in one
   response, or in fragments if the client accepts them.
+* A large revision is sent in pieces, as the client reads it.  Meanwhile nothing else is
+  sent on its stream, not even between fragments, which clients join as they arrive.
 * Past revisions that are read in one turn are sent together: clients expect to receive
   a short history in one response.
 * A client that does not read has its watches paused: they continue from the history.
@@ -25,8 +27,9 @@ Rules:
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from attrs import Factory, define, evolve, field, frozen
@@ -44,6 +47,7 @@ from kvdb.database import (
     NoLeader,
     Revoked,
     Selection,
+    SlicedChanges,
     TimedOut,
 )
 from kvdb.database import Watch as DatabaseWatch
@@ -62,6 +66,7 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.services.kv import key_value_of
 from kvdb.former_names import keep_former_names
 from kvdb.health import Ability
+from kvdb.http.streaming import PIECE_BYTES
 from kvdb.telemetry.limits import Limit, LimitHits
 
 FRAGMENT_BYTES: Final = 3 << 19
@@ -130,6 +135,40 @@ def encode_events(changes: Sequence[Change], kept: EventOptions) -> list[bytes]:
             event.prev_kv.CopyFrom(key_value_of(change.key, change.replaced))
         encoded.append(WatchResponse(events=[event]).SerializeToString())
     return encoded
+
+
+@frozen(slots=True)
+class EventEncoder:
+    """
+    The `SliceEncoder` of the watches with the options `kept` on one transport.
+
+    @ivar for_transport: that transport's `Responses.encode_elements`.
+    """
+
+    kept: EventOptions
+    for_transport: Callable[[Any, bytes], bytes]
+
+    def __call__(self, changes: Sequence[Change], is_last: bool) -> bytes:
+        events = b"".join(encode_events(changes, self.kept))
+        return self.for_transport(WatchResponse, events)
+
+
+def group_slices(sizes: Sequence[int], as_fragments: bool) -> list[list[int]]:
+    """
+    Divide the slices of a large revision, which have these `sizes` in bytes, among
+    responses, and return the numbers of the slices of each.  Slices whose events were
+    all filtered out are omitted.
+    """
+    responses: list[list[int]] = []
+    total = 0
+    for number, size in enumerate(sizes):
+        if size:
+            if not responses or (as_fragments and total + size > FRAGMENT_BYTES):
+                responses.append([])
+                total = 0
+            responses[-1].append(number)
+            total += size
+    return responses
 
 
 @frozen(slots=True, eq=False)
@@ -224,7 +263,14 @@ class QueuedRequest:
 
 @define(slots=True, eq=False)
 class WatchStream:
-    """One stream of `Watch`: handles the client's requests, and sends the events."""
+    """
+    One stream of `Watch`: handles the client's requests, and sends the events.
+
+    @ivar _sender: the watch that is sending a large revision, and has the stream to
+        itself.
+    @ivar _postponed: the responses that wait for `_sender`.  Requests and events wait
+        elsewhere, so these are only the cancellations, at most one for each watch.
+    """
 
     _watches: Watches
     _responses: Responses
@@ -236,6 +282,8 @@ class WatchStream:
     _unsent_past: dict[OneWatch, PastEvents] = field(factory=dict)
     _send_past_timer: IDelayedCall | None = None
     _has_ended: bool = False
+    _sender: OneWatch | None = None
+    _postponed: list[WatchResponse | bytes] = field(factory=list)
 
     @property
     def backend(self) -> Backend:
@@ -263,7 +311,14 @@ class WatchStream:
                 return
             queued.refusal = error_of(result)
         queued.is_ready = True
-        while self._queued_requests and self._queued_requests[0].is_ready:
+        self._execute_requests()
+
+    def _execute_requests(self) -> None:
+        while (
+            self._sender is None
+            and self._queued_requests
+            and self._queued_requests[0].is_ready
+        ):
             first = self._queued_requests.popleft()
             if first.refusal is not None:
                 self._report_refusal(first.message, first.refusal)
@@ -305,17 +360,30 @@ class WatchStream:
             self._send_past_timer = None
         self._queued_requests.clear()
         self._unsent_past.clear()
+        self._postponed.clear()
+        self._sender = None
         for watch in self._by_id.values():
             watch.cancel()
         self._by_id.clear()
 
     def pause(self) -> None:
-        for watch in list(self._by_id.values()):
+        for watch in self._active_watches():
             watch.pause()
 
     def resume(self) -> None:
-        for watch in list(self._by_id.values()):
+        for watch in self._active_watches():
             watch.resume()
+
+    def _active_watches(self) -> list[OneWatch]:
+        # A large revision fills the stream a thousand times, and it may have thousands
+        # of other watches.  Each of those pauses when it has something to send.
+        return list(self._by_id.values()) if self._sender is None else [self._sender]
+
+    def _respond(self, response: WatchResponse | bytes) -> None:
+        if self._sender is None:
+            self._responses.send(response)
+        else:
+            self._postponed.append(response)
 
     # Creating and cancelling.
 
@@ -351,7 +419,7 @@ class WatchStream:
         self._send_refusal(error.status)
 
     def _send_refusal(self, reason: str) -> None:
-        self._responses.send(
+        self._respond(
             WatchResponse(
                 header=self.backend.header(),
                 watch_id=NO_ID,
@@ -406,14 +474,14 @@ class WatchStream:
         except CompactedRevision:
             # As in etcd, the watch is first created and then cancelled.  Clients
             # expect `compact_revision` in a response for a watch that they know.
-            self._responses.send(created)
-            self._responses.send(self._compacted_response(number))
+            self._respond(created)
+            self._respond(self._compacted_response(number))
             return
         except DatabaseError as error:
             self._refuse(error_of(Failure(error)))
             return
         self._by_id[number] = watch
-        self._responses.send(created)
+        self._respond(created)
         if self._responses.is_full:
             watch.pause()
 
@@ -437,7 +505,7 @@ class WatchStream:
             watch.cancel()
             self._send_past()
             header = self.backend.header()
-            self._responses.send(
+            self._respond(
                 WatchResponse(
                     header=header, watch_id=number, canceled=True, cancel_reason=reason
                 )
@@ -458,7 +526,7 @@ class WatchStream:
             # A watch that starts at a future revision would be resumed too early, so
             # the request then gets no response.
             if all(one.since <= header.revision for one in self._by_id.values()):
-                self._responses.send(WatchResponse(header=header, watch_id=NO_ID))
+                self._respond(WatchResponse(header=header, watch_id=NO_ID))
         else:
             clock = self.backend.clock
             self._progress_timer = clock.callLater(
@@ -470,9 +538,9 @@ class WatchStream:
     def deliver(self, watch: OneWatch, changes: Sequence[Change]) -> None:
         """Send the `changes` of one revision to the client, as events of `watch`."""
         revision = changes[-1].revision
-        if self._responses.is_full:
-            # Other streams have filled the connection.  If each of thousands sent one
-            # more event, the connection would exceed its bound and be closed.
+        if self._sender is not None or self._responses.is_full:
+            # Other streams may have filled the connection.  If each of thousands sent
+            # one more event, the connection would exceed its bound and be closed.
             watch.pause()
             watch.watch.position = revision - 1
             return
@@ -484,7 +552,7 @@ class WatchStream:
             if self._unsent_past:
                 self._send_past()
             if not watch.fragments or len(encoded.whole) <= FRAGMENT_BYTES:
-                self._responses.send(watch.encoded_id + encoded.whole)
+                self._respond(watch.encoded_id + encoded.whole)
             else:
                 self._send_events(watch, revision, events)
             return
@@ -496,6 +564,53 @@ class WatchStream:
             self._send_past()
         elif self._send_past_timer is None:
             self._send_past_timer = self.backend.clock.callLater(0, self._send_past)
+
+    def deliver_in_slices(
+        self, watch: OneWatch, changes: SlicedChanges
+    ) -> Iterator[None]:
+        """
+        Send the `changes` of a large revision to the client, a piece in each step.
+        """
+        responses = self._responses
+        encoder = EventEncoder(watch.kept, responses.encode_elements)
+        sizes = []  # gRPC announces the length of a response before its bytes
+        for number in itertools.count():
+            sizes.append(changes.size(number, encoder))
+            yield
+            if changes.is_last(number):
+                break
+        groups = group_slices(sizes, watch.fragments)
+        while self._sender is not None or responses.is_full:
+            watch.pause()
+            yield
+        self._send_past()
+        self._sender = watch
+        header = self.backend.header(changes.revision)
+        for group in groups:
+            is_fragment = group is not groups[-1]
+            head = WatchResponse(header=header, watch_id=watch.id, fragment=is_fragment)
+            responses.begin_long(head, "events", sum(sizes[one] for one in group))
+            for number in group:
+                for start in range(0, sizes[number], PIECE_BYTES):
+                    yield
+                    while responses.is_full:  # also through other streams
+                        watch.pause()
+                        yield
+                    end = start + PIECE_BYTES
+                    responses.send_piece(changes.encoded(number, encoder)[start:end])
+        self._release_stream()
+
+    def _release_stream(self) -> None:
+        """Continue with everything that has waited for a large revision to be sent."""
+        self._sender = None
+        postponed, self._postponed = self._postponed, []
+        for response in postponed:
+            self._responses.send(response)
+        self._execute_requests()
+        if self._responses.is_full:
+            self.pause()
+        else:
+            self.resume()
 
     def _options_at(self, watch: OneWatch, revision: int) -> EventOptions:
         """
@@ -541,13 +656,15 @@ class WatchStream:
 
     def _send(self, response: WatchResponse, events: Sequence[bytes]) -> None:
         # Concatenated protobuf messages parse as one message.
-        self._responses.send(b"".join([response.SerializeToString(), *events]))
+        self._respond(b"".join([response.SerializeToString(), *events]))
 
     def send_watch_progress(self, watch: OneWatch, revision: int) -> None:
         """Notify the client that `watch` has received all events up to `revision`."""
+        if self._sender is not None:
+            return  # the next notification replaces this one
         self._send_past()
         header = self.backend.header(revision)
-        self._responses.send(WatchResponse(header=header, watch_id=watch.id))
+        self._respond(WatchResponse(header=header, watch_id=watch.id))
 
     def ended(self, watch: OneWatch, error: DatabaseError) -> None:
         """
@@ -555,9 +672,13 @@ class WatchStream:
         permission cancels only that watch; any other `error` ends the stream.
         """
         self._send_past()
-        if isinstance(error, CompactedRevision):
+        if watch is self._sender:
+            # Nothing can follow half a response.  The client learns the reason when it
+            # watches again.
+            self._responses.fail(error_of(Failure(error)))
+        elif isinstance(error, CompactedRevision):
             del self._by_id[watch.id]
-            self._responses.send(self._compacted_response(watch.id))
+            self._respond(self._compacted_response(watch.id))
         elif isinstance(error, Revoked):
             self._cancel(watch.id, errors.permission_denied().status)
         elif not self._has_ended:
@@ -612,6 +733,9 @@ class OneWatch:
 
     def changed(self, changes: Sequence[Change]) -> None:
         self._stream.deliver(self, changes)
+
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        return self._stream.deliver_in_slices(self, changes)
 
     def progress(self, revision: int) -> None:
         # A client would resume from `revision`, which must not be before the start.

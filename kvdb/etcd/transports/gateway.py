@@ -389,6 +389,8 @@ class JsonStream:
     method's handler, and writes them as JSON to the body of the HTTP response.
 
     @ivar first: fires with the HTTP response once the service has responded or failed.
+    @ivar _missing_bytes: what remains to be sent of the elements of a long response.
+    @ivar _is_before_elements: whether none of those elements has been sent yet.
     """
 
     _method: Method
@@ -401,6 +403,8 @@ class JsonStream:
     _unsent: bytearray = field(factory=bytearray)
     _full: bool = False
     _ended: bool = False
+    _missing_bytes: int = 0
+    _is_before_elements: bool = False
 
     def __attrs_post_init__(self) -> None:
         self.first = Deferred(lambda _: self.stop())
@@ -429,7 +433,7 @@ class JsonStream:
         unsent, self._unsent = bytes(self._unsent), bytearray()
         sink.write(unsent)
         if self._ended:
-            sink.finish()
+            self._end_body(sink)
         elif self._full:
             self.resume()
         return self
@@ -442,8 +446,28 @@ class JsonStream:
 
     def send(self, message: Message | bytes) -> None:
         if not self._ended:
+            assert not self._missing_bytes, "a response was sent inside a long one"
             result = json_of(_as_message(message, self._method))
             self._write(encode({"result": result}) + b"\n")
+
+    @staticmethod
+    def encode_elements(kind: type[Message], serialized: bytes) -> bytes:
+        # Each result begins with a comma, which `send_piece` removes from the first.
+        arrays = json_of(kind.FromString(serialized)).values()
+        return b"".join(b"," + encode(array)[1:-1] for array in arrays)
+
+    def begin_long(self, head: Message, name: str, length: int) -> None:
+        if not self._ended:
+            self._missing_bytes, self._is_before_elements = length, True
+            line = encode({"result": json_of(head) | {name: []}})
+            self._write(line.removesuffix(b"]}}"))
+
+    def send_piece(self, data: bytes) -> None:
+        if not self._ended:
+            self._missing_bytes -= len(data)
+            if self._is_before_elements:
+                self._is_before_elements, data = False, data[1:]
+            self._write(data if self._missing_bytes else data + b"]}}\n")
 
     def finish(self) -> None:
         if self._ended:
@@ -452,7 +476,13 @@ class JsonStream:
             self.first.callback(Response(200, b"", _HEADERS))
         self.stop()
         if self._sink is not None:
-            self._sink.finish()
+            self._end_body(self._sink)
+
+    def _end_body(self, sink: Sink) -> None:
+        if self._missing_bytes:
+            sink.abort()  # the client must not take half a line for a response
+        else:
+            sink.finish()
 
     def fail(self, error: EtcdError) -> None:
         if self._ended:
@@ -470,10 +500,10 @@ class JsonStream:
         }
         line = encode({"error": value})
         # Once the HTTP status is decided, the error can only be a line of the body.
-        if self.first.called:
-            self._write(line)
-        else:
+        if not self.first.called:
             self.first.callback(Response(status, line, _HEADERS))
+        elif not self._missing_bytes:
+            self._write(line)
         self.finish()
 
     def _write(self, line: bytes) -> None:

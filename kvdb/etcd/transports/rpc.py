@@ -393,13 +393,16 @@ class _Call:
         End the call with the status of `error`, unless the call has already ended.
         """
         if not self._ended:
-            status = _status_trailers(error.code, error.text)
-            # If no response was sent, gRPC puts headers and status into one block.
-            self._stream.end(status if self._responded else [*_HEADERS, *status])
+            self._send_error(error)
             self._grpc.limit_hits.hit(error.limit)
             if self._caller.action is not None:
                 failed(self._caller.action, error, self._responded)
             self._end(error.code)
+
+    def _send_error(self, error: EtcdError) -> None:
+        status = _status_trailers(error.code, error.text)
+        # If no response was sent, gRPC puts headers and status into one block.
+        self._stream.end(status if self._responded else [*_HEADERS, *status])
 
     def _end(self, code: Code) -> None:
         self._ended = True
@@ -620,11 +623,14 @@ class StreamingCall(_Call):
     """
     A gRPC call with several requests or responses.  The method's handler sends its
     responses through this object.
+
+    @ivar _missing_bytes: what remains to be sent of a long response.
     """
 
     _requests: Requests | None = None
     _paused: bool = False
     _request_count: int = 0
+    _missing_bytes: int = 0
 
     def begin(self) -> None:
         """Start the method's handler, which returns the receiver of the requests."""
@@ -680,7 +686,7 @@ class StreamingCall(_Call):
     def writable(self) -> None:
         # The service is resumed even if it was never paused: it may have read `is_full`
         # and stopped sending by itself, and would otherwise wait for ever.
-        if not self._ended and not self._stream.is_full:
+        if not self._ended and not self.is_full:
             self._paused = False
             assert self._requests is not None, "full before it began"
             self._requests.resume()
@@ -694,20 +700,52 @@ class StreamingCall(_Call):
 
     @property
     def is_full(self) -> bool:
+        # Long watch responses go to many clients at once.  If each filled its stream,
+        # they would exceed the limit on unsent data, and be closed although they read.
+        if self._missing_bytes:
+            return self._stream.is_half_full
         return self._stream.is_full
 
     def send(self, message: Message | bytes) -> None:
         if self._ended:
             return
         body = message if isinstance(message, bytes) else message.SerializeToString()
+        assert not self._missing_bytes, "a response was sent inside a long one"
+        self._write(frame(body), len(body))
+
+    @staticmethod
+    def encode_elements(kind: type[Message], serialized: bytes) -> bytes:
+        return serialized  # concatenated protobuf messages parse as one
+
+    def begin_long(self, head: Message, name: str, length: int) -> None:
+        if not self._ended:
+            body = head.SerializeToString()
+            self._missing_bytes = length
+            self._write(PREFIX.pack(0, len(body) + length) + body, len(body))
+
+    def send_piece(self, data: bytes) -> None:
+        if not self._ended:
+            assert len(data) <= self._missing_bytes, "a response exceeds its length"
+            self._missing_bytes -= len(data)
+            self._write(data, len(data))
+
+    def _write(self, data: bytes, message_bytes: int) -> None:
         if not self._responded:
             self._responded = True
             self._stream.respond(_HEADERS)
-        self._grpc.sent_bytes += len(body)
+        self._grpc.sent_bytes += message_bytes
         if self._caller.action is not None and self._request is not None:
-            self._caller.action.size += len(body)
-        self._stream.send(frame(body))
+            self._caller.action.size += message_bytes
+        self._stream.send(data)
         self._pause_if_full()
+
+    def _send_error(self, error: EtcdError) -> None:
+        if self._missing_bytes:
+            # A status cannot follow half a message.  After this kind of reset, etcd's
+            # clients watch again, which they would not after CANCEL.
+            self._stream.reset(INTERNAL_ERROR)
+        else:
+            _Call._send_error(self, error)
 
     def finish(self) -> None:
         if not self._ended:
@@ -720,7 +758,7 @@ class StreamingCall(_Call):
 
     def _pause_if_full(self) -> None:
         requests = self._requests
-        if requests is not None and not self._paused and self._stream.is_full:
+        if requests is not None and not self._paused and self.is_full:
             self._paused = True
             requests.pause()
 

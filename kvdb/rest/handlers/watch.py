@@ -5,16 +5,22 @@ Only the last event of a revision has an `id`, which is the revision.  A client 
 reconnects with the last `id` it received (`Last-Event-ID`) misses nothing; if it had
 received only a part of a revision, it gets that part again.
 
-Rules: events are written as a whole; an event is encoded once for all watches that get
-it; if the server ends a stream, its last event gives the reason; a watch is paused
-until its response begins, so that no change is delivered before it can be written.
+Rules:
+
+* An event is encoded once for all watches that get it.
+* A large revision is written in pieces, as the client reads it.
+* If the server ends a stream, its last event gives the reason.  Only if a part of a
+  long event has been written is the connection aborted instead.
+* A watch is paused until its response begins, so that no change is delivered before it
+  can be written.
 """
 
 from __future__ import annotations
 
 import enum
+import itertools
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, field
@@ -23,11 +29,11 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import one_key, with_prefix
-from kvdb.database import Change, DatabaseError, Watch
+from kvdb.database import Change, DatabaseError, SlicedChanges, Watch
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
-from kvdb.http.streaming import Sink, Source, StreamingResponse
+from kvdb.http.streaming import PIECE_BYTES, Sink, Source, StreamingResponse
 from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import (
@@ -66,10 +72,16 @@ class Values(enum.Enum):
     BOTH = enum.auto()
     """Events include the key's value both before and after the change."""
 
+    def encode_slice(self, changes: Sequence[Change], is_last: bool) -> bytes:
+        """Encode one slice of a revision as events with these values."""
+        return encode_changes(changes, self, is_last)
 
-def encode_changes(changes: Sequence[Change], values: Values = Values.NEW) -> bytes:
-    """Encode the changes of one revision as events."""
-    last = len(changes) - 1
+
+def encode_changes(
+    changes: Sequence[Change], values: Values = Values.NEW, ends_revision: bool = True
+) -> bytes:
+    """Encode changes of one revision as events."""
+    last = len(changes) - 1 if ends_revision else None
     return b"".join(
         _encode_change(change, values, number == last)
         for number, change in enumerate(changes)
@@ -167,6 +179,7 @@ class Reader:
 
     @ivar watch: must be paused until `begin` is called.
     @ivar _early_end: the error that ended the watch before its response began.
+    @ivar _is_in_event: whether only the beginning of an event has been written.
     """
 
     _context: Context
@@ -174,6 +187,7 @@ class Reader:
     watch: Watch = field(init=False)
     _sink: Sink | None = None
     _early_end: DatabaseError | None = None
+    _is_in_event: bool = False
 
     def begin(self, sink: Sink) -> Source:
         """
@@ -198,12 +212,38 @@ class Reader:
     def changed(self, changes: Sequence[Change]) -> None:
         self._write(encoded(self._context, changes, self._values))
 
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        for number in itertools.count():
+            start = 0
+            while start < changes.size(number, self._values.encode_slice):
+                start = self._write_piece(changes, number, start)
+                yield
+            if changes.is_last(number):
+                return
+
+    def _write_piece(self, changes: SlicedChanges, number: int, start: int) -> int:
+        """
+        Write the piece of the slice `number` that begins at the offset `start`, and
+        return its end.  If possible, the piece ends with an event.
+        """
+        events = changes.encoded(number, self._values.encode_slice)
+        # The search begins a byte early, in case the last piece ended between the two.
+        blank_line = events.rfind(b"\n\n", max(start - 1, 0), start + PIECE_BYTES)
+        self._is_in_event = blank_line < 0
+        end = start + PIECE_BYTES if self._is_in_event else blank_line + 2
+        self._write(events[start:end])
+        return end
+
     def progress(self, revision: int) -> None:
         self._write(encode_event("progress", revision, {"revision": revision}))
 
     def ended(self, error: DatabaseError) -> None:
         if self._sink is None:
             self._early_end = error
+            return
+        if self._is_in_event:
+            # The client discards the incomplete event, and reconnects.
+            self._sink.abort()
             return
         problem = json.loads(problem_of(error).response().body)
         self._sink.write(encode_event("end", None, problem))
