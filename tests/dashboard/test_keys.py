@@ -202,6 +202,24 @@ def test_tree(node: Process, page: Any) -> None:
     expect(row(page, "/tree/a/3")).to_be_visible()
 
 
+def test_a_revision_that_is_cut_is_counted_once(node: Process, page: Any) -> None:
+    for name in ("a/1", "a/2", "a/3", "b"):
+        node.put(f"cut/{name}", b"v")
+
+    def cut(route: Any) -> None:
+        deleted = int(revision(node, "cut/b")) + 1
+        ask("DELETE", node.url + "/cut/a/1")
+        data = f'{{"key": "/cut/a/1", "revision": {deleted}, "previous_revision": 1}}'
+        body = f"event: delete\ndata: {data}\n\n"  # without an id
+        route.fulfill(content_type="text/event-stream", body=body)
+
+    page.route("**/_/watch?*", cut, times=1)
+    visit(page, node, "/cut/")
+    node.put("cut/c", b"v")
+    expect(row(page, "/cut/c")).to_be_visible()
+    see(row(page, "/cut/a/"), "2 keys")
+
+
 def test_sizes_of_prefixes(node: Process, page: Any) -> None:
     """Large values spread the sizes of one level over several responses."""
     for name in ("a/1", "a/2", "a/3", "b/1", "c/1", "d/1", "e/1"):

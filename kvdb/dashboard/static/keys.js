@@ -59,6 +59,7 @@ export class Keys {
   #rows = new Map(); // id -> its elements
   #revision = 0; // all changes up to it are shown
   #heard = 0; // when that was known, in milliseconds since 1970
+  #isInRevision = false; // only some changes of the next revision are shown
   #watching = null;
   #timer = 0;
   #retrying = 0; // the timer that loads a page again
@@ -315,8 +316,10 @@ export class Keys {
       let why = "the stream has ended";
       let asked = 0;
       try {
-        if (Date.now() - this.#heard > RESUME_MS) {
+        // A watch repeats the whole of a revision that was cut, which would count keys twice.
+        if (this.#isInRevision || Date.now() - this.#heard > RESUME_MS) {
           await this.#reload(signal);
+          this.#isInRevision &&= signal.aborted;
           this.detail.missed();
         }
         if (signal.aborted) return;
@@ -334,7 +337,10 @@ export class Keys {
             wait = RETRY_MS;
             this.#showLive("good", "Live");
           }
-          if (name === "put" || name === "delete") this.#changed(name, told);
+          if (name === "put" || name === "delete") {
+            this.#changed(name, told);
+            this.#isInRevision = id !== String(told.revision);
+          }
           if (/^\d+$/.test(id ?? "")) {
             this.#revision = Number(id);
             this.#tree.applied(this.#revision);
