@@ -32,7 +32,7 @@ from kvdb.store.codecs.command_codec import (
     decode_plain_put,
     split_commands,
 )
-from kvdb.store.commands import Command, Delete, EndLease, Outcome, Put
+from kvdb.store.commands import Command, Delete, EndLease, Outcome, Put, may_be_long
 from kvdb.store.idempotency import IdempotencyTable
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.pace import Pace, Work
@@ -55,64 +55,93 @@ Prepared: TypeAlias = tuple[Sequence[Decoded], Plan | Outcome | None]
 
 def prepare(
     entry: Entry, keys: Keyspace, outcomes: IdempotencyTable, version: int, pace: Pace
-) -> Work[Prepared]:
+) -> Prepared | Work[Prepared]:
     """
-    Prepare the entry that is to be applied next.
+    Prepare the entry that is to be applied next.  For speed, the result for a short
+    entry whose records are cached is returned at once; otherwise, the work
+    that makes it.
 
     @param version: the protocol version that all members support.
     @raise UnknownCommand: a later release wrote the entry.
     """
-    commands: list[Decoded] = []
-    names: list[bytes] = []
-    tokens: list[bytes] = []
-    for data in split_commands(entry.data):
-        if (put := decode_plain_put(data)) is not None:
-            commands.append(put)
-            names.append(b"k" + put[3])
-            continue
-        decoded = decode_command(data)
-        commands.append(decoded)
-        command = decoded[1]
-        if isinstance(command, Transaction):
-            _add_names(command, names)
-        elif isinstance(command, Put | Delete):
-            names.append(b"k" + command.key)
-        else:
-            continue
-        if command.idempotency_key:
-            tokens.append(command.idempotency_key)
-    if len(names) > 1:
-        names = keys.recent.missing(dict.fromkeys(names))
-    if tokens:
-        names += outcomes.records_for(tokens)
-    # A single read cannot be divided, and is faster when the command does it.
-    if len(names) > 1:
+    commands: list[Decoded] = [
+        decode_plain_put(data) or decode_command(data)
+        for data in split_commands(entry.data)
+    ]
+    long = None
+    if len(commands) == 1:
+        only = commands[0]
+        if len(only) != 2:
+            return commands, None
+        if may_be_long(only[1]):
+            long = only
+    names = _records_to_fetch(commands, keys, outcomes)
+    if not names and long is None:
+        return commands, None
+    return _prepare(commands, names, long, keys, version, pace)
+
+
+def _prepare(
+    commands: Sequence[Decoded],
+    names: Sequence[bytes],
+    long: tuple[Envelope, Command] | None,
+    keys: Keyspace,
+    version: int,
+    pace: Pace,
+) -> Work[Prepared]:
+    """Fetch the records `names`, and plan the entry's only command if it is `long`."""
+    if names:
         keys.batch.ahead = yield from pace.read(keys.batch, names)
-    if len(commands) != 1:
+    if long is None:
         return commands, None
-    only = commands[0]
-    if len(only) != 2:
-        return commands, None
-    envelope, command = only
+    envelope, command = long
     if isinstance(command, EndLease):
         plan = yield from plan_end_of_lease(keys, command, version, pace)
-    elif isinstance(command, Transaction) and command.has_ranges:
-        plan = yield from plan_transaction(keys, command, version, pace)
     else:
-        return commands, None
+        assert isinstance(command, Transaction), "no other command is long"
+        plan = yield from plan_transaction(keys, command, version, pace)
     if isinstance(plan, Plan):
         yield from prepare_deletions(keys, plan, envelope.time_ms, pace)
     return commands, plan
 
 
-def _add_names(transaction: Transaction, names: list[bytes]) -> None:
-    """Add the engine key of each single key that `transaction` compares or changes."""
-    compares = transaction.compares
-    names += [b"k" + one.keys.low for one in compares if one.keys.is_one_key]
+def _records_to_fetch(
+    commands: Sequence[Decoded], keys: Keyspace, outcomes: IdempotencyTable
+) -> list[bytes]:
+    """The engine keys of the uncached records that `commands` name."""
+    named: dict[bytes, None] = {}
+    tokens: list[bytes] = []
+    for decoded in commands:
+        if len(decoded) != 2:
+            named[b"k" + decoded[3]] = None
+            continue
+        command = decoded[1]
+        if type(command) is Transaction:
+            _add_names(command, named)
+        elif isinstance(command, (Put, Delete)):
+            named[b"k" + command.key] = None
+        else:
+            continue
+        if command.idempotency_key:
+            tokens.append(command.idempotency_key)
+    names = keys.recent.missing(named)
+    if tokens:
+        names += outcomes.records_for(tokens)
+    # A single read cannot be divided, and is faster when the command does it.
+    return names if len(names) > 1 else []
+
+
+def _add_names(transaction: Transaction, named: dict[bytes, None]) -> None:
+    """
+    Add the engine key of each key that `transaction` compares or changes.  A range
+    counts as its first key, since fetching that costs less than telling them apart.
+    """
+    for compare in transaction.compares:
+        named[b"k" + compare.keys.low] = None
     for step in (*transaction.success, *transaction.failure):
-        if isinstance(step, PutKey):
-            names.append(b"k" + step.key)
-        elif isinstance(step, Transaction):
-            _add_names(step, names)
-        elif isinstance(step, DeleteKeys) and step.keys.is_one_key:
-            names.append(b"k" + step.keys.low)
+        if type(step) is PutKey:
+            named[b"k" + step.key] = None
+        elif type(step) is DeleteKeys:
+            named[b"k" + step.keys.low] = None
+        elif type(step) is Transaction:
+            _add_names(step, named)

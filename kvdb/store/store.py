@@ -387,9 +387,13 @@ class Store(StoreReads):
             assert entry.index == index + 1, (
                 f"entry {entry.index} applied as {index + 1}"
             )
-            prepared = self._prepare(entry, index, term)
-            if prepared is None:
-                break
+            prepared = self._preparing or prepare(
+                entry, keys, self._outcomes, self.known_version, self._pace
+            )
+            if not isinstance(prepared, tuple):
+                if (result := self._continue(prepared, index, term)) is None:
+                    break
+                prepared = result
             commands, plan = prepared
             index, term = entry.index, entry.term
             for decoded in commands:
@@ -437,16 +441,13 @@ class Store(StoreReads):
         """Whether `apply` has begun to prepare the next entry, and has paused."""
         return self._preparing is not None
 
-    def _prepare(self, entry: Entry, index: int, term: int) -> Prepared | None:
+    def _continue(self, work: Work[Prepared], index: int, term: int) -> Prepared | None:
         """
-        Start or continue to prepare `entry`; return None if the time is used up first.
+        Run the `work` that prepares an entry; return None if the time is used up first.
 
         @param index: the index of the entry before it, which may be in the batch.
         @param term: the term of that entry.
         """
-        work = self._preparing or prepare(
-            entry, self._keys, self._outcomes, self.known_version, self._pace
-        )
         self._preparing = None
         try:
             while True:
@@ -506,10 +507,10 @@ class Store(StoreReads):
 
         @param plan: what preparing has found for a long command; otherwise None.
         """
-        if isinstance(command, EndLease):
-            version = self.known_version
-            return end_lease(self._keys, command, envelope.time_ms, version, plan)
-        if not isinstance(command, Put | Delete | Transaction):
+        if not isinstance(command, (Put, Delete, Transaction)):
+            if isinstance(command, EndLease):
+                version = self.known_version
+                return end_lease(self._keys, command, envelope.time_ms, version, plan)
             return self._apply_other_command(command, entry)
         token = command.idempotency_key
         if not token:

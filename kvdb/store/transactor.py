@@ -133,7 +133,9 @@ def plan_transaction(
     branches: list[int] = []
     try:
         steps = yield from _choose_steps(keys, transaction, budget, branches, pace)
-        deleted = yield from _find_deleted(keys, steps, version, pace)
+        deleted: list[_Found | Removal] = []
+        if DeleteKeys in map(type, steps):
+            deleted = yield from _find_deleted(keys, steps, version, pace)
     except _TooManyKeys:
         return _refused(Reason.TOO_MANY_KEYS)
     finally:
@@ -247,8 +249,6 @@ def _find_deleted(
     """
     deleted: list[_Found | Removal] = []
     ranges = [step.keys for step in steps if isinstance(step, DeleteKeys)]
-    if not ranges:
-        return deleted
     most_keys, most_bytes, counts_keys = _deletion_limits(version)
     seen: set[bytes] = set()
     read = size = 0
@@ -266,10 +266,10 @@ def _find_deleted(
             if key not in seen:
                 found.append(pair)
         deleted.append(found)
-        if pace.is_over():  # a scan that finds little checks no time
-            yield
         if len(deleted) < len(ranges):
             seen.update([key for key, _ in found])
+            if pace.is_over():  # a scan that finds little checks no time
+                yield
     return deleted
 
 
@@ -282,7 +282,7 @@ def _in_range(keys: Keyspace, wanted: KeyRange, pace: Pace) -> Iterable[Pair | N
 
 def _find_refusal(keys: Keyspace, steps: _Steps, version: int) -> Reason | None:
     """The reason to refuse a transaction's operations; None if all can be applied."""
-    puts = [step.key for step in steps if isinstance(step, PutKey)]
+    puts = [step.key for step in steps if type(step) is PutKey]
     puts.sort()
     if len(puts) > (MAX_PUT_KEYS if version >= LARGE_CHANGES else MAX_CHANGED_KEYS):
         return Reason.TOO_MANY_KEYS
@@ -300,7 +300,7 @@ def _find_refusal(keys: Keyspace, steps: _Steps, version: int) -> Reason | None:
             if following < len(puts) and puts[following] in step.keys:
                 return Reason.DUPLICATE_KEY
     for step in steps:
-        if isinstance(step, ReadAt):
+        if type(step) is ReadAt:
             if step.revision > keys.revision:
                 return Reason.FUTURE_REVISION
             if step.revision < keys.history.compacted:

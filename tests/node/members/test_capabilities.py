@@ -22,6 +22,8 @@ from kvdb.store.commands import (
     SetAlarm,
     SetMember,
 )
+from kvdb.store.releases import MAX_VERSION
+from kvdb.store.store_state import STORE_FORMAT
 from kvdb.store.transaction import DeleteKeys, Transaction
 from tests.node.cluster import Cluster, url
 
@@ -105,11 +107,13 @@ class Upgrades(SynchronousTestCase):
 
     def test_everything_is_available_once_all_are_upgraded(self) -> None:
         cluster = self.begin(HALF_WAY)
-        cluster.versions = UPGRADED
+        cluster.versions = dict.fromkeys(UPGRADED, MAX_VERSION)
         for command in ADDED[:3]:
             cluster.result(cluster.node(2).write(command))
         cluster.run(0.5)
-        self.assertEqual([n.store.format_version for n in cluster.nodes()], [4] * 3)
+        self.assertEqual(
+            [n.store.format_version for n in cluster.nodes()], [STORE_FORMAT] * 3
+        )
         self.assertEqual(cluster.node(1).status().warnings, [])
 
     def test_a_member_that_is_down_blocks_nothing_that_it_is_known_to_have(
