@@ -8,6 +8,8 @@ with `commands`, and then read `store`.
     store                    applies commands; store_reads serves records
     keyspace, history        the current records of keys, and the replaced ones
     transactor               applies transactions, and ends leases
+    preparation, pace,       the slow part of applying an entry, which changes nothing
+    removal                  and may take many turns of the reactor
     leases, alarms,          the other replicated state
     idempotency, store_state
     limits, releases         what a command may contain, and since which release

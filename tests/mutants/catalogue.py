@@ -780,10 +780,59 @@ MUTANTS: Final = (
         tests="tests/node/storage/test_log_bound.py",
     ),
     Mutant(
+        "a prepared deletion overtakes the changes of earlier entries",
+        "store/store.py",
+        "                if index != self.applied_index:\n",
+        "                if False:\n",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "the entry after a prepared deletion does not see it",
+        "store/store.py",
+        "            if batch.long_write is not None:\n",
+        "            if False:\n",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "a prepared deletion leaves its records in the cache",
+        "store/keyspace.py",
+        "        self.recent.clear()  # cheaper than removing each key\n",
+        "",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "records are fetched without the changes of the batch",
+        "store/engine/batch.py",
+        "        if self.changes:\n            return list",
+        "        if False:\n            return list",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "a snapshot leaves the entry that is being prepared",
+        "store/store.py",
+        "        self._preparing = None  # the snapshot covers that entry\n",
+        "",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "a restart forgets the unswept parts of a revision",
+        "store/history.py",
+        "has_unswept_parts=has_parts)",
+        "has_unswept_parts=False)",
+        tests="tests/store/test_preparation.py",
+    ),
+    Mutant(
+        "a long entry costs a waiting renewal its lease",
+        "node/leases/working_time.py",
+        "applying >= LONG_ENTRY_SECONDS",
+        "False",
+        tests="tests/node/leases/test_working_time.py",
+    ),
+    Mutant(
         "the size of the history is counted from the last start",
         "store/store.py",
-        "            self._history = History(compacted, swept, written)\n",
-        "            self._history = History(compacted, swept)\n",
+        "History.load(self._batch, compacted, swept, written)",
+        "History.load(self._batch, compacted, swept, 0)",
         tests="tests/store",
     ),
     Mutant(
@@ -818,11 +867,8 @@ MUTANTS: Final = (
     Mutant(
         "the idempotency key is ignored",
         "store/store.py",
-        "        known = self._outcomes.known(self._batch, token, mark)\n"
-        "        if known is not None:\n"
-        "            return known\n"
-        "        outcome = self._write(command, envelope.time_ms)\n",
-        "        outcome = self._write(command, envelope.time_ms)\n",
+        "        if known is not None:\n            return known\n",
+        "",
         seed=6,
     ),
     Mutant(
@@ -879,7 +925,7 @@ MUTANTS: Final = (
     Mutant(
         "the history lacks deleted values",
         "store/history.py",
-        '        batch.changes[history_key(key, revision)] = b""\n',
+        '        (prefix + _U64.pack(_MAX_REVISION - revision), b""),\n',
         "",
         tests="tests/store",
     ),
@@ -1100,9 +1146,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the last command of an entry is not applied",
-        "store/store.py",
-        "            commands = split_commands(entry.data)\n",
-        "            commands = split_commands(entry.data)[:3]\n",
+        "store/preparation.py",
+        "in split_commands(entry.data)\n",
+        "in split_commands(entry.data)[:3]\n",
         tests="tests/store",
     ),
     Mutant(
@@ -1424,8 +1470,8 @@ MUTANTS: Final = (
     Mutant(
         "one compare that holds is enough",
         "store/transactor.py",
-        "        if not _holds(keys, compare, budget):\n            held = 0\n",
-        "        held = int(_holds(keys, compare, budget))\n        if held:\n",
+        "        if not holds:\n            held = 0\n",
+        "        held = int(holds)\n        if held:\n",
         seed=8,
     ),
     Mutant(
@@ -1438,8 +1484,8 @@ MUTANTS: Final = (
     Mutant(
         "a key is deleted twice in one transaction",
         "store/transactor.py",
-        "            if key in seen:\n                continue\n",
-        "",
+        "            if key not in seen:\n",
+        "            if True:\n",
         tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
@@ -1742,8 +1788,8 @@ MUTANTS: Final = (
     Mutant(
         "a lease ends at its first long record",
         "store/transactor.py",
-        "is_unfinished = True",
-        "is_unfinished = size <= MAX_REPLACED_BYTES",
+        "is_unfinished=True",
+        "is_unfinished=size <= most_bytes",
         tests="tests/queries/test_part_ends.py",
     ),
     Mutant(

@@ -20,7 +20,7 @@ Rules:
   sequence number, so that no command of another node or of an earlier run matches it;
 * proposals made together share as few entries as possible: an entry is expensive for
   the core, the log and the network, a command in it is cheap; but one that may concern
-  many keys has an entry to itself, as an entry is applied in one turn;
+  many keys has an entry to itself, since only then can it be prepared in slices;
 * the queue is bounded in number and in bytes; beyond that, proposals are refused;
 * there is one table of proposals, in the order of their sequence numbers; each item
   records whether it is queued, and all counts derive from that;
