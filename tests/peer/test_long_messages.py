@@ -66,6 +66,22 @@ def test_a_message_that_is_arriving_is_noticed(version):
         assert b.peers.receiving_from() == [], "pings and reports do not count"
 
 
+def test_the_rest_of_a_frame_is_not_sent_on_the_next_connection():
+    network, a, b = thin_link()
+    a.say(2, append(1, 2, size=MIB))
+    network.run(0.5)
+    for end in network.ends(host(1), host(2)):
+        end.abortConnection()
+    network.run(2)
+    connection = a.peers._links[2]._open_connection
+    messages = [append(1, 2, index, MIB // 2) for index in (1, 2)]
+    for message in messages:
+        a.say(2, message)
+    network.run(15)
+    assert b.received == [(1, one) for one in messages]
+    assert not connection.finished
+
+
 def test_parts_are_bounded_like_a_frame():
     network, a, b = thin_link()
     network.latency, network.piece_bytes = 0.0, MIB

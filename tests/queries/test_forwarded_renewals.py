@@ -212,6 +212,19 @@ def test_a_leader_that_knows_no_vouchers_gets_the_password_alone(lagging):
     assert [lagging.post(basic("al", one)) for one in ("al", "wrong")] == [200, 401]
 
 
+def test_a_renewal_is_sent_again_as_soon_as_the_leader_changes(lagging):
+    lagging.lost = {MessageType.CALL_RESP}
+    lagging.cluster.settle()
+    talk = lagging.begin()
+    lagging.cluster.run(0.1)
+    lagging.lost = set()
+    new = lagging.other.pump.node_id
+    lagging.cluster.result(lagging.leader.transfer_leadership(new))
+    lagging.cluster.run(0.3)  # much less than the wait for a response that may be lost
+    assert [call.to for call in lagging.calls] == [lagging.leader.pump.node_id, new]
+    assert talk.transport.value().split()[1] == b"200"
+
+
 def test_a_refusal_after_a_lost_response_is_an_unknown_outcome(lagging):
     lagging.enable_accounts()
     before = lagging.renewed_index()

@@ -1,6 +1,7 @@
 """Requests that wait in the dispatcher, and what they leave behind."""
 
 import gc
+from base64 import b64encode
 
 import pytest
 from twisted.internet.defer import maybeDeferred
@@ -9,6 +10,8 @@ from twisted.internet.task import Clock
 from kvdb.access.guard import Guard
 from kvdb.http.request import ApiRequest
 from kvdb.rest.context import RestSettings
+from kvdb.store.commands import Put
+from tests.support.accounts import enable_accounts
 from tests.support.local_database import Server
 
 
@@ -49,3 +52,31 @@ def test_a_postponed_stale_read_is_prepared_when_it_reads(target):
     server.clock.advance(0)
     assert len(talk.replies()) == 1
     assert prepared
+
+
+def test_a_read_whose_body_is_late_sees_the_writes_before_the_body():
+    """The barrier of the access check has preceded them, so another one is needed."""
+    clock = Clock()
+    guard = Guard(None, clock, maybeDeferred, bytes, revoked=lambda _: None)
+    server = Server(clock=clock, guard=guard)
+    enable_accounts(server.database, {})
+    talk, body = server.connect(), b'{"then": [{"get": "/k"}]}'
+    talk.say(
+        b"POST /_/txn HTTP/1.1\r\nHost: n\r\nAuthorization: Basic %b\r\n"
+        b"Expect: 100-continue\r\nContent-Length: %d\r\n\r\n"
+        % (b64encode(b"root:root"), len(body))
+    )
+    clock.advance(0)
+    assert server.database.barriers == 1
+    assert talk.transport.value().startswith(b"HTTP/1.1 100")
+    talk.transport.clear()
+    server.database.hold = True  # this member has yet to apply the write below
+    talk.say(body)
+    clock.advance(0)
+    assert talk.replies() == []
+    server.database.hold = False
+    server.database.write(Put(b"/k", b"committed"))
+    server.database.held.pop().callback(None)
+    clock.advance(0)
+    [reply] = talk.replies()
+    assert b"committed" in reply.body

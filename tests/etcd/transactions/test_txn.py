@@ -218,6 +218,20 @@ def test_a_postponed_read_of_a_key_counts_like_any_other(
     assert len(response["responses"]) == 3
 
 
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_postponed_read_of_a_key_keeps_its_revision(
+    monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
+    world = World()
+    world.txn(put(b"a", b"old"))
+    revision = world.database.store.revision
+    world.txn(put(b"a", b"new"))
+    monkeypatch.setattr(Lane, "is_over", lambda _: is_late)
+    response = world.txn(put(b"b"), get(b"a", revision=revision))
+    [found] = response["responses"][1]["response_range"]["kvs"]
+    assert int(found["mod_revision"]) == revision
+
+
 def test_the_keys_that_it_sets_count_towards_a_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

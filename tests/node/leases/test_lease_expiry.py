@@ -11,6 +11,7 @@ from kvdb.node.leases.lease_expiry import (
     CLOCK_SECONDS,
     GRACE_SECONDS,
     LEASE_POLL_SECONDS,
+    SMALL_LEASE_KEYS,
 )
 from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
@@ -83,6 +84,28 @@ def test_a_renewal_on_its_way_saves_the_lease(cluster: Cluster) -> None:
     assert cluster.result(renewed).status is OutcomeStatus.DONE
     assert cluster.result(ended).status is OutcomeStatus.CONDITION_FAILED
     key_ends(cluster, TTL)
+
+
+@pytest.mark.parametrize("keys", [1, SMALL_LEASE_KEYS + 1])
+def test_a_renewal_that_overtakes_the_proposed_end_saves_the_lease(
+    cluster: Cluster, keys: int
+) -> None:
+    """Small and large leases are ended by different code."""
+    write(cluster, GrantLease(7, 2))
+    for number in range(keys):
+        write(cluster, Put(b"/%d" % number, b"v", lease=7))
+    leader, ends = cluster.leader(), []
+
+    def renew_first(command: Command) -> Deferred[Outcome]:
+        if not isinstance(command, EndLease):
+            return leader.write(command)
+        leader.write(RenewLease(7))
+        return leader.write(command).addCallback(lambda end: ends.append(end) or end)
+
+    leader.lease_expiry.write = renew_first
+    cluster.until(lambda: bool(ends))
+    assert ends[0].status is OutcomeStatus.CONDITION_FAILED
+    assert leader.store.get(b"/0") is not None
 
 
 def test_a_new_leader_knows_the_renewals(cluster: Cluster) -> None:
