@@ -10,6 +10,7 @@ Deterministic simulation: whole clusters in virtual time, driven by a seed
     filesystem, engine
     faults, degradations,    what goes wrong: things that break, degrade or stay slow,
     slowness, twins          and a second cluster at the same addresses
+    account_changes          accounts that change while watches start and reads wait
     crossings                what operators do meanwhile
     backups, backup_storage  continuous backup, with clones, restores and lost objects
     workload/                the simulated clients

@@ -141,7 +141,7 @@ class Plan:
 
     @ivar size: the initial number of members.
     @ivar has_accounts: whether clients send credentials, so that a fault may enable
-        accounts.  Watchers and the operator send none.
+        accounts.  The operator sends none.
     """
 
     seed: int
@@ -238,7 +238,8 @@ class Cluster:
         """The random source for one purpose."""
         return Random(f"{self.plan.seed} {purpose}")
 
-    def _caller(self, host: str, random: Random, protocol: Any) -> Caller:
+    def new_caller(self, host: str, random: Random, protocol: Any) -> Caller:
+        """Create the connection of a client at the address `host`."""
         return Caller(
             reactor=self._reactor(host),
             random=random,
@@ -266,7 +267,7 @@ class Cluster:
         return SimulatedClient(
             number=number,
             random=random,
-            caller=self._caller(f"10.1.0.{number}", random, Conversation),
+            caller=self.new_caller(f"10.1.0.{number}", random, Conversation),
             pause=self.plan.workload.pause,
             counts=self.counts,
             workload=self.plan.workload,
@@ -289,6 +290,7 @@ class Cluster:
             ranges=[WatchedRange(self.chronicle, one) for one in keys],
             members=self.who_responds,
             counts=self.counts,
+            authorization=AUTHORIZATION if self.plan.has_accounts else "",
         )
 
     def _reactor(self, host: str) -> SimulatedReactor:
@@ -302,7 +304,7 @@ class Cluster:
         return TransactionClient(
             number=FIRST_TRANSACTION_CLIENT + number,
             random=random,
-            caller=self._caller(f"10.3.0.{number + 1}", random, form.protocol),
+            caller=self.new_caller(f"10.3.0.{number + 1}", random, form.protocol),
             pause=self.plan.workload.pause,
             counts=self.counts,
             keyspace=self.keyspace,
@@ -318,7 +320,7 @@ class Cluster:
         visitor = Visitor(
             number=request.client,
             random=random,
-            caller=self._caller("10.5.0.1", random, form.protocol),
+            caller=self.new_caller("10.5.0.1", random, form.protocol),
             pause=0.0,
             counts=self.counts,
             keyspace=self.keyspace,
@@ -337,7 +339,7 @@ class Cluster:
         client = make(
             number=FIRST_LEASE_CLIENT + number,
             random=random,
-            caller=self._caller(f"10.4.0.{number + 1}", random, GrpcConversation),
+            caller=self.new_caller(f"10.4.0.{number + 1}", random, GrpcConversation),
             pause=PAUSE_SECONDS,
             counts=self.counts,
             keyspace=self.keyspace,

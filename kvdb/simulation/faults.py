@@ -18,6 +18,7 @@ from typing import Final
 
 from attrs import frozen
 
+from kvdb.simulation.account_changes import ACCOUNT_CHANGES
 from kvdb.simulation.backups import BACKUP_FAULTS
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.crossings import CROSSINGS
@@ -593,9 +594,14 @@ def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule each of `faults` to be injected into `cluster` at its time."""
 
     def strike(fault: Fault) -> None:
-        inject = (KINDS | CROSSINGS | DEGRADATIONS | HARDSHIPS | BACKUP_FAULTS)[
-            fault.kind
-        ]
+        inject = (
+            KINDS
+            | CROSSINGS
+            | DEGRADATIONS
+            | HARDSHIPS
+            | BACKUP_FAULTS
+            | ACCOUNT_CHANGES
+        )[fault.kind]
         if not cluster.mended and inject(cluster, Random(fault.seed)):
             cluster.counts[f"fault: {fault.kind}"] += 1
             cluster.trace(f"fault: {fault.kind}")

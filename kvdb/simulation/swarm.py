@@ -44,6 +44,12 @@ ONSET_SECONDS: Final = 4.0
 """When a hardship begins that is not there from the start; a leader is elected by then.
 """
 
+FIRST_ACCOUNTS_SEED: Final = 41
+"""In the runs of this seed and of every twentieth after it, accounts change."""
+
+ACCOUNTS_SHARE: Final = 1 / 2
+"""The duration of a run in which accounts change, as a share of that of other runs."""
+
 FIRST_BACKUP_SEED: Final = 35
 """This seed and every tenth after it have a continuous backup."""
 
@@ -77,6 +83,9 @@ REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
     *(f"fault: {kind}" for kind in HARDSHIPS),
     *(f"fault: {kind}" for kind in BACKUP_FAULTS),
+    "changes of accounts",
+    "reads of guests: done",
+    "reads of guests: failed",
     "backups that continued",
     "backups with several histories or branches",
     "restores at a revision: done",
@@ -154,6 +163,8 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
         return draw_hardship(seed, kinds[(turn - 1) % len(kinds)], seconds)
     if seed >= FIRST_BACKUP_SEED and digit == FIRST_BACKUP_SEED % 10:
         return draw_backup(seed, seconds)
+    if seed >= FIRST_ACCOUNTS_SEED and not (seed - FIRST_ACCOUNTS_SEED) % 20:
+        return draw_account_changes(seed, seconds)
     random = Random(f"{seed} case")
     kinds = sorted(KINDS)
     chosen = [kind for kind in kinds if random.random() < 0.4]
@@ -256,6 +267,28 @@ def draw_hardship(seed: int, kind: str, seconds: float = SECONDS) -> Case:
     # Only elections with slow syncs need the whole time.
     share = 1.0 if kind == "slow syncs" else HARDSHIP_SHARE
     return Case(plan=plan, faults=[fault], seconds=share * seconds)
+
+
+def draw_account_changes(seed: int, seconds: float = SECONDS) -> Case:
+    """Draw a case in which accounts change while watches start and reads wait."""
+    random = Random(f"{seed} accounts")
+    workload = Workload(
+        clients=2,
+        pause=0.3,
+        big_values=0.0,
+        transaction_clients=random.choice([0, 1]),
+        lease_clients=random.choice([0, 1]),
+        watchers=3,
+        grpc_watchers=1,
+    )
+    plan = Plan(
+        seed=seed,
+        workload=workload,
+        latency=random.choice([(0.0002, 0.01), (0.005, 0.02)]),
+        has_accounts=True,
+    )
+    fault = Fault(ONSET_SECONDS, "accounts change", random.getrandbits(32))
+    return Case(plan=plan, faults=[fault], seconds=ACCOUNTS_SHARE * seconds)
 
 
 def draw_backup(seed: int, seconds: float = SECONDS) -> Case:

@@ -1697,7 +1697,14 @@ MUTANTS: Final = (
         "etcd/services/kv.py",
         "self.backend.wait(lane.turn(), caller, needs, request.serializable)",
         "lane.turn()",
-        tests="tests/contract -k waits",
+        seed=41,
+    ),
+    Mutant(
+        "a watch over HTTP delivers while its response waits to begin",
+        "rest/handlers/watch.py",
+        "    reader.watch.pause()\n",
+        "    yield context.database.read_barrier()\n",
+        seed=41,
     ),
     Mutant(
         "the permissions that a body requires are checked only once",

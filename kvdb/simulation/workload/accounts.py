@@ -1,5 +1,5 @@
 """
-The one account of simulated clients.  With accounts, a member checks permissions before
+The accounts of simulated clients.  With accounts, a member checks permissions before
 it serves a request, and so may wait for things that it otherwise does not need.
 """
 
@@ -9,13 +9,25 @@ import hashlib
 from typing import Final
 
 from kvdb.access.secrets import SALT_BYTES, SCRYPT_BYTES, Hashed
+from kvdb.common.key_range import KeyRange
 from kvdb.node.node import Node
-from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.account_change import (
+    AccountChange,
+    ChangeAccounts,
+    KeyGrant,
+    KeyRight,
+)
 
 ROOT_SECRET: Final = "simulated"
 
 AUTHORIZATION: Final = f"Bearer root.{ROOT_SECRET}"
 """The header `Authorization` with which a simulated client acts as the user root."""
+
+GUEST: Final = b"guest"
+"""The name of a user whose permissions come and go, and of its role."""
+
+GUEST_AUTHORIZATION: Final = f"Bearer guest.{ROOT_SECRET}"
+"""The header `Authorization` with which a simulated client acts as the user guest."""
 
 CHEAPEST_LOG_N: Final = 10
 """The lowest cost of scrypt that a member accepts, which keeps simulated runs fast."""
@@ -23,6 +35,18 @@ CHEAPEST_LOG_N: Final = 10
 
 def enable_accounts(node: Node) -> None:
     """Have `node` propose the commands that add the user root and enable accounts."""
+    _add_user(node, b"root")
+    node.write(ChangeAccounts(AccountChange.ENABLE))
+
+
+def add_guest(node: Node, keys: KeyRange) -> None:
+    """Have `node` propose the commands that add the user guest, who may read `keys`."""
+    _add_user(node, GUEST)
+    grant = KeyGrant(keys, KeyRight.READ)
+    node.write(ChangeAccounts(AccountChange.GRANT_KEYS, GUEST, grant=grant))
+
+
+def _add_user(node: Node, name: bytes) -> None:
     salt = bytes(SALT_BYTES)
     digest = hashlib.scrypt(
         ROOT_SECRET.encode(),
@@ -33,7 +57,6 @@ def enable_accounts(node: Node) -> None:
         dklen=SCRYPT_BYTES,
     )
     secret = str(Hashed(CHEAPEST_LOG_N, 1, 1, salt, digest)).encode()
-    node.write(ChangeAccounts(AccountChange.ADD_USER, b"root", secret=secret))
-    node.write(ChangeAccounts(AccountChange.ADD_ROLE, b"root"))
-    node.write(ChangeAccounts(AccountChange.GRANT_ROLE, b"root", b"root"))
-    node.write(ChangeAccounts(AccountChange.ENABLE))
+    node.write(ChangeAccounts(AccountChange.ADD_USER, name, secret=secret))
+    node.write(ChangeAccounts(AccountChange.ADD_ROLE, name))
+    node.write(ChangeAccounts(AccountChange.GRANT_ROLE, name, name))

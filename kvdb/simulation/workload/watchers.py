@@ -142,6 +142,7 @@ class SimulatedWatcher:
 
     @ivar ranges: what it watches.
     @ivar whims: whether it reconnects and stops reading at random times.
+    @ivar authorization: the credentials that it sends; may be empty.
     """
 
     reactor: SimulatedReactor
@@ -150,6 +151,7 @@ class SimulatedWatcher:
     members: Callable[[], Sequence[int]]
     counts: Counter[str]
     whims: bool = True
+    authorization: str = ""
     _stream: Any = None
     _silence: Any = None
 
@@ -175,6 +177,7 @@ class SimulatedWatcher:
         watches.
         """
         self._stream = stream
+        stream.authorization = self.authorization
         self._hear_something()
 
     def _connect(self) -> None:
@@ -236,6 +239,7 @@ class SimulatedWatchStream(Protocol):
     """The HTTP connection of a simulated watcher, which parses Server-Sent Events."""
 
     def __init__(self, watcher: EventWatcher) -> None:
+        self.authorization = ""
         self._watcher = watcher
         self._data = b""
         self._body = b""
@@ -247,8 +251,10 @@ class SimulatedWatchStream(Protocol):
 
     def ask(self, target: str) -> None:
         """Send an HTTP GET request for `target` on the watcher's connection."""
-        request = f"GET {target} HTTP/1.1\r\nHost: kvdb\r\n\r\n"
-        self.transport.write(request.encode())  # type: ignore[union-attr]
+        request = f"GET {target} HTTP/1.1\r\nHost: kvdb\r\n"
+        if self.authorization:
+            request += f"Authorization: {self.authorization}\r\n"
+        self.transport.write(f"{request}\r\n".encode())  # type: ignore[union-attr]
 
     def dataReceived(self, data: bytes) -> None:
         """Decode the chunks, and split the stream into events."""

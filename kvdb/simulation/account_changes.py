@@ -1,0 +1,169 @@
+"""
+Accounts that change all the time, while watches start and reads wait for their turn.
+
+An administrator adds and deletes a role that concerns nobody, and takes the permission
+of the user `guest` away and gives it back.  Meanwhile the watchers reconnect often, and
+many guests at once read from a member with a slow CPU.
+
+Rule: no guest gets a response at a revision at which its permission was revoked.  The
+watchers have their own checks (`kvdb.simulation.workload.watchers`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+from attrs import define, field
+
+from kvdb.common.key_range import with_prefix
+from kvdb.etcd.messages import RangeRequest
+from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.cluster import Cluster
+from kvdb.simulation.degradations import put_once
+from kvdb.simulation.workload.accounts import (
+    GUEST,
+    GUEST_AUTHORIZATION,
+    add_guest,
+    enable_accounts,
+)
+from kvdb.simulation.workload.callers import Caller
+from kvdb.simulation.workload.grpc_calls import GrpcConversation, GrpcReply
+from kvdb.simulation.workload.http_calls import Conversation, Reply
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.commands import Outcome, OutcomeStatus
+
+GUESTS: Final = 24
+"""The number of guests that read at once, enough to fill the lane of bulk work."""
+
+WORK_SECONDS: Final = 0.001
+"""The CPU time between two readings of the clock on the member that the guests ask."""
+
+ROUND_SECONDS: Final = 0.5
+"""The longest time for which the guests keep their permission, or stay without it."""
+
+_KEY: Final = b"/guests/news"
+_KEYS: Final = with_prefix(b"/guests/")
+_RANGE: Final = (
+    "etcdserverpb.KV/Range",
+    RangeRequest(key=_KEYS.low, range_end=_KEYS.high),
+)
+_TXN: Final[Any] = "POST", "/_/txn", b'{"then": [{"get": "%b"}]}' % _KEY, {}
+
+
+@define(slots=True, eq=False)
+class _Revocation:
+    """
+    A period in which the guests had no permission.
+
+    @ivar after: a revision that was current at or after the revocation.
+    @ivar before: a revision that was current before the permission was granted again;
+        None if that has not been proposed yet.
+    """
+
+    after: int
+    before: int | None = None
+
+    def covers(self, revision: int) -> bool:
+        """Whether the guests had no permission while `revision` was current."""
+        return self.after < revision and (self.before is None or revision < self.before)
+
+
+@define(slots=True, eq=False)
+class _Administrator:
+    """
+    Changes the accounts through the leader.  A sequence of changes ends at the first
+    one that fails, because that one might still be applied after later ones.
+
+    @ivar slow: the id of the member from which the guests read.
+    """
+
+    cluster: Cluster
+    random: Random
+    slow: int
+    guests: list[Caller]
+    _revocations: list[_Revocation] = field(factory=list)
+
+    def _change(self, command: ChangeAccounts, then: Callable[[], None]) -> None:
+        leader = self.cluster.leader()
+        if self.cluster.mended or leader is None or leader.node is None:
+            return
+
+        def applied(outcome: Outcome) -> None:
+            if outcome.status is OutcomeStatus.DONE:
+                self.cluster.counts["changes of accounts"] += 1
+                self.cluster.timeline.after(0.0, then)
+
+        leader.node.write(command).addCallbacks(applied, lambda _: None)
+
+    def _later(self, work: Callable[[], None], most: float = ROUND_SECONDS) -> None:
+        self.cluster.timeline.after(most * self.random.random(), work)
+
+    def add_role(self) -> None:
+        """Add and delete a role without users, until the faults are repaired."""
+        delete = ChangeAccounts(AccountChange.DELETE_ROLE, b"unused")
+        add = ChangeAccounts(AccountChange.ADD_ROLE, b"unused")
+        self._change(add, partial(self._change, delete, self.add_role))
+
+    def begin_round(self) -> None:
+        """Restart a watch, let the guests read, and revoke their role meanwhile."""
+        self.random.choice(self.cluster.watchers).hang_up()
+        for guest in self.guests:
+            if guest.is_idle:
+                guest.choose(self.slow)
+                guest.ask(
+                    _TXN if guest.protocol is Conversation else _RANGE, self._check
+                )
+        revoke = ChangeAccounts(AccountChange.REVOKE_ROLE, GUEST, GUEST)
+        self._later(partial(self._change, revoke, self._revoked), GUESTS * 0.01)
+
+    def _revoked(self) -> None:
+        self._revocations.append(_Revocation(self.cluster.chronicle.revision))
+        put_once(self.cluster, self.random.choice(self.cluster.who_responds()), _KEY)
+        self._later(self._grant)
+
+    def _grant(self) -> None:
+        self._revocations[-1].before = self.cluster.chronicle.revision
+        grant = ChangeAccounts(AccountChange.GRANT_ROLE, GUEST, GUEST)
+        self._change(grant, partial(self._later, self.begin_round))
+
+    def _check(self, reply: Reply | GrpcReply | None) -> None:
+        if isinstance(reply, Reply) and reply.status == 200:
+            revision = json.loads(reply.body)["revision"]
+        elif isinstance(reply, GrpcReply) and not reply.code:
+            revision = reply.message.header.revision
+        else:
+            self.cluster.counts["reads of guests: failed"] += 1
+            return
+        self.cluster.counts["reads of guests: done"] += 1
+        if any(one.covers(revision) for one in self._revocations):
+            raise Violation(f"a guest has read revision {revision} without permission")
+
+
+def _change_accounts(cluster: Cluster, random: Random) -> bool:
+    """Enable accounts, and change them until the faults are repaired."""
+    leader = cluster.leader()
+    if leader is None or leader.node is None:
+        return False
+    add_guest(leader.node, _KEYS)
+    enable_accounts(leader.node)
+    slow = random.choice(list(cluster.machines.values()))
+    slow.reactor.work_seconds = WORK_SECONDS
+    guests = []
+    for number in range(GUESTS):
+        protocol = GrpcConversation if number % 2 else Conversation
+        guest = cluster.new_caller(f"10.6.0.{number + 1}", random, protocol)
+        guest.authorization = GUEST_AUTHORIZATION
+        guest.reactor.power_on()
+        guests.append(guest)
+    administrator = _Administrator(cluster, random, slow.node_id, guests)
+    for begin in (administrator.add_role, administrator.begin_round):
+        cluster.timeline.after(ROUND_SECONDS, begin)
+    return True
+
+
+ACCOUNT_CHANGES: Final = {"accounts change": _change_accounts}
+"""The fault of the runs in which accounts change, with the function that injects it."""
