@@ -35,7 +35,6 @@ __all__ = [
     "MembershipRefused",
     "NoLeader",
     "NoSpace",
-    "NoSpaceForHistory",
     "NodeStatus",
     "NotCapable",
     "OutcomeUnknown",

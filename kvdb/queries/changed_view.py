@@ -4,13 +4,46 @@ The keys as an operation in the middle of a transaction sees them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
 from kvdb.common.key_range import KeyRange, merged, one_key
+from kvdb.store.codecs.record_codec import decode_record, encode_record
+from kvdb.store.engine.base import Pair
+from kvdb.store.keyspace import record_after
 from kvdb.store.ranges.range_part import RangePart
 from kvdb.store.ranges.range_view import Counting, RangeView
+from kvdb.store.transaction import PutKey
+
+
+def after_changes(
+    keys: KeyRange,
+    found: list[Pair],
+    puts: Mapping[bytes, PutKey],
+    deleted: Sequence[KeyRange],
+    revision: int,
+) -> Iterator[Pair]:
+    """
+    Yield the records of the range `keys` after a transaction's changes, in order.
+
+    @param found: all records of the range before the changes, in order.
+    @param revision: the revision of the changes.
+    """
+    kept = list(found)
+    # There may be thousands of ranges, too many to try every key with every range.
+    for one in deleted:
+        start = bisect_left(kept, (one.low,))
+        end = len(kept) if one.high is None else bisect_left(kept, (one.high,))
+        del kept[start:end]
+    records = dict(kept)
+    for key in sorted(records.keys() | {key for key in puts if key in keys}):
+        if (put := puts.get(key)) is None:
+            yield key, records[key]
+        else:
+            before = decode_record(records[key]) if key in records else None
+            yield key, encode_record(record_after(put, before, revision))
 
 
 @frozen(slots=True, eq=False)
@@ -22,7 +55,7 @@ class ChangedView:
 
     revision: int
     view: RangeView
-    puts: dict[bytes, bytes]
+    puts: Mapping[bytes, PutKey]
     deleted: Sequence[KeyRange]
 
     def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
@@ -31,9 +64,10 @@ class ChangedView:
         if not self.puts and not self.deleted:
             return part
         covered = keys if part.rest is None else KeyRange(keys.low, part.rest.low)
-        records = {key: one for key, one in part.found() if not self._is_deleted(key)}
-        records |= {key: one for key, one in self.puts.items() if key in covered}
-        changed = RangePart.of(sorted(records.items()), keys, most, max_bytes)
+        records = after_changes(
+            covered, part.found(), self.puts, self.deleted, self.revision
+        )
+        changed = RangePart.of(records, keys, most, max_bytes)
         changed.rest = changed.rest or part.rest
         return changed
 
@@ -51,9 +85,6 @@ class ChangedView:
     def start_of_last(self, keys: KeyRange, count: int) -> bytes:
         """Like `RangeView.start_of_last`, which is only an estimate."""
         return self.view.start_of_last(keys, count)
-
-    def _is_deleted(self, key: bytes) -> bool:
-        return any(key in one for one in self.deleted)
 
     def close(self) -> None:
         """

@@ -12,9 +12,8 @@ from __future__ import annotations
 from collections import deque
 
 from kvdb.common.key_range import KeyRange
-from kvdb.queries.changed_view import ChangedView
+from kvdb.queries.changed_view import ChangedView, after_changes
 from kvdb.queries.range_query import Found
-from kvdb.store.codecs.record_codec import encode_record
 from kvdb.store.commands import Outcome, Record
 from kvdb.store.keyspace import record_after
 from kvdb.store.ranges.range_view import RangeView
@@ -54,7 +53,6 @@ class TransactionReads:
         self._is_preview = is_preview
         self._changes_left = kinds.count(PutKey) + len(counts)
         self._puts: dict[bytes, PutKey] = {}
-        self._records: dict[bytes, bytes] = {}  # of the puts, once a range needs them
         self._deleted: list[KeyRange] = []
         self._views: dict[int, RangeView] = {}
 
@@ -85,9 +83,10 @@ class TransactionReads:
         """
         if stored := self._stored_revision(revision):
             return self._store.written(key, stored)
-        if any(key in deleted for deleted in self._deleted):
+        put = self._puts.get(key)
+        if put is None and any(key in deleted for deleted in self._deleted):
             return None
-        put, before = self._puts.get(key), self._store.written(key, self.before)
+        before = self._store.written(key, self.before)
         return before if put is None else record_after(put, before, self.revision)
 
     def short_range(self, keys: KeyRange, revision: int = 0) -> list[Found] | None:
@@ -100,10 +99,9 @@ class TransactionReads:
         found = self._store.short_range(keys, self.before)
         if found is None:
             return None
-        for deleted in self._deleted:
-            found = [one for one in found if one[0] not in deleted]
-        puts = {key: put for key, put in self._put_records().items() if key in keys}
-        return sorted((dict(found) | puts).items()) if puts else found
+        return list(
+            after_changes(keys, found, self._puts, self._deleted, self.revision)
+        )
 
     def _stored_revision(self, revision: int) -> int:
         """
@@ -115,25 +113,18 @@ class TransactionReads:
         sees_all = not self._changes_left and not self._is_preview
         return self.revision if sees_all or self.revision == self.before else 0
 
-    def _put_records(self) -> dict[bytes, bytes]:
-        """The encoded records of the keys that the transaction has set so far."""
-        for key in self._puts.keys() - self._records.keys():
-            if record := self.get(key):
-                self._records[key] = encode_record(record)
-        return self._records
-
     def view(self, revision: int = 0) -> ChangedView:
         """
         A view of all keys as the transaction's next operation sees them, or at an
         earlier `revision`.  The view is valid until `close`.
         """
-        is_past = 0 < revision < self.revision
-        at = revision if is_past else self.before
+        stored = self._stored_revision(revision)
+        at = stored or self.before
         if at not in self._views:
             self._views[at] = self._store.open_range_before(at + 1)
-        if is_past:
+        if stored:
             return ChangedView(at, self._views[at], {}, ())
-        changes = dict(self._put_records()), list(self._deleted)
+        changes = dict(self._puts), list(self._deleted)
         return ChangedView(self.revision, self._views[at], *changes)
 
     def close(self) -> None:

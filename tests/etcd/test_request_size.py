@@ -7,6 +7,7 @@ import pytest
 
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import PutRequest, TxnRequest
+from kvdb.etcd.transactions import txn_plan
 from kvdb.etcd.transports.framing import PREFIX, max_message_bytes
 from kvdb.rest.context import RestSettings
 from kvdb.store.limits import MAX_STORED_BYTES
@@ -71,6 +72,28 @@ def test_the_number_of_operations_in_a_transaction(limit):
     assert status_of(server, site, method, too_many) == Code.INVALID_ARGUMENT
     assert status_of(server, site, method, most) == Code.OK
     assert server.database.store.get(b"%d" % limit) is not None
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        {"request_range": {"key": b"k"}},
+        {"request_delete_range": {"key": b"k", "prev_kv": True}},
+        {"request_txn": {"failure": [{"request_range": {"key": b"k"}}]}},
+    ],
+)
+def test_a_large_transaction_has_few_reads(read, monkeypatch):
+    monkeypatch.setattr(txn_plan, "SMALL_OPERATIONS", 10)
+    monkeypatch.setattr(txn_plan, "MAX_READS_IN_LARGE", 2)
+    server = Server()
+    site, method = server.site(), "etcdserverpb.KV/Txn"
+    puts = [{"request_put": {"key": b"%d" % n}} for n in range(10)]
+    for success, status in [
+        ([read] * 5, Code.OK),
+        (puts + [read] * 2, Code.OK),
+        (puts + [read] * 3, Code.INVALID_ARGUMENT),
+    ]:
+        assert status_of(server, site, method, TxnRequest(success=success)) == status
 
 
 def test_the_limit_on_all_operations_holds_without_nesting():

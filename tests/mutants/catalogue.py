@@ -1512,15 +1512,15 @@ MUTANTS: Final = (
     Mutant(
         "a read in a transaction sees keys that it has deleted",
         "queries/changed_view.py",
-        " if not self._is_deleted(key)",
-        "",
+        "del kept[start:end]",
+        "del kept[start:start]",
         tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
         "a read in a transaction sees later changes of it",
         "queries/transaction_reads.py",
-        "dict(self._put_records())",
-        "self._put_records()",
+        "dict(self._puts)",
+        "self._puts",
         tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(

@@ -38,6 +38,16 @@ from kvdb.store.transaction import (
 )
 from kvdb.telemetry.limits import Limit
 
+SMALL_OPERATIONS: Final = 4096
+"""The compares and operations up to which a transaction may have many reads."""
+
+MAX_READS_IN_LARGE: Final = 256
+"""
+The limit on reads, including changes with `prev_kv`, in a transaction with more than
+`SMALL_OPERATIONS` compares and operations.  Each read must consider all changes before
+it, so the time and the memory for a response grow with the product of the two.
+"""
+
 _TARGETS: Final = {
     int(Target.VERSION): (Target.VERSION, "version"),
     int(Target.CREATE): (Target.CREATE, "create_revision"),
@@ -70,6 +80,7 @@ class Plan:
     @ivar has_changes: whether any operation sets or deletes keys.
     @ivar reads_ranges: whether the response may require reading a range of keys.
     @ivar most_records: an upper bound on the number of records in the response.
+    @ivar reads: the number of reads, and of changes with `prev_kv`.
     """
 
     command: Transaction
@@ -79,6 +90,7 @@ class Plan:
     has_changes: bool = False
     reads_ranges: bool = False
     most_records: float = 0
+    reads: int = 0
 
     @property
     def is_serializable(self) -> bool:
@@ -151,6 +163,12 @@ def plan_of(request: TxnRequest, left: int = MAX_OPERATIONS) -> Plan:
         command.success = _add_branch(plan, success, plan.success, left)
     if failure:
         command.failure = _add_branch(plan, failure, plan.failure, left)
+    if plan.parts > SMALL_OPERATIONS and plan.reads > MAX_READS_IN_LARGE:
+        raise limit_errors.too_many_operations(
+            Limit.TRANSACTION_OPERATIONS,
+            f"the limit is {SMALL_OPERATIONS} if more than {MAX_READS_IN_LARGE} of them"
+            " are reads or have prev_kv",
+        )
     return plan
 
 
@@ -184,7 +202,11 @@ def _add_branch(
                 check_put(put)
                 change: PutKey | DeleteKeys = put_key(put)
                 operations.append(change)
-                steps.append(WithPrevious(change) if put.prev_kv else change)
+                if put.prev_kv:
+                    plan.reads += 1
+                    steps.append(WithPrevious(change))
+                else:
+                    steps.append(change)
                 plan.has_changes = True
             case "request_range":
                 read = request.request_range
@@ -195,6 +217,7 @@ def _add_branch(
                 if read.revision:
                     operations.append(ReadAt(read.revision))
                 steps.append(read)
+                plan.reads += 1
                 plan.reads_ranges |= bool(read.range_end)
                 records += _most_records(read)
             case "request_delete_range":
@@ -206,6 +229,7 @@ def _add_branch(
                 steps.append(WithPrevious(change) if deletion.prev_kv else change)
                 plan.has_changes = True
                 if deletion.prev_kv:
+                    plan.reads += 1
                     plan.reads_ranges = True
                     records += math.inf if deletion.range_end else 1
             case "request_txn":
@@ -232,6 +256,7 @@ def _most_records(read: RangeRequest) -> float:
 def _include_nested(plan: Plan, nested: Plan) -> None:
     plan.has_changes |= nested.has_changes
     plan.reads_ranges |= nested.reads_ranges
+    plan.reads += nested.reads
     plan.parts += nested.parts
     _check_parts(plan.parts)
 
