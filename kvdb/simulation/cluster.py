@@ -315,10 +315,19 @@ class Cluster:
 
     def visit(self, node_id: int, form: Form, request: Request) -> None:
         """Send one request to a member from a new client, which then hangs up."""
-        request.client = FIRST_VISITOR + len(self.visitors)
-        random = self.random(f"visitor {request.client}")
+        visitor = self._visitor(form)
+        request.client = visitor.number
+        visitor.do(request, node_id)
+
+    def compact(self, node_id: int, revision: int) -> None:
+        """Have a new client ask a member to compact the history to `revision`."""
+        self._visitor(GRPC).compact(revision, node_id)
+
+    def _visitor(self, form: Form) -> Visitor:
+        number = FIRST_VISITOR + len(self.visitors)
+        random = self.random(f"visitor {number}")
         visitor = Visitor(
-            number=request.client,
+            number=number,
             random=random,
             caller=self.new_caller("10.5.0.1", random, form.protocol),
             pause=0.0,
@@ -330,7 +339,7 @@ class Cluster:
         )
         self.visitors.append(visitor)
         self.network.up.add(visitor.caller.reactor.host)
-        visitor.do(request, node_id)
+        return visitor
 
     def add_lease_client(self, make: Callable[..., _LeaseClient]) -> _LeaseClient:
         """Create a lease client with the constructor `make`; it is not started."""

@@ -82,7 +82,8 @@ def _pause(cluster: Cluster, machine: Machine, seconds: float) -> None:
         cluster.timeline.after(seconds, resume)
 
 
-def _cut(cluster: Cluster, ways: Sequence[tuple[str, str]], seconds: float) -> None:
+def cut_for(cluster: Cluster, ways: Sequence[tuple[str, str]], seconds: float) -> None:
+    """Cut the network for `seconds` between each sender and receiver in `ways`."""
     if ways:
         cluster.network.cut.update(ways)
         cluster.timeline.after(seconds, cluster.network.heal, *ways)
@@ -121,7 +122,7 @@ def _delay_across_election(cluster: Cluster, random: Random) -> bool:
         elif dice < 0.8:
             _pause(cluster, leader, timeout * random.uniform(1.0, 2.5))
         else:
-            _cut(cluster, outbound, 3 * timeout)
+            cut_for(cluster, outbound, 3 * timeout)
 
     def end_delay() -> None:
         for way in ways:
@@ -156,7 +157,7 @@ def _outage(cluster: Cluster, random: Random) -> bool:
             _pause(cluster, machine, seconds)
         elif cause == "cut":
             ways = [(address(node), address(far)) for far in voters if far != node]
-            _cut(cluster, ways + [(far, near) for near, far in ways], seconds)
+            cut_for(cluster, ways + [(far, near) for near, far in ways], seconds)
         elif cause == "disk":
             machine.filesystem.hung = True
             cluster.timeline.after(seconds, setattr, machine.filesystem, "hung", False)

@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 
 from attrs import define, field
 
 from kvdb.store.engine.base import Pair
-from kvdb.store.engine.memory import MemoryEngine, MemoryEngines, MemoryView
+from kvdb.store.engine.memory import (
+    MemoryEngine,
+    MemoryEngines,
+    MemoryView,
+    MemoryWrite,
+)
+
+RECORDS_PER_BLOCK: Final = 32
+"""How many adjacent records a scan gets from one read of the simulated disk."""
 
 
 @define(slots=True, eq=False)
 class TimedEngine(MemoryEngine):
     """
     A `MemoryEngine` that reports each read for which a real engine may need its disk.
-    A scan or a view counts as one read, because adjacent records share a block.
+    A scan counts as one read for each `RECORDS_PER_BLOCK` records, and a view as one.
 
     @ivar on_read: called with the number of reads.
     """
@@ -31,11 +40,40 @@ class TimedEngine(MemoryEngine):
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         self.on_read(1)
-        return super().scan(low, high)
+        return self._read_blocks(super().scan(low, high))
+
+    def _read_blocks(self, pairs: Iterator[Pair]) -> Iterator[Pair]:
+        for number, pair in enumerate(pairs, 1):
+            if not number % RECORDS_PER_BLOCK:
+                self.on_read(1)
+            yield pair
+
+    def begin_write(self) -> MemoryWrite:
+        return _UntimedWrite(self)
 
     def open_view(self) -> MemoryView:
         self.on_read(1)
         return super().open_view()
+
+
+class _UntimedWrite(MemoryWrite):
+    """A `MemoryWrite` that, like a real engine, removes a range without reads."""
+
+    def commit(self) -> None:
+        engine = self._engine
+        assert isinstance(engine, MemoryEngine), "a simulated engine is in memory"
+        scan = MemoryView(engine._pairs).scan
+        removed = {key: None for keys in self._ranges for key, _ in scan(*keys)}
+        engine.write({**removed, **self._changes})
+
+
+def count_records(engine: MemoryEngine, low: bytes, high: bytes) -> int:
+    """
+    The number of records in `engine` from the key `low` up to, but without, `high`.
+    Counting takes no virtual time, and finds no corrupt block.
+    """
+    pairs = engine._pairs
+    return pairs.bisect_left(high) - pairs.bisect_left(low)
 
 
 @define(slots=True, eq=False)

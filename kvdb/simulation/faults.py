@@ -21,8 +21,10 @@ from attrs import frozen
 from kvdb.simulation.account_changes import ACCOUNT_CHANGES
 from kvdb.simulation.backups import BACKUP_FAULTS
 from kvdb.simulation.cluster import Cluster
+from kvdb.simulation.cold_writes import COLD_WRITES
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
+from kvdb.simulation.deletions import LARGE_DELETIONS
 from kvdb.simulation.machine import (
     BAD_READS,
     BIT_FLIPPED,
@@ -571,6 +573,12 @@ The faults during which the cluster must make progress
 (`kvdb.simulation.checks.progress`).  A run that has one of them has no other fault.
 """
 
+LONG_APPLIES: Final[dict[str, Strike]] = COLD_WRITES | LARGE_DELETIONS
+"""
+The faults that make applying take many turns of the reactor.  A run that has one of
+them has no other fault.
+"""
+
 
 def draw_schedule(
     random: Random, kinds: Sequence[str], first: float, last: float, every: float
@@ -592,16 +600,11 @@ def draw_schedule(
 
 def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule each of `faults` to be injected into `cluster` at its time."""
+    kinds = KINDS | CROSSINGS | DEGRADATIONS | HARDSHIPS | BACKUP_FAULTS
+    kinds |= ACCOUNT_CHANGES | LONG_APPLIES
 
     def strike(fault: Fault) -> None:
-        inject = (
-            KINDS
-            | CROSSINGS
-            | DEGRADATIONS
-            | HARDSHIPS
-            | BACKUP_FAULTS
-            | ACCOUNT_CHANGES
-        )[fault.kind]
+        inject = kinds[fault.kind]
         if not cluster.mended and inject(cluster, Random(fault.seed)):
             cluster.counts[f"fault: {fault.kind}"] += 1
             cluster.trace(f"fault: {fault.kind}")

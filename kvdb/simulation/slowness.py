@@ -39,7 +39,8 @@ COLD_READS: Final = 150
 """The number of keys that are read at once from a member whose reads are slow."""
 
 
-def _some_or_all(cluster: Cluster, random: Random) -> list[Machine]:
+def some_or_all(cluster: Cluster, random: Random) -> list[Machine]:
+    """Draw the machines that become slow, which are often all."""
     machines = list(cluster.machines.values())
     if random.random() < 0.6:
         return machines
@@ -87,7 +88,7 @@ def _require_progress(
 def _slow_syncs(cluster: Cluster, random: Random) -> bool:
     """Make every sync slow.  A write waits for the sync in flight, and for its own."""
     seconds = cluster.plan.node.request_timeout * random.choice([0.06, 0.24, 0.3, 0.35])
-    slow = _some_or_all(cluster, random)
+    slow = some_or_all(cluster, random)
     for machine in slow:
         machine.filesystem.sync_delay = seconds
     hardship = f"syncs of {seconds:g} s on {_names(slow)}"
@@ -98,7 +99,7 @@ def _slow_syncs(cluster: Cluster, random: Random) -> bool:
 def _distant_members(cluster: Cluster, random: Random) -> bool:
     """Put a long round trip between some members and all others."""
     seconds = random.choice([0.1, 0.3, 0.4])
-    far = _some_or_all(cluster, random)
+    far = some_or_all(cluster, random)
     for one, other in permutations(cluster.machines.values(), 2):
         if one in far or other in far:
             cluster.network.delays[one.reactor.host, other.reactor.host] = seconds / 2
@@ -110,7 +111,7 @@ def _distant_members(cluster: Cluster, random: Random) -> bool:
 def _slow_cpus(cluster: Cluster, random: Random) -> bool:
     """Make all work take time, during which the member does nothing else."""
     seconds = random.choice([0.0001, 0.0003, 0.0005])
-    slow = _some_or_all(cluster, random)
+    slow = some_or_all(cluster, random)
     for machine in slow:
         machine.reactor.blocks, machine.reactor.work_seconds = True, seconds
     hardship = f"{seconds:g} s of work per reading of the clock on {_names(slow)}"
@@ -124,7 +125,7 @@ def _slow_reads(cluster: Cluster, random: Random) -> bool:
     if leader is None:
         return False
     seconds = random.choice([0.002, 0.008, 0.015])
-    slow = _some_or_all(cluster, random)
+    slow = some_or_all(cluster, random)
     for machine in slow:
         machine.reactor.blocks, machine.read_seconds = True, seconds
 

@@ -20,7 +20,7 @@ from kvdb.simulation.backups import BACKUP_FAULTS
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
-from kvdb.simulation.faults import HARDSHIPS, KINDS, Fault, draw_schedule
+from kvdb.simulation.faults import HARDSHIPS, KINDS, LONG_APPLIES, Fault, draw_schedule
 from kvdb.simulation.run import FIRST_FAULT, Case
 from kvdb.simulation.workload.clients import Workload
 
@@ -49,6 +49,13 @@ FIRST_ACCOUNTS_SEED: Final = 41
 
 ACCOUNTS_SHARE: Final = 1 / 2
 """The duration of a run in which accounts change, as a share of that of other runs."""
+
+FIRST_LONG_APPLY_SEED: Final = 32
+"""This seed and every tenth after it have one of the `LONG_APPLIES`, in turn."""
+
+LONG_APPLY_SHARE: Final = 1 / 2
+"""The duration of a run with one of the `LONG_APPLIES`, as a share of that of other
+runs."""
 
 FIRST_BACKUP_SEED: Final = 35
 """This seed and every tenth after it have a continuous backup."""
@@ -81,7 +88,7 @@ BACKUP_SHARE: Final = 1 / 2
 
 REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
-    *(f"fault: {kind}" for kind in HARDSHIPS),
+    *(f"fault: {kind}" for kind in HARDSHIPS | LONG_APPLIES),
     *(f"fault: {kind}" for kind in BACKUP_FAULTS),
     "changes of accounts",
     "reads of guests: done",
@@ -98,6 +105,9 @@ REACHED: Final = (
     "vanished backups reported",
     "connections to a twin",
     "leaders elected during a hardship",
+    "liveness probes answered",
+    "long entries interrupted",
+    "reads within a long entry",
     "renewals confirmed by a lagging member",
     "requests completed during a hardship",
     "senders paused by a line",
@@ -165,6 +175,10 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
         return draw_backup(seed, seconds)
     if seed >= FIRST_ACCOUNTS_SEED and not (seed - FIRST_ACCOUNTS_SEED) % 20:
         return draw_account_changes(seed, seconds)
+    if seed >= FIRST_LONG_APPLY_SEED and digit == FIRST_LONG_APPLY_SEED % 10:
+        kinds = list(LONG_APPLIES)
+        kind = kinds[(seed - FIRST_LONG_APPLY_SEED) // 10 % len(kinds)]
+        return draw_long_apply(seed, kind, seconds)
     random = Random(f"{seed} case")
     kinds = sorted(KINDS)
     chosen = [kind for kind in kinds if random.random() < 0.4]
@@ -289,6 +303,42 @@ def draw_account_changes(seed: int, seconds: float = SECONDS) -> Case:
     )
     fault = Fault(ONSET_SECONDS, "accounts change", random.getrandbits(32))
     return Case(plan=plan, faults=[fault], seconds=ACCOUNTS_SHARE * seconds)
+
+
+def draw_long_apply(seed: int, kind: str, seconds: float = SECONDS) -> Case:
+    """Draw a case whose only fault is `kind`, one of the `LONG_APPLIES`."""
+    random = Random(f"{seed} long apply")
+    node = NodeSettings(
+        request_timeout=5.0,
+        snapshot_count=20,
+        catch_up_entries=random.choice([0, 10]),
+        history_revisions=random.choice([20, 100_000]),
+        segment_bytes=256 << 10,
+    )
+    workload = Workload(
+        clients=2,
+        pause=0.6,
+        patience=node.request_timeout + 2.0,
+        tokens=0.0,  # a retry would hide a failure
+        big_values=0.0,
+        transaction_clients=random.choice([0, 1, 2]),
+        compactions=random.choice([0.0, 0.1]),
+        watchers=2,
+        grpc_watchers=1,
+    )
+    if kind == "large deletions":
+        # These clients list all keys, and a member reads a page of a list over HTTP in
+        # one turn.  With so many keys on a slow disk, that alone would delay a probe.
+        workload = evolve(workload, transaction_clients=0)
+    plan = Plan(
+        seed=seed,
+        node=node,
+        workload=workload,
+        split=random.choice([0.0, 0.02]),
+        flush_polls=random.choice([0, 2, 20]),
+    )
+    fault = Fault(ONSET_SECONDS, kind, random.getrandbits(32))
+    return Case(plan=plan, faults=[fault], seconds=LONG_APPLY_SHARE * seconds)
 
 
 def draw_backup(seed: int, seconds: float = SECONDS) -> Case:

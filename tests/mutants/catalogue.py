@@ -1639,6 +1639,20 @@ MUTANTS: Final = (
         "self._postponed",
         tests="tests/tls/test_handshake_lane.py",
     ),
+    Mutant(
+        "applying has no lane",
+        "node/storage/applier.py",
+        "        if self._applying.is_over():\n            return\n",
+        "",
+        seed=42,
+    ),
+    Mutant(
+        "an entry is prepared in one turn",
+        "store/store.py",
+        "                if self._pace.is_over():\n",
+        "                if False:\n",
+        seed=32,
+    ),
     # Ranges and history.
     Mutant(
         "a range of the past has newer values",

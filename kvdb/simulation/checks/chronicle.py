@@ -71,6 +71,7 @@ class Chronicle:
     _compactions: list[tuple[float, int]] = field(factory=list)
     _changes: list[Sequence[KeyChange]] = field(factory=list)
     _moments: list[Moment] = field(factory=list)
+    _key_counts: list[int] = field(factory=list)
 
     @property
     def revision(self) -> int:
@@ -79,6 +80,11 @@ class Chronicle:
 
     def note(self, changes: Sequence[KeyChange]) -> None:
         """Add the changes of the next revision."""
+        created = sum(
+            record is not None and record.version == 1 for _, record in changes
+        )
+        deleted = sum(record is None for _, record in changes)
+        self._key_counts.append(self.key_count(self.revision) + created - deleted)
         self._changes.append(changes)
         self._moments.append(self.moment())
 
@@ -107,6 +113,11 @@ class Chronicle:
         number = revision - self.start - 1
         return self._changes[number] if 0 <= number < len(self._changes) else ()
 
+    def key_count(self, revision: int) -> int:
+        """The number of keys at a revision."""
+        number = revision - self.start - 1
+        return self._key_counts[number] if number >= 0 else len(self.first)
+
     def records(self, revision: int) -> dict[bytes, Record]:
         """All keys at a revision, with their records."""
         found: dict[bytes, Record | None] = dict(self.first)
@@ -121,6 +132,7 @@ class Chronicle:
             compactions=[*self._compactions],
             changes=[*self._changes],
             moments=[*self._moments],
+            key_counts=[*self._key_counts],
         )
 
     def applied(self, revision: int) -> Moment:

@@ -13,6 +13,8 @@ The invariants (paper: Ongaro and Ousterhout 2014):
 * leader completeness: an elected leader has all committed entries (figure 3);
 * state machine safety: a committed entry never changes, and members that applied the
   same index have the same state and membership (figure 3);
+* an entry takes effect at once: the revision changes only with the applied index, and
+  the storage engine has as many keys as that revision, also after a crash;
 * the term, commit index and applied index of a running member never decrease, nor
   does the term across a restart;
 * acknowledged entries, terms and votes survive a crash, and the log of a crashed
@@ -46,6 +48,7 @@ from kvdb.simulation.checks.chronicle import NO_MOMENT, Chronicle, Moment
 from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.checks.outages import Outages
 from kvdb.simulation.checks.stale_reads import Start
+from kvdb.simulation.engine import count_records
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.simulation.machine import BIT_FLIPPED, DATA, Machine
 from kvdb.store.store import Store
@@ -91,6 +94,7 @@ class _Seen:
     role: Role = Role.FOLLOWER
     committed: int = 0
     applied: int = 0
+    revision: int = 0
     first: int = 1
     terms: list[int] = field(factory=list)
     acknowledged: int = 0
@@ -176,6 +180,7 @@ class Observer:
         if not node.pump.running:
             # The last event was checked: its changes to the log may be on disk.
             return
+        self._check_whole_entries(machine, store, seen)
         if store.applied_index != seen.applied:
             self._look_at_state(machine.node_id, store, seen)
             self._look_at_leases(machine, store, seen)
@@ -263,6 +268,7 @@ class Observer:
         old = self._seen.get(machine.node_id)
         seen = _Seen(machine.lives, log.hard_state.term, Role.FOLLOWER)
         seen.applied = node.replica.store.applied_index
+        seen.revision = node.replica.store.revision
         seen.committed = node.pump.raw_node.raft.log.committed
         seen.first, seen.terms = first, terms
         if old is not None:
@@ -461,6 +467,22 @@ class Observer:
             self.outages.note_commit(self.chronicle.moment())
 
     # The state machine.
+
+    def _check_whole_entries(self, machine: Machine, store: Store, seen: _Seen) -> None:
+        """Check that a member neither shows nor stores a part of an entry."""
+        if store.revision != seen.revision and store.applied_index == seen.applied:
+            raise Violation(
+                f"member {machine.node_id} went from revision {seen.revision} to"
+                f" {store.revision} within entry {seen.applied + 1}"
+            )
+        seen.revision = store.revision
+        stored = count_records(machine.memory.current, b"k", b"l")
+        expected = self.chronicle.key_count(store.revision)
+        if stored != expected:
+            raise Violation(
+                f"member {machine.node_id} stores {stored} keys at revision"
+                f" {store.revision}, which has {expected}"
+            )
 
     def _look_at_state(self, name: int, store: Any, seen: _Seen) -> None:
         if store.applied_index <= seen.applied:

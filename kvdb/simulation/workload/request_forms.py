@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, urlencode
 
-from attrs import frozen
+from attrs import evolve, frozen
 from twisted.internet.protocol import Protocol
 
 from kvdb.common.key_range import KeyRange, with_prefix
@@ -32,6 +32,9 @@ from kvdb.simulation.checks.model import OMITTED, Found, Page, Read, Request, St
 from kvdb.simulation.workload.grpc_calls import GrpcConversation, GrpcReply
 from kvdb.simulation.workload.http_calls import Conversation, Reply
 from kvdb.store.transaction import Compare, DeleteKeys, PutKey, Target
+
+PAGE_KEYS: Final = 1000
+"""The most keys that a simulated client asks for in a list over HTTP."""
 
 _STATUSES: Final = {
     200: Result.DONE,
@@ -111,7 +114,7 @@ def _to_json(request: Request, token: str) -> Sequence[Any]:
         if step.count_only:
             query["count_only"] = b"true"
         else:
-            query["limit"] = b"%d" % (step.limit or 1000)
+            query["limit"] = b"%d" % (step.limit or PAGE_KEYS)
         if request.at is not None:
             query["revision"] = b"%d" % request.at
         if request.is_stale:
@@ -153,6 +156,9 @@ def _from_json(request: Request, reply: Reply) -> None:
     elif "keys" in response:
         found = [_found_in(one) for one in response["keys"]]
         request.results = [Page(found, None, response["next"] is not None)]
+        step = request.success[0]
+        if isinstance(step, Read) and not step.limit and len(found) == PAGE_KEYS:
+            request.success = [evolve(step, limit=PAGE_KEYS)]  # as it was sent
     elif "count" in response:
         request.results = [Page((), response["count"])]
     else:

@@ -70,7 +70,7 @@ class TransactionClient(Client):
     def begin(self) -> None:
         """Send a randomly drawn request for several keys, or sometimes a compaction."""
         if self.random.random() < self.keyspace.workload.compactions:
-            self._compact()
+            self.compact(max(1, self._newest - self.random.randrange(PAST_REVISIONS)))
         else:
             self.do(self._draw())
 
@@ -200,9 +200,13 @@ class TransactionClient(Client):
 
     # Compactions.
 
-    def _compact(self) -> None:
-        revision = max(1, self._newest - self.random.randrange(PAST_REVISIONS))
-        self.caller.choose()
+    def compact(self, revision: int, node: int = 0) -> None:
+        """
+        Ask a member to compact the history to `revision`.
+
+        @param node: the member to ask; 0 to draw one.
+        """
+        self.caller.choose(node)
         if self.form is JSON:
             body = b'{"revision": %d}' % revision
             request: tuple[Any, ...] = ("POST", "/_/compact", body, {})
