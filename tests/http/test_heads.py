@@ -342,6 +342,7 @@ class Streams(SynchronousTestCase):
 
     def test_rights_revoked_while_waiting_for_the_leader(self) -> None:
         for path, role in (
+            ("/app/k", "reader"),
             ("/_/watch?prefix=/app/", "reader"),
             ("/_/snapshot", "admin"),
         ):
