@@ -14,6 +14,7 @@ from kvdb.database import Unavailable
 from kvdb.rest.handlers import transactions
 from kvdb.rest.handlers.transaction_json import MAX_OPERATIONS
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
+from tests.support.deletion_limits import limit_deletions
 from tests.support.local_database import Reply, Server
 
 
@@ -254,10 +255,11 @@ class TransactionTests(SynchronousTestCase):
     def test_refusals_change_nothing(self) -> None:
         change = {"put": "/a", "value": ""}
         self.assertIn("twice", self.refusal(422, then=[change, change]))
-        for number in range(1001):
+        limit_deletions(self.patch, 10)
+        for number in range(11):
             self.put(b"/many/%d" % number)
         detail = self.refusal(422, then=[change, {"delete_prefix": "/many/"}])
-        self.assertIn("more than 1000 keys", detail)
+        self.assertIn("deletes more than 100000 keys", detail)
 
     def test_errors_name_the_item(self) -> None:
         put = {"put": "/a", "value": ""}
