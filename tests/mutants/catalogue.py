@@ -2177,8 +2177,15 @@ MUTANTS: Final = (
     Mutant(
         "a leader that is behind hands over during a long entry",
         "node/elections/leadership.py",
-        " if self.reports.leads.is_faster(node)}",
-        "}",
+        " if leads.is_faster(n) or leads.is_steadily_faster(n)",
+        "",
+        tests="tests/node/health/test_peer_leads.py",
+    ),
+    Mutant(
+        "one long entry counts as a steady lead",
+        "node/health/peer_leads.py",
+        "min(self._lead(node), since_long_entry)",
+        "self._lead(node)",
         tests="tests/node/health/test_peer_leads.py",
     ),
     Mutant(

@@ -15,6 +15,8 @@ Rules:
 * a leader that is behind transfers leadership only if recent reports show that a
   majority of the voters is not behind, and is well ahead of it.  So an entry that takes
   long on all members causes no election;
+* a leader that such a majority outruns entry after entry does not wait until it is
+  behind, because leases would be lost by then;
 * a leader whose disk has hung for a request timeout steps down if a transfer has failed
   and a majority of the voters is fitter.
 """
@@ -31,7 +33,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
-from kvdb.health import Ability, Fitness, fitness_of
+from kvdb.health import Fitness, fitness_of
 from kvdb.node.health.reports import Reports
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.messages import NO_NODE
@@ -184,7 +186,8 @@ class Leadership(PumpObserver):
                 changed.errback(
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
-        if not self.pump.leading or self.pump.health.allows(Ability.LEAD):
+        self.reports.leads.ticked()
+        if not self.pump.leading or self._own_fitness() is Fitness.FIT:
             self._retry_at, self._unfit_since = 0.0, None
             return
         if self._unfit_since is None:
@@ -198,6 +201,12 @@ class Leadership(PumpObserver):
                 self.pump.step_down()
             else:
                 self._transfer_to(self.successor(fitter))
+
+    def _own_fitness(self) -> Fitness:
+        """How good a leader this member is, by its conditions and its peers' leads."""
+        own, voters = fitness_of(self.pump.health.conditions), self._voters()
+        faster = sum(map(self.reports.leads.is_steadily_faster, voters))
+        return min(own, Fitness.BEHIND) if faster > len(voters) // 2 else own
 
     def _is_better_without_leader(self, fitter: AbstractSet[int]) -> bool:
         """
@@ -219,7 +228,7 @@ class Leadership(PumpObserver):
 
         @param unfit_seconds: how long this member has been unhealthy as the leader.
         """
-        pump, own = self.pump, fitness_of(self.pump.health.conditions)
+        pump, own = self.pump, self._own_fitness()
         if own is Fitness.SLOW and not pump.disk.stalled_for:
             return set()  # the slowness may be over
         voters = self._voters()
@@ -234,7 +243,10 @@ class Leadership(PumpObserver):
         if own is Fitness.BEHIND:
             # Without a majority that keeps up, the load is the cause, and the next
             # leader would fall behind too.
-            faster = {node for node in fitter if self.reports.leads.is_faster(node)}
+            leads = self.reports.leads
+            faster = {
+                n for n in fitter if leads.is_faster(n) or leads.is_steadily_faster(n)
+            }
             return faster if len(faster) > len(voters) // 2 else set()
         if own is not Fitness.SLOW:
             return fitter
@@ -250,7 +262,8 @@ class Leadership(PumpObserver):
         log.warn(
             "transferring leadership to member {to}, because this member is unfit to"
             " lead: {state}",
-            state=", ".join(self.pump.health.names()),
+            state=", ".join(self.pump.health.names())
+            or "it applies entries too slowly",
             to=to,
         )
         self.transfer(to).addErrback(_log_failed_transfer)

@@ -10,7 +10,8 @@ Rules:
 
 * a peer's lead is the time since it reported an applied index that this member has yet
   to reach.  A peer that works on the same entry as this member has no lead;
-* a peer that was behind itself does not count for `RECOVERY_PATIENCE`.
+* a peer that was behind itself does not count for `RECOVERY_PATIENCE`;
+* a lead that comes from one long entry is no steady lead.
 """
 
 from __future__ import annotations
@@ -28,6 +29,11 @@ from kvdb.peer.report import MemberReport
 LEAD_SHARE: Final = 0.6
 """The lead by which a peer counts as faster than this member, as a share of the lag at
 which a member is behind.  The rest allows for the interval between reports."""
+
+STEADY_LEAD_SHARE: Final = 0.5
+"""The lead by which a peer counts as steadily faster, as a share of the lag at which a
+member is behind.  A renewal waits for the leader's lag twice, in a read barrier and in
+the log, so renewals time out from half of the request timeout on."""
 
 RECOVERY_PATIENCE: Final = 30
 """The number of election timeouts for which a peer that has reported being behind does
@@ -47,11 +53,24 @@ class PeerLeads:
     @ivar _ahead: by member id, the applied indexes that this member had not reached
         when they were reported, each with the time of its first report; oldest first.
     @ivar _behind_at: by member id, the time of its last report of being behind.
+    @ivar _moved_at: when this member last applied an entry, or had none to apply.
+    @ivar _long_entry_at: when this member was last busy with a long entry.
     """
 
     pump: Pump
     _ahead: dict[int, deque[tuple[int, float]]] = field(factory=dict)
     _behind_at: dict[int, float] = field(factory=dict)
+    _applied_index: int = 0
+    _moved_at: float = 0.0
+    _long_entry_at: float = 0.0
+
+    def ticked(self) -> None:
+        """Note whether this member has been applying the same entry for long."""
+        now, applied = self.pump.clock.seconds(), self.pump.store.applied_index
+        if applied != self._applied_index or applied >= self.pump.commit_index:
+            self._applied_index, self._moved_at = applied, now
+        elif now - self._moved_at >= STEADY_LEAD_SHARE * self._behind_seconds():
+            self._long_entry_at = now
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Note the progress that the member `sender` has just reported."""
@@ -65,13 +84,32 @@ class PeerLeads:
 
     def is_faster(self, node: int) -> bool:
         """Whether the member `node` keeps up, and is well ahead of this member."""
-        now, settings = self.pump.clock.seconds(), self.pump.settings
-        recovery = RECOVERY_PATIENCE * settings.election_timeout
+        return self._lead(node) >= LEAD_SHARE * self._behind_seconds()
+
+    def is_steadily_faster(self, node: int) -> bool:
+        """
+        Whether the member `node` keeps up, and has gained its lead over this member in
+        the course of many entries.
+        """
+        since_long_entry = self.pump.clock.seconds() - self._long_entry_at
+        lead = min(self._lead(node), since_long_entry)
+        return lead >= STEADY_LEAD_SHARE * self._behind_seconds()
+
+    def _lead(self, node: int) -> float:
+        """The lead of the member `node` in seconds; 0 if it was behind recently."""
+        now = self.pump.clock.seconds()
+        recovery = RECOVERY_PATIENCE * self.pump.settings.election_timeout
         if node in self._behind_at and now - self._behind_at[node] < recovery:
-            return False
-        lag = max(BEHIND_PATIENCE * settings.election_timeout, settings.request_timeout)
+            return 0.0
         ahead = self._unreached(node)
-        return bool(ahead) and now - ahead[0][1] >= LEAD_SHARE * lag
+        return now - ahead[0][1] if ahead else 0.0
+
+    def _behind_seconds(self) -> float:
+        """The lag at which a member is behind."""
+        settings = self.pump.settings
+        return max(
+            BEHIND_PATIENCE * settings.election_timeout, settings.request_timeout
+        )
 
     def forget(self, node: int) -> None:
         """Forget the reports of the removed member `node`."""

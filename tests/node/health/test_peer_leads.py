@@ -4,6 +4,7 @@ import pytest
 
 from kvdb.health import Condition
 from kvdb.node.pump import Pump
+from kvdb.node.storage.applier import Applier
 from kvdb.store.commands import Put
 from tests.node.health.conditions import settled
 from tests.node.served import exchange_reports
@@ -45,9 +46,35 @@ def test_a_leader_that_is_behind_a_majority_hands_over(monkeypatch, seconds):
     [
         pytest.param((12, 12, 12), id="all alike"),
         pytest.param((10, 6, 6), id="followers finish before they are behind"),
+        pytest.param((9, 5, 5), id="followers finish in half the time"),
         pytest.param((18, 10, 11), id="followers recover first"),
         pytest.param((15, 0, 15), id="only a minority keeps up"),
     ],
 )
 def test_an_entry_that_is_long_for_a_majority_causes_no_election(monkeypatch, seconds):
     assert write_slowly(monkeypatch, seconds, max(seconds) + 2) is None
+
+
+@pytest.mark.parametrize(("slow", "hands_over"), [(1, True), (2, False), (3, False)])
+def test_a_leader_that_is_outrun_hands_over_before_it_is_behind(
+    monkeypatch, slow, hands_over
+):
+    """The first `slow` members apply 4 of the 10 entries that commit in a second."""
+    cluster, *nodes = settled()
+    leader, began, submit = nodes[0], cluster.clock.seconds(), Applier.submit
+
+    def submit_late(applier, message):
+        if any(applier is node.pump.applier for node in nodes[:slow]):
+            delay = 1.5 * (cluster.clock.seconds() - began)
+            cluster.clock.callLater(delay, submit, applier, message)
+        else:
+            submit(applier, message)
+
+    monkeypatch.setattr(Applier, "submit", submit_late)
+    for _ in range(8):
+        for _ in range(10):
+            leader.write(Put(b"/k", b"w")).addErrback(lambda _: None)
+            cluster.clock.pump([0.02] * 5)
+        exchange_reports(cluster)
+    assert not leader.health.conditions
+    assert leader.pump.leading != hands_over
