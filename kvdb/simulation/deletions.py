@@ -26,8 +26,8 @@ from kvdb.simulation.engine import RECORDS_PER_BLOCK, count_records
 from kvdb.simulation.machine import Machine, address
 from kvdb.simulation.workload.bulk_clients import BULK, BULK_TTL, REMOVALS, BulkClient
 from kvdb.simulation.workload.request_forms import GRPC, JSON
+from kvdb.store.applying.removal import PREPARED_FROM_KEYS
 from kvdb.store.history import MAX_WHOLE_EVENTS
-from kvdb.store.removal import PREPARED_FROM_KEYS
 
 KEY_COUNTS: Final = (PREPARED_FROM_KEYS + 50, MAX_WHOLE_EVENTS + 50)
 """

@@ -8,14 +8,13 @@ with `commands`, and then read `store`.
     store                    applies commands; store_reads serves records
     keyspace, history        the current records of keys, and the replaced ones
     transactor               applies transactions, and ends leases
-    preparation, pace,       the slow part of applying an entry, which changes nothing
-    removal                  and may take many turns of the reactor
     leases, alarms,          the other replicated state
     idempotency, store_state
     limits, releases         what a command may contain, and since which release
     rolling_hash             the hash with which members compare their states
     pair_kinds, pair_checks  every kind of record in the engine, and its checks
     access/                  users and roles
+    applying/                prepares an entry, over any number of turns
     codecs/                  the bytes of commands and records
     engine/                  the storage engines: RocksDB, and one in memory
     membership/              the members, and the rules for changing them

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
+from kvdb.store.applying.removal import Removal
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Outcome, OutcomeStatus, Record
 from kvdb.store.engine.batch import WriteBatch
@@ -24,7 +25,6 @@ from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.history import History
 from kvdb.store.leases import LeaseTable
 from kvdb.store.ranges.key_index import KeyIndex, bounds_of
-from kvdb.store.removal import Removal
 from kvdb.store.rolling_hash import RollingHash
 from kvdb.store.transaction import PutKey
 

@@ -27,7 +27,7 @@ Rules:
 * each batch includes the applied index, so after a crash the engine shows how far it
   got;
 * an entry may take several calls of `apply`, but changes nothing before the last one
-  (`kvdb.store.preparation`);
+  (`kvdb.store.applying.preparation`);
 * a command that fails changes nothing and uses no revision; all changes of one command
   have one revision;
 * a new value is written once: the record it replaces moves to the history;
@@ -51,6 +51,8 @@ from kvdb.store.access.account_change import ChangeAccounts
 from kvdb.store.access.accounts import AccountTable
 from kvdb.store.access.first_enabling import forget_disabling
 from kvdb.store.alarms import AlarmTable
+from kvdb.store.applying.pace import Pace, Work
+from kvdb.store.applying.preparation import Prepared, prepare
 from kvdb.store.codecs.command_codec import (
     Envelope,
     MemberChange,
@@ -93,9 +95,7 @@ from kvdb.store.membership.founding import (
 from kvdb.store.membership.member_ids import MemberIdForm
 from kvdb.store.membership.member_rules import TRANSIENT, refusal, update_refusal
 from kvdb.store.membership.members import MemberTable
-from kvdb.store.pace import Pace, Work
 from kvdb.store.pair_kinds import check_kinds, kind_of
-from kvdb.store.preparation import Prepared, prepare
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,

@@ -1,8 +1,8 @@
 """
 Applies transactions, and ends leases: the changes of many keys at one revision.
 
-Each command is first planned, which only reads and may pause (`kvdb.store.pace`), and
-then executed.
+Each command is first planned, which only reads and may pause
+(`kvdb.store.applying.pace`), and then executed.
 
 Rules: everything that can fail is checked before the first change; a transaction that
 fails changes nothing; the work is bounded in keys and in bytes.
@@ -17,6 +17,8 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
+from kvdb.store.applying.pace import Pace, Work, finish
+from kvdb.store.applying.removal import PREPARED_FROM_KEYS, Removal, prepare_removal
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import (
     EndLease,
@@ -26,9 +28,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.base import Pair
 from kvdb.store.keyspace import Keyspace
-from kvdb.store.pace import Pace, Work, finish
 from kvdb.store.releases import LARGE_CHANGES, LONG_COMPARES
-from kvdb.store.removal import PREPARED_FROM_KEYS, Removal, prepare_removal
 from kvdb.store.transaction import (
     FORMER_COMPARED_KEYS,
     MAX_CHANGED_KEYS,
@@ -283,11 +283,12 @@ def _in_range(keys: Keyspace, wanted: KeyRange, pace: Pace) -> Iterable[Pair | N
 def _find_refusal(keys: Keyspace, steps: _Steps, version: int) -> Reason | None:
     """The reason to refuse a transaction's operations; None if all can be applied."""
     puts = [step.key for step in steps if type(step) is PutKey]
-    puts.sort()
-    if len(puts) > (MAX_PUT_KEYS if version >= LARGE_CHANGES else MAX_CHANGED_KEYS):
-        return Reason.TOO_MANY_KEYS
-    if len(set(puts)) < len(puts):
-        return Reason.DUPLICATE_KEY
+    if len(puts) > 1:
+        puts.sort()
+        if len(puts) > (MAX_PUT_KEYS if version >= LARGE_CHANGES else MAX_CHANGED_KEYS):
+            return Reason.TOO_MANY_KEYS
+        if len(set(puts)) < len(puts):
+            return Reason.DUPLICATE_KEY
     for step in steps:
         if isinstance(step, PutKey):
             keeps = step.value is None or step.lease is None

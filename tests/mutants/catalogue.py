@@ -1146,7 +1146,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the last command of an entry is not applied",
-        "store/preparation.py",
+        "store/applying/preparation.py",
         "in split_commands(entry.data)\n",
         "in split_commands(entry.data)[:3]\n",
         tests="tests/store",

@@ -8,7 +8,9 @@ from itertools import count
 import pytest
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
-from kvdb.store import history, idempotency, pace, removal, rolling_hash, transactor
+from kvdb.store import history, idempotency, rolling_hash, transactor
+from kvdb.store.applying import pace, removal
+from kvdb.store.applying.pace import finish
 from kvdb.store.codecs.command_codec import UnknownCommand
 from kvdb.store.commands import (
     Compact,
@@ -22,7 +24,6 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.memory import MemoryEngine, MemoryEngines
 from kvdb.store.engine.rocks import RocksEngines
-from kvdb.store.pace import finish
 from kvdb.store.ranges import key_blocks, key_index, past_blocks
 from kvdb.store.releases import NEWEST, NEWEST_STORED_VERSION
 from kvdb.store.store import Store

@@ -10,7 +10,7 @@ Rules:
 
 * applying runs in a lane (`kvdb.common.lanes`), however many events call for it in one
   turn.  A slice ends when its time is used up, also within an entry
-  (`kvdb.store.preparation`), and at the latest after `APPLY_SLICE_BYTES` or
+  (`kvdb.store.applying.preparation`), and at the latest after `APPLY_SLICE_BYTES` or
   `APPLY_SLICE_CHANGES`: no response to an append, and no heartbeat, waits for a long
   apply;
 * reads are released in a lane, since one entry can release any number of them;

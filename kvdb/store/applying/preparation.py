@@ -26,6 +26,7 @@ from collections.abc import Sequence
 from typing import TypeAlias
 
 from kvdb.raft.messages import Entry
+from kvdb.store.applying.pace import Pace, Work
 from kvdb.store.codecs.command_codec import (
     Envelope,
     decode_command,
@@ -35,7 +36,6 @@ from kvdb.store.codecs.command_codec import (
 from kvdb.store.commands import Command, Delete, EndLease, Outcome, Put, may_be_long
 from kvdb.store.idempotency import IdempotencyTable
 from kvdb.store.keyspace import Keyspace
-from kvdb.store.pace import Pace, Work
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from kvdb.store.transactor import (
     Plan,

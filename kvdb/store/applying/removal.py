@@ -13,12 +13,12 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.common.key_range import KeyRange
+from kvdb.store.applying.pace import Pace, Work
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import EVENT, JOINS, RECORD
 from kvdb.store.engine.base import LongWrite, Pair
 from kvdb.store.history import deletion_records
 from kvdb.store.leases import attachment
-from kvdb.store.pace import Pace, Work
 from kvdb.store.ranges.key_index import RECENT_CHANGES, bounds_of
 
 PREPARED_FROM_KEYS: Final = 512
