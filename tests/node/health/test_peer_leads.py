@@ -46,7 +46,7 @@ def test_a_leader_that_is_behind_a_majority_hands_over(monkeypatch, seconds):
     [
         pytest.param((12, 12, 12), id="all alike"),
         pytest.param((10, 6, 6), id="followers finish before they are behind"),
-        pytest.param((9, 5, 5), id="followers finish in half the time"),
+        pytest.param((9, 4.5, 4.5), id="followers finish in half the time"),
         pytest.param((18, 10, 11), id="followers recover first"),
         pytest.param((15, 0, 15), id="only a minority keeps up"),
     ],
