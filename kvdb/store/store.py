@@ -397,34 +397,33 @@ class Store(StoreReads):
             commands, plan = prepared
             index, term = entry.index, entry.term
             for decoded in commands:
-                if len(decoded) == 2:
-                    envelope, command = decoded
-                    session, sequence = envelope.session, envelope.sequence
-                    if self.format_version < STORE_FORMAT:
-                        self._raise_format(command)
-                    outcome = self._apply_command(command, envelope, entry, plan)
-                    rolling_hash.fold(_hashed_part(outcome))
-                    settled.append((session, sequence, outcome))
-                    continue
-                # The fast path for the most frequent command, which avoids creating
-                # command objects.
-                session, sequence, time_ms, key, value, condition, revision = decoded
-                if alarms:
-                    outcome = Outcome(OutcomeStatus.REFUSED, reason=Reason.ALARM)
-                else:
-                    record = current(b"k" + key)
-                    failure = (
-                        _condition_failure(condition, revision, record)
-                        if condition
-                        else None
-                    )
-                    outcome = failure or put(key, value, 0, time_ms, record)
-                # Members compare this hash, also during a rolling upgrade, so it must
-                # stay what earlier releases compute: they hash the outcome of a
-                # conditional or refused put, but not that of another one (0 is
-                # `ALWAYS`).  A difference would stop a healthy member as diverged.
-                if condition or alarms:
-                    rolling_hash.fold(_OUTCOME.pack(outcome.status, outcome.revision))
+                match decoded:
+                    case (envelope, command):
+                        session, sequence = envelope.session, envelope.sequence
+                        if self.format_version < STORE_FORMAT:
+                            self._raise_format(command)
+                        outcome = self._apply_command(command, envelope, entry, plan)
+                        rolling_hash.fold(_hashed_part(outcome))
+                    case (session, sequence, time_ms, key, value, condition, revision):
+                        # The fast path for the most frequent command, which avoids
+                        # creating command objects.
+                        record = current(b"k" + key)
+                        failure = None
+                        if alarms:
+                            failure = Outcome(
+                                OutcomeStatus.REFUSED, reason=Reason.ALARM
+                            )
+                        elif condition:
+                            failure = _condition_failure(condition, revision, record)
+                        outcome = failure or put(key, value, 0, time_ms, record)
+                        # Members compare this hash, also during a rolling upgrade, so
+                        # it must stay what earlier releases compute: they hash the
+                        # outcome of a conditional or refused put, but not that of
+                        # another one (0 is `ALWAYS`).  A difference would stop a
+                        # healthy member as diverged.
+                        if condition or alarms:
+                            hashed = _OUTCOME.pack(outcome.status, outcome.revision)
+                            rolling_hash.fold(hashed)
                 settled.append((session, sequence, outcome))
             self._history.end_entry(batch, keys.revision)
             rolling_hash.ended(index)

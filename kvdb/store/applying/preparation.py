@@ -112,18 +112,16 @@ def _records_to_fetch(
     named: dict[bytes, None] = {}
     tokens: list[bytes] = []
     for decoded in commands:
-        if len(decoded) != 2:
-            named[b"k" + decoded[3]] = None
-            continue
-        command = decoded[1]
-        if type(command) is Transaction:
-            _add_names(command, named)
-        elif isinstance(command, (Put, Delete)):
-            named[b"k" + command.key] = None
-        else:
-            continue
-        if command.idempotency_key:
-            tokens.append(command.idempotency_key)
+        match decoded:
+            case (_, _, _, key, _, _, _):
+                named[b"k" + key] = None
+            case (_, Transaction() | Put() | Delete() as command):
+                if isinstance(command, Transaction):
+                    _add_names(command, named)
+                else:
+                    named[b"k" + command.key] = None
+                if command.idempotency_key:
+                    tokens.append(command.idempotency_key)
     names = keys.recent.missing(named)
     if tokens:
         names += outcomes.records_for(tokens)
