@@ -81,7 +81,14 @@ from kvdb.raft.rawnode import RawNode
 from kvdb.raft.status import Status
 from kvdb.raft.step import Config
 from kvdb.store.codecs.command_codec import encode_command
-from kvdb.store.commands import Command, Outcome, Put, may_be_long, value_bytes
+from kvdb.store.commands import (
+    Command,
+    EndLease,
+    Outcome,
+    Put,
+    may_be_long,
+    value_bytes,
+)
 from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
 from kvdb.telemetry.limits import Limit
@@ -477,6 +484,8 @@ class Pump:
         except DatabaseError as error:
             caller.errback(error)
             return
+        if type(command) is EndLease:
+            command = self.gate.fit_to_space(command)
         time_ms = time_ms_of(self.time_of_day())
         data = encode_command(self.session, sequence, time_ms, command)
         values = 0

@@ -161,10 +161,13 @@ class EndLease:
     @ivar renewed_index: if not 0, the lease ends only if its grant or last renewal is
         in the log entry with this index, so that a lease that was renewed meanwhile
         does not expire.
+    @ivar is_short_of_space: whether to delete no more than `MAX_CHANGED_KEYS` keys and
+        `MAX_REPLACED_BYTES`, because the history of more might not fit on a full disk.
     """
 
     lease_id: int
     renewed_index: int = 0
+    is_short_of_space: bool = False
 
 
 @frozen(slots=True)

@@ -287,6 +287,8 @@ def _versions(command: Command) -> Iterator[int]:
             yield LEASED_PUT
     elif isinstance(command, Transaction):
         yield from _parts(command)
+    elif isinstance(command, EndLease) and command.is_short_of_space:
+        yield LARGE_CHANGES
     elif isinstance(command, RecordVersion):
         yield command.version
     elif isinstance(command, ChangeAccounts):

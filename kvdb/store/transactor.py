@@ -393,7 +393,9 @@ def plan_end_of_lease(
             assert record is not None, "a key attached to a lease exists"
             yield key, record
 
-    most_keys, most_bytes, counts_keys = _deletion_limits(version)
+    most_keys, most_bytes, counts_keys = _deletion_limits(
+        0 if command.is_short_of_space else version
+    )
     found: _Found = []
     size = 0
     # The keys may be far apart, so each may need a read from the disk.

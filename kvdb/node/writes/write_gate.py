@@ -19,7 +19,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from attrs import define
+from attrs import define, evolve
 
 from kvdb.common.key_range import KeyRange
 from kvdb.database import NoSpace, NoSpaceForHistory
@@ -27,6 +27,7 @@ from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.store.commands import Command, Delete, EndLease, adds_data
 from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
+from kvdb.store.releases import LARGE_CHANGES
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
@@ -99,6 +100,16 @@ class WriteGate:
                 f"Delete at most {MAX_CHANGED_KEYS} keys and"
                 f" {MAX_REPLACED_BYTES >> 20} MiB at a time, or free some space.",
             )
+
+    def fit_to_space(self, command: EndLease) -> EndLease:
+        """
+        Return `command` in a form that deletes few keys at a time if a disk is full.
+        Unlike a deletion it cannot be refused, since the lease would never end.
+        """
+        is_full = self._disk.full or self.others_full
+        if is_full and self._store.known_version >= LARGE_CHANGES:
+            return evolve(command, is_short_of_space=True)
+        return command
 
     def _deletes_much(self, transaction: Transaction) -> bool:
         """

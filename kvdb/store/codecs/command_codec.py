@@ -105,6 +105,7 @@ _ENVELOPE: Final = struct.Struct(">QQQ")
 _WRITE_ENTRY: Final = struct.Struct(">QQQBBQQHI")
 _TWO_U64: Final = struct.Struct(">QQ")
 _U64: Final = struct.Struct(">Q")
+_SHORT_OF_SPACE: Final = b"\x01"
 _IDEMPOTENCY_KEY_LENGTH: Final = struct.Struct(">H")
 _CHANGE: Final = struct.Struct(">QQQQHH")
 # Index up to which the learner was known to have the log, number of reachable members,
@@ -200,7 +201,9 @@ def _encode_numbers(
         return bytes([CommandType.GRANT_LEASE]) + _TWO_U64.pack(lease, command.ttl)
     if isinstance(command, RenewLease):
         return bytes([CommandType.RENEW_LEASE]) + _U64.pack(lease)
-    return bytes([CommandType.END_LEASE]) + _TWO_U64.pack(lease, command.renewed_index)
+    numbers = _TWO_U64.pack(lease, command.renewed_index)
+    flag = _SHORT_OF_SPACE if command.is_short_of_space else b""
+    return bytes([CommandType.END_LEASE]) + numbers + flag
 
 
 def join_commands(commands: Iterable[bytes]) -> bytes:
@@ -296,7 +299,9 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
     if operation == CommandType.RENEW_LEASES:
         return envelope, RenewLeases(struct.unpack(f">{len(body) // 8}Q", body))
     if operation == CommandType.END_LEASE:
-        return envelope, EndLease(*_TWO_U64.unpack(body))
+        is_short = body[_TWO_U64.size :] == _SHORT_OF_SPACE
+        lease, index = _TWO_U64.unpack(body[:-1] if is_short else body)
+        return envelope, EndLease(lease, index, is_short)
     if operation == CommandType.ADVANCE_LEASE_CLOCK:
         return envelope, AdvanceLeaseClock(*_TWO_U64.unpack(body))
     if operation == CommandType.CHANGE_ACCOUNTS:

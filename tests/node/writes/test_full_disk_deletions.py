@@ -7,6 +7,8 @@ from kvdb.database import NoSpaceForHistory
 from kvdb.http.turns import Turns
 from kvdb.node.writes import write_gate
 from kvdb.queries import deletion
+from kvdb.store import transactor
+from kvdb.store.commands import EndLease, GrantLease, OutcomeStatus
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.node.cluster import Cluster
 
@@ -34,3 +36,20 @@ def test_a_full_disk_takes_a_large_deletion_only_in_parts(monkeypatch, limit, va
     refused, small, large = results
     assert refused.check(NoSpaceForHistory)
     assert (small.deleted, small.parts, large.deleted, large.parts) == (20, 1, 40, 4)
+
+
+def test_a_full_disk_ends_a_large_lease_in_small_parts(monkeypatch):
+    monkeypatch.setattr(transactor, "MAX_CHANGED_KEYS", 20)
+    cluster = Cluster(1)
+    node = cluster.leader()
+    for lease in 1, 2:
+        node.write(GrantLease(lease, 600))
+        puts = [PutKey(b"%d/%d" % (lease, n), b"", lease) for n in range(60)]
+        cluster.result(node.write(Transaction(success=puts)))
+    assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.DONE
+    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
+    cluster.run(1)
+    assert node.is_full()
+    before = node.store.revision
+    assert cluster.result(deletion.end_lease(node, 2)).revision == before + 3
+    assert not node.store.leases.by_id
