@@ -422,8 +422,8 @@ class Store(StoreReads):
                         # another one (0 is `ALWAYS`).  A difference would stop a
                         # healthy member as diverged.
                         if condition or alarms:
-                            hashed = _OUTCOME.pack(outcome.status, outcome.revision)
-                            rolling_hash.fold(hashed)
+                            packed = _OUTCOME.pack(outcome.status, outcome.revision)
+                            rolling_hash.fold(packed)
                 settled.append((session, sequence, outcome))
             self._history.end_entry(batch, keys.revision)
             rolling_hash.ended(index)

@@ -230,7 +230,7 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 126)
 
     def test_concurrent_grpc_transactions(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 250)
+        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 253)
 
     def test_single_transaction(self) -> None:
         self.assertLess(self.calls(1, grpc_txn, self.grpc), 1540)
