@@ -42,7 +42,11 @@ MAX_READ_SECONDS: Final = 0.012
 """The longest time that one read takes, so that a deletion of few keys takes less than
 `DELETION_SECONDS`."""
 
-CUT_SECONDS: Final = 2.0
+WORK_SECONDS: Final = 0.001
+"""The CPU time between two readings of a member's clock while a deletion that is to be
+interrupted is in flight."""
+
+CUT_SECONDS: Final = 2.5
 """For how long a member is cut off, so that it needs a snapshot."""
 
 POLL_SECONDS: Final = 0.02
@@ -88,24 +92,24 @@ def _overtake(cluster: Cluster, machine: Machine, random: Random) -> None:
     """
     others = [node for node in cluster.machines if node != machine.node_id]
     ways = [(address(node), address(machine.node_id)) for node in others]
+    ways += [(far, near) for near, far in ways]
     machine.read_seconds *= 10
-    for one in cluster.machines.values():  # or flushes would delay the snapshot
+    for one in cluster.machines.values():  # nothing else may delay the snapshot
         one.memory.flush_polls = one.memory.current.flush_polls = 0
+        one.reactor.work_seconds = 0.0
+        if one is not machine:
+            one.read_seconds = 0.0
     # The others drop whole segments of their logs, so the writes must fill one.
     node = cluster.plan.node
     write = partial(put_once, size=node.segment_bytes // node.snapshot_count)
     for _ in range(3 * node.snapshot_count):
         at = random.uniform(0.0, CUT_SECONDS / 2)
         cluster.timeline.after(at, write, cluster, random.choice(others), b"/ahead")
-
-    def lose_messages() -> None:
-        # Otherwise the cut would only delay the entries, and no snapshot be needed.
-        for transport in list(cluster.network.transports):
-            if transport.way in ways and not transport.lost:
-                cluster.network.reset(transport)
-
-    cluster.timeline.after(CUT_SECONDS, lose_messages)
     cut_for(cluster, ways, CUT_SECONDS)
+    # A leader keeps its entries for a follower to which it is still connected.
+    for transport in list(cluster.network.transports):
+        if transport.way in ways and not transport.lost:
+            cluster.network.reset(transport)
     engine, life = machine.memory.current, machine.lives
 
     def look(was_within: bool) -> None:
@@ -132,7 +136,7 @@ class _Deletions:
     def write(self) -> None:
         """Have a new client write the keys, on disks that are quick meanwhile."""
         cluster, random = self.cluster, self.random
-        self._set_read_seconds(0.0)
+        self._slow_down(0.0)
         keys, removal = random.choice(KEY_COUNTS), random.choice(REMOVALS)
         make = partial(
             BulkClient,
@@ -145,9 +149,13 @@ class _Deletions:
         client.pause = POLL_SECONDS
         client.start()
 
-    def _set_read_seconds(self, seconds: float) -> None:
+    def _slow_down(self, seconds: float) -> None:
+        """Make each read take `seconds` on all members; 0 makes them quick again."""
         for machine in self.cluster.machines.values():
             machine.reactor.blocks, machine.read_seconds = True, seconds
+            # Some steps of a deletion read nothing, and pause only on a slow CPU.
+            is_slow = bool(seconds and self.interruptions)
+            machine.reactor.work_seconds = WORK_SECONDS if is_slow else 0.0
 
     def _removal_begins(self, keys: int, removal: str) -> None:
         cluster, random = self.cluster, self.random
@@ -158,7 +166,7 @@ class _Deletions:
         # The keys of a lease are read one by one, and those of a range in blocks.
         has_lease = removal in ("revocation", "expiry")
         reads = keys if has_lease else keys / RECORDS_PER_BLOCK
-        self._set_read_seconds(min(DELETION_SECONDS / reads, MAX_READ_SECONDS))
+        self._slow_down(min(DELETION_SECONDS / reads, MAX_READ_SECONDS))
         victim = random.choice(list(cluster.machines.values()))
         deadline = cluster.timeline.now + 3 * BULK_TTL
         self._look(removal, victim if self.interruptions else None, deadline)

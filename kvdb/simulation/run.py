@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import define, evolve, frozen
 
+from kvdb.health import Condition
 from kvdb.node.leases.lease_expiry import END_RETRY_SECONDS
 from kvdb.simulation.backups import watch_backup
 from kvdb.simulation.checks import linearizability, serializability, stale_reads
@@ -203,6 +204,8 @@ def _unrest(cluster: Cluster) -> str | None:
             return f"member {node_id} is in another term"
         if node.pump.leader != leader.node_id:
             return f"member {node_id} does not know the leader"
+        if Condition.BEHIND in node.health.conditions:
+            return f"member {node_id} has not yet noticed that it has caught up"
     return None
 
 

@@ -155,6 +155,7 @@ REACHED: Final = (
     "retries with an idempotency key",
     "snapshots installed",
     "snapshots installed while a membership changed",
+    "snapshots installed within an entry",
     "torn ends of logs repaired",
 )
 """Events that must occur in a set of runs; otherwise its coverage is too low."""
@@ -326,10 +327,13 @@ def draw_long_apply(seed: int, kind: str, seconds: float = SECONDS) -> Case:
         watchers=2,
         grpc_watchers=1,
     )
-    if kind == "large deletions":
-        # These clients list all keys, and a member reads a page of a list over HTTP in
-        # one turn.  With so many keys on a slow disk, that alone would delay a probe.
+    # Two kinds of reads take one long turn on a slow disk, which alone would delay a
+    # probe or a snapshot: the lists and counts of all keys that these clients send, and
+    # the values of a past revision for a watch that catches up.
+    if kind != "large deletions and crashes":
         workload = evolve(workload, transaction_clients=0)
+    if kind == "large deletions":
+        workload = evolve(workload, watchers=0)
     plan = Plan(
         seed=seed,
         node=node,

@@ -1653,6 +1653,13 @@ MUTANTS: Final = (
         "                if False:\n",
         seed=32,
     ),
+    Mutant(
+        "a large deletion is stored slice by slice",
+        "store/applying/removal.py",
+        "        if pace.is_over():\n",
+        "        write.commit()\n        if pace.is_over():\n",
+        seed=62,
+    ),
     # Ranges and history.
     Mutant(
         "a range of the past has newer values",

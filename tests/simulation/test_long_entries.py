@@ -21,7 +21,7 @@ pytestmark = pytest.mark.logs_errors
         (42, "stream of cold writes", "liveness probes answered"),
         (52, "large deletions", "reads within a long entry"),
         (62, "large deletions and crashes", "long entries interrupted"),
-        (122, "large deletions and snapshots", "snapshots installed within an entry"),
+        (72, "large deletions and snapshots", "snapshots installed within an entry"),
     ],
 )
 def test_long_entries_are_applied_whole_and_make_no_member_deaf(seed, kind, event):

@@ -29,7 +29,7 @@ def require_liveness(cluster: Cluster, member: int, hardship: str) -> None:
     @param hardship: describes the hardship in the message of a violation.
     """
     random = cluster.random(f"probes of member {member}")
-    caller = cluster.new_caller(f"10.6.0.{member}", random, Conversation)
+    caller = cluster.new_caller(f"10.7.0.{member}", random, Conversation)
     caller.patience = MAX_DEAF_SECONDS
     caller.reactor.power_on()
     caller.choose(member)

@@ -14,6 +14,7 @@ from typing import Any, Final
 from attrs import frozen
 from ngh2 import (
     Connection,
+    ConnectionStateError,
     DataReceived,
     NGH2Error,
     ResponseReceived,
@@ -151,8 +152,12 @@ class GrpcConversation(GrpcConnection):
     def ask(self, method: str, request: Any) -> None:
         """Start a gRPC call of `method` with the single message `request`."""
         self._message = None
-        self.begin(method)
-        self.send(request, is_last=True)
+        try:
+            self.begin(method)
+        except ConnectionStateError:  # a member that stops has sent GOAWAY
+            self.transport.abortConnection()  # type: ignore[union-attr]
+        else:
+            self.send(request, is_last=True)
 
     def heard(self, message: Any) -> None:
         self._message = message
