@@ -204,7 +204,7 @@ def test_removals_with_a_paused_leader() -> None:
     faults = [fault for fault in whole.faults if fault.seed in chosen]
     assert [fault.kind for fault in faults] == list(chosen.values())
     counts: Counter[str] = Counter()
-    for seed in range(40):  # it draws the machine and the time
+    for seed in range(100):  # it draws the machine and the time
         if counts["members removed together"] >= 3:
             break
         faults[-1] = evolve(faults[-1], seed=seed)
