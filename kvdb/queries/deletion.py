@@ -252,9 +252,12 @@ class _DeletionInParts:
             try:
                 yield from self._delete_part(rest)
                 return
-            except NoSpace:
+            except NoSpace as error:
                 if waits == MAX_WAITS:
                     raise
+                if isinstance(error, NoSpaceForHistory):
+                    # The part may end with a very long value, which passes only alone.
+                    self._most_keys = max(1, self._part_size().keys // 2)
                 self._is_short_of_space, seconds = True, WAIT_SECONDS
             except (Unavailable, OutcomeUnknown) as error:
                 self._may_have_deleted |= isinstance(error, OutcomeUnknown)

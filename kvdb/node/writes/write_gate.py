@@ -27,6 +27,7 @@ from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.store.commands import Command, Delete, EndLease, adds_data
 from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
+from kvdb.store.ranges.key_index import Usage
 from kvdb.store.releases import LARGE_CHANGES
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
@@ -118,13 +119,20 @@ class WriteGate:
         """
         keys = size = 0
         for deleted in _deleted_ranges(transaction):
-            usage = self._store.usage(deleted)
+            usage = self._usage(deleted)
             if usage is None:
                 return True  # too many keys to count at once
             keys, size = keys + usage.keys, size + usage.size
             if keys > MAX_CHANGED_KEYS or (keys > 1 and size > MAX_REPLACED_BYTES):
                 return True
         return False
+
+    def _usage(self, keys: KeyRange) -> Usage | None:
+        """Like `Store.usage`, which would divide its index at each single key."""
+        if not keys.is_one_key:
+            return self._store.usage(keys)
+        record = self._store.get(keys.low)
+        return Usage(1, len(keys.low) + len(record.value)) if record else Usage(0, 0)
 
     @property
     def why_slow(self) -> str:
@@ -170,9 +178,9 @@ class WriteGate:
 
 
 def _deleted_ranges(transaction: Transaction) -> Iterator[KeyRange]:
-    """Yield the ranges of several keys that any branch of `transaction` deletes."""
+    """Yield the ranges of keys that any branch of `transaction` deletes."""
     for step in (*transaction.success, *transaction.failure):
         if isinstance(step, Transaction):
             yield from _deleted_ranges(step)
-        elif isinstance(step, DeleteKeys) and not step.keys.is_one_key:
+        elif isinstance(step, DeleteKeys):
             yield step.keys

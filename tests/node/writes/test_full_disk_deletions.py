@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.common.key_range import ALL_KEYS, KeyRange
+from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key
 from kvdb.database import NoSpaceForHistory
 from kvdb.http.turns import Turns
 from kvdb.node.writes import write_gate
@@ -11,6 +11,13 @@ from kvdb.store import transactor
 from kvdb.store.commands import EndLease, GrantLease, OutcomeStatus
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.node.cluster import Cluster
+
+
+def fill_disk(cluster, node):
+    # Less than the log keeps in reserve, and more than a flush needs.
+    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
+    cluster.run(1)
+    assert node.is_full()
 
 
 @pytest.mark.parametrize(
@@ -23,10 +30,7 @@ def test_a_full_disk_takes_a_large_deletion_only_in_parts(monkeypatch, limit, va
     node = cluster.leader()
     node.write(Transaction(success=[PutKey(b"%02d" % n, b"value") for n in range(60)]))
     cluster.run(1)
-    # Less than the log keeps in reserve, and more than a flush needs.
-    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
-    cluster.run(1)
-    assert node.is_full()
+    fill_disk(cluster, node)
     nested = Transaction(failure=[Transaction(success=[DeleteKeys(ALL_KEYS)])])
     node.write(nested).addBoth(results.append)
     for keys in (KeyRange(b"", b"20"), ALL_KEYS):
@@ -47,9 +51,21 @@ def test_a_full_disk_ends_a_large_lease_in_small_parts(monkeypatch):
         puts = [PutKey(b"%d/%d" % (lease, n), b"", lease) for n in range(60)]
         cluster.result(node.write(Transaction(success=puts)))
     assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.DONE
-    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
-    cluster.run(1)
-    assert node.is_full()
+    fill_disk(cluster, node)
     before = node.store.revision
     assert cluster.result(deletion.end_lease(node, 2)).revision == before + 3
     assert not node.store.leases.by_id
+
+
+def test_long_values_count_however_they_are_deleted_and_go_one_by_one(monkeypatch):
+    monkeypatch.setattr(write_gate, "MAX_REPLACED_BYTES", 200)
+    cluster = Cluster(1)
+    node = cluster.leader()
+    puts = [PutKey(key, bytes(300)) for key in (b"a", b"b")]
+    cluster.result(node.write(Transaction(success=puts)))
+    fill_disk(cluster, node)
+    singles = Transaction(success=[DeleteKeys(one_key(put.key)) for put in puts])
+    with pytest.raises(NoSpaceForHistory):
+        cluster.result(node.write(singles))
+    done = deletion.delete_range(node, ALL_KEYS, Turns(cluster.clock))
+    assert cluster.result(done).parts == 2
