@@ -86,15 +86,15 @@ def test_a_transaction_that_the_engine_interrupts_leaves_no_part(monkeypatch):
     store.bootstrap(1, [Member(1, "http://127.0.0.1:1")])
     before = store.revision
 
-    def get(engine, key):
-        if key.endswith(b"second"):
+    def get_many(engine, keys):
+        if any(key.endswith(b"second") for key in keys):
             raise EngineError("cannot read")
-        return real(engine, key)
+        return real(engine, keys)
 
-    real = MemoryEngine.get
+    real = MemoryEngine.get_many
     puts = PutKey(b"first", b""), PutKey(b"second", b"")
     with monkeypatch.context() as patch, pytest.raises(EngineError):
-        patch.setattr(MemoryEngine, "get", get)
+        patch.setattr(MemoryEngine, "get_many", get_many)
         store.apply([entry(store.applied_index + 1, Transaction(success=puts))])
     store.close()
     store = Store.open(engines)

@@ -7,9 +7,10 @@ of release 5ce5d46 is one whose store has the record of the rotation in format 3
 import pytest
 
 from kvdb.database import NotCapable
-from kvdb.store.commands import AdvanceRevision
+from kvdb.store.commands import AdvanceRevision, RenewLeases
 from kvdb.store.membership.member_ids import ID_ROTATION
-from kvdb.store.releases import MAX_VERSION, NEWEST
+from kvdb.store.releases import MAX_VERSION
+from kvdb.store.store_state import STORE_FORMAT
 from tests.node.cluster import Cluster
 
 CURRENT = dict.fromkeys((1, 2, 3), MAX_VERSION)
@@ -52,7 +53,7 @@ def test_a_founder_of_0_2_0_keeps_the_ids_plain_for_good():
     assert (shown(cluster), recorded(cluster)) == ({0}, {False})
     restart(cluster, 3)
     run(cluster, CURRENT)
-    assert {node.store.format_version for node in cluster.nodes()} == {4}
+    assert {node.store.format_version for node in cluster.nodes()} == {STORE_FORMAT}
     assert (shown(cluster), recorded(cluster)) == ({0}, {False})
 
 
@@ -62,7 +63,7 @@ def test_a_leader_that_only_raises_the_format_leaves_the_ids_rotated():
     leader = cluster.leader()
     leader.store.format_version = 4
     leader.store.id_form.is_pending = False
-    cluster.result(leader.write(NEWEST))
+    cluster.result(leader.write(RenewLeases(())))
     cluster.run(1.0)
     assert (shown(cluster), recorded(cluster)) == ({ID_ROTATION}, {True})
 
