@@ -110,8 +110,10 @@ class HealthMonitor(PumpObserver):
 
     def halted(self, why: str) -> None:
         # The other conditions are not looked for again: the store may be unusable.
+        # They stay, because they may rule out more than `HALTED` does, or be alarms.
         self._halted_for = self._halted_for or why
-        self.health.update({Condition.HALTED: self._halted_for})
+        conditions = {**self.health.conditions, Condition.HALTED: self._halted_for}
+        self.health.update(conditions)
 
     def ask_whether_caught_up(self) -> None:
         """

@@ -10,7 +10,7 @@ from twisted.internet.defer import maybeDeferred
 
 from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
-from kvdb.health import EFFECTS, Condition, Unhealthy, from_bits, to_bits
+from kvdb.health import EFFECTS, Ability, Condition, Unhealthy, from_bits, to_bits
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.node import Node
@@ -407,6 +407,15 @@ def hold_the_replay(cluster, node):
     node.store.engine.backlog = FULL_BACKLOG
     node.pump.gate.ticked(0)
     return node
+
+
+def test_a_halt_keeps_the_other_conditions():
+    cluster, *_, node = settled()
+    node = hold_the_replay(cluster, node)
+    before = node.health.names()
+    node.pump.halt("the node has failed")
+    assert node.health.names() == [*before, "halted"]
+    assert not node.health.allows(Ability.CHECK_RIGHTS)
 
 
 @pytest.mark.parametrize("size", [1, 3])
