@@ -52,6 +52,11 @@ class UnsentQuota:
     held_bytes: int = 0
     _held: dict[FullConnection, int] = field(factory=dict)
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether over half of the quota is used, so long responses should wait."""
+        return self.held_bytes > MAX_UNSENT_BYTES // 2
+
     def hold(self, connection: FullConnection, length: int) -> None:
         """
         Count `length` more unsent bytes for `connection`.  While the total of all

@@ -228,7 +228,10 @@ class ServedStream:
     @property
     def is_half_full(self) -> bool:
         connection = self._connection
-        if self._is_closed or not connection.is_full_for(self.number, FULL_BYTES // 2):
+        if self._is_closed or not (
+            connection.is_full_for(self.number, FULL_BYTES // 2)
+            or connection.must_spare_quota
+        ):
             return False
         connection.full_streams[self] = None
         return True
@@ -757,6 +760,19 @@ class HTTP2Connection(Protocol):
             self._is_in_unsent_quota = False
             quota.release(self)
 
+    @property
+    def must_spare_quota(self) -> bool:
+        """
+        Whether long responses must wait, because the quota for unsent responses is
+        scarce and no stream can send now.  Their streams' own bounds do not suffice:
+        enough streams would exceed the quota, although their clients read.
+        """
+        return (
+            self._is_in_unsent_quota
+            and self.server.unsent.is_scarce
+            and (self._full or self.engine.is_window_used_up)
+        )
+
     def is_full_for(self, number: int, most: int) -> bool:
         """
         Whether stream `number` has more than `most` unsent bytes, or the connection has
@@ -772,6 +788,8 @@ class HTTP2Connection(Protocol):
         to continue, if enough has been sent.  The remaining handlers are postponed once
         this iteration of the reactor's event loop has used up its time.
         """
+        if self.must_spare_quota:
+            return  # the client's next read or window update leads here again
         for stream in list(self.full_streams):
             if self.unsent > CONNECTION_FULL_BYTES or self.closing:
                 return

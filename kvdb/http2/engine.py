@@ -281,6 +281,11 @@ class Engine:
         """Return the bytes of response bodies queued for one stream, or for all."""
         return self._connection.queued_body_size(number)
 
+    @property
+    def is_window_used_up(self) -> bool:
+        """Whether the client's window for the whole connection lets no stream send."""
+        return bool(self._connection.remote_window_size <= 0)
+
     def is_sent(self, number: int) -> bool:
         """
         Whether `to_send` has returned all frames of the response on stream `number`,

@@ -126,6 +126,10 @@ class Unsent(Protocol):
     The memory quota for responses that clients have not read (`kvdb.http.unsent`).
     """
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether so much of the quota is used that long responses should wait."""
+
     def recount(self, connection: Connection, length: int) -> None:
         """Set the count of unsent bytes of `connection` to `length`."""
 

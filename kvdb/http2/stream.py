@@ -117,7 +117,9 @@ class Stream(Protocol):
     def is_half_full(self) -> bool:
         """
         Like `is_full`, but true from half of `FULL_BYTES`.  A handler that stops here,
-        and writes at most the other half at once, never fills its stream.
+        and writes at most the other half at once, never fills its stream.  It is also
+        true while the server's quota for unsent responses is over half used and no
+        stream of the connection can send.
         """
 
     @property

@@ -336,7 +336,7 @@ class StreamChannel:
         self.abortConnection()
 
     def _regulate_producer(self) -> None:
-        if self._producer is None or self._paused == self._stream.is_full:
+        if self._producer is None or self._paused == self._stream.is_half_full:
             return
         self._paused = not self._paused
         if self._paused:

@@ -4,12 +4,18 @@ import json
 
 import pytest
 
+from kvdb.common.key_range import with_prefix
+from kvdb.etcd.messages import WatchRequest
+from kvdb.etcd.transports.framing import frame
 from kvdb.http import response_room, unsent
 from kvdb.http.site import HTTP_UNREAD_SECONDS
 from kvdb.http.web_pages import Hosts
 from kvdb.http2 import connection
 from kvdb.http2.stream import CANCEL, FULL_BYTES, INTERNAL_ERROR
+from kvdb.node import watches
 from kvdb.rest.context import RestSettings
+from kvdb.store.releases import NEWEST
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.http2.memory import Client, Response, Server, Wire
 from tests.support.local_database import Conversation
 
@@ -291,3 +297,32 @@ def test_a_request_beyond_the_limit_on_streams_is_no_success(client, monkeypatch
     refused = ask(client, "PUT", "/a")
     assert status(refused) == 503
     assert "at most 1 open calls" in json.loads(refused.body)["detail"]
+
+
+@pytest.mark.parametrize("api", ["events", "grpc"])
+def test_reading_watches_on_shared_connections_stay_within_the_quota(api, monkeypatch):
+    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", MIB)
+    monkeypatch.setattr(watches, "MAX_STEPS_PER_TURN", 4)
+    server = Server(None)
+    database = server.database
+    database.write(NEWEST)
+    puts = tuple(PutKey(b"/k/%d" % number, b"v" * 50_000) for number in range(11))
+    database.write(Transaction(success=puts))
+    create = {"key": b"/k/", "range_end": b"/k0", "prev_kv": True}
+    message = frame(WatchRequest(create_request=create).SerializeToString())
+    grpc = [("content-type", "application/grpc")]
+    clients = [Client(server).exchange() for _ in range(3)]
+    for client in clients * 8:
+        if api == "events":
+            begin(client, "GET", "/_/watch?prefix=/k/&previous=true")
+        else:
+            number = begin(client, "POST", "/etcdserverpb.Watch/Watch", grpc, False)
+            client.h2.send_data(number, message)
+            client.exchange()
+    database.write(Transaction(success=(DeleteKeys(with_prefix(b"/k/")),)))
+    for client in clients * 2:
+        client.exchange()
+    assert not any(client.closed for client in clients)
+    bodies = [one.body for client in clients for one in client.responses.values()]
+    assert len(bodies) == 24 and all(len(body) > 550_000 for body in bodies)
+    assert not list(database.watches.slow())
