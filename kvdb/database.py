@@ -377,7 +377,8 @@ class WatchListener(Protocol):
 
     def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
         """
-        Receive the changes of a revision that is too large for `changed`.
+        Receive the changes of a revision that is too large for `changed`.  A listener
+        without this method gets them all in one call of `changed` nevertheless.
 
         @return: the steps of the work, each of which handles at most one slice.  They
             are taken while the watch is not paused, and the watch gets nothing else

@@ -15,7 +15,9 @@ Rules:
 
 * a watch gets each revision with changes that it selects once, in order, without
   gaps; if that becomes impossible, it is ended with the reason;
-* a compaction ends no live watch, even if it is applied together with the changes;
+* a compaction ends no live watch, even if it is applied together with the changes.  A
+  watch that was live, and is delayed by a large revision or by the bounds of a turn,
+  ends only if changes that it has not read yet are also swept from the engine;
 * there is no queue: changes not yet delivered are in the store's history, from which
   a watch that falls behind reads them;
 * all watches that are behind read history together, however many they are.  Those
@@ -203,6 +205,8 @@ class StoreWatch:
         the watch is up to date (state `LIVE`), this may lag behind the store's
         revision, because only changes of the watched keys advance it.
     @ivar delivery: the large revision after `position`, while the watch is getting it.
+    @ivar reads_unswept: whether the watch may read compacted history that is not swept
+        yet, because it was live and has since paused only within a large revision.
     """
 
     _watches: Watches
@@ -211,6 +215,7 @@ class StoreWatch:
     position: int
     state: WatchState = WatchState.BEHIND
     delivery: Delivery | None = None
+    reads_unswept: bool = field(default=False, init=False)
 
     @property
     def is_current(self) -> bool:
@@ -305,6 +310,21 @@ def _discard(
     return not alike
 
 
+def _deliver_whole(watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
+    """
+    Collect a large revision, one slice in each step, and pass it to `changed`.  This
+    serves listeners that were written for release 0.4.0, and cannot take slices.
+    """
+    whole = list(changes.read(0))
+    number = 0
+    while not changes.is_last(number):
+        yield
+        number += 1
+        whole += changes.read(number)
+    watch.position = changes.revision
+    watch.listener.changed(whole)
+
+
 @define(slots=True, eq=False)
 class Watches:
     """
@@ -340,6 +360,7 @@ class Watches:
     _sending: OrderedDict[StoreWatch, None] = field(init=False, factory=OrderedDict)
     _live_search: Search | None = field(init=False, default=None)
     _past_search: Search | None = field(init=False, default=None)
+    _pass_reads_unswept: bool = field(init=False, default=False)
 
     def __attrs_post_init__(self) -> None:
         self._lane = Lane(self.clock)
@@ -409,6 +430,8 @@ class Watches:
                 watch.position = max(watch.position, self._delivered_revision)
             self._remove(watch)
             watch.state = WatchState.PAUSED
+            if watch.delivery is None:
+                watch.reads_unswept = False
             self._paused[watch] = None
 
     def resume(self, watch: StoreWatch) -> None:
@@ -432,6 +455,7 @@ class Watches:
             self._wake()
         elif watch.position >= self._delivered_revision == self.store.revision:
             watch.state = WatchState.LIVE
+            watch.reads_unswept = True
             self._live.add(watch)
             self._progress_due[watch] = self.clock.seconds() + self.progress_seconds
         else:
@@ -698,7 +722,10 @@ class Watches:
 
     def _steps(self, watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
         if not changes.is_last(0):
-            yield from watch.listener.changed_in_slices(changes)
+            if hasattr(watch.listener, "changed_in_slices"):
+                yield from watch.listener.changed_in_slices(changes)
+            else:
+                yield from _deliver_whole(watch, changes)
             watch.position = changes.revision
         # A watch that selects little of the revision gets that in the usual way.  Its
         # listener sets the position back if it cannot take the changes yet.
@@ -782,9 +809,12 @@ class Watches:
                     self._place(watch)
 
     def _begin_pass(self) -> None:
+        store = self.store
         for watch in list(self._behind):
-            if watch.position < self.store.history_start:
+            start = store.swept_revision if watch.reads_unswept else store.history_start
+            if watch.position < start:
                 self._end_compacted(watch)
+        self._pass_reads_unswept = any(watch.reads_unswept for watch in self._behind)
         for watch in self._behind:
             self._reading.add(watch)
         self._cursor = min((watch.position for watch in self._behind), default=0)
@@ -818,7 +848,10 @@ class Watches:
             return search.large.revision
         turn = Turn()
         count = 0
-        for revision, events, _, parts in self.store.event_parts(self._cursor):
+        past = self.store.event_parts(
+            self._cursor, just_applied=self._pass_reads_unswept
+        )
+        for revision, events, _, parts in past:
             if count >= SLICE_EVENTS or not self._reading.watches:
                 return revision - 1
             if count and self._lane.is_over():

@@ -119,6 +119,14 @@ class StoreReads:
         """The revision after which all changes can be read with `events`."""
         return self._history.start
 
+    @property
+    def swept_revision(self) -> int:
+        """
+        The revision after which the storage engine still has all changes, including
+        compacted ones.
+        """
+        return self._history.swept
+
     def get(self, key: bytes, revision: int | None = None) -> Record | None:
         """
         A key's record, now or as of `revision`; None if the key does not exist then.
@@ -350,9 +358,8 @@ class StoreReads:
         of a large revision in several parts.
 
         @param first_part: the part at which the revision `after + 1` begins.
-        @param just_applied: whether `after` was the newest revision before the current
-            iteration of the event loop.  Changes that were both applied and compacted
-            in this iteration are then included.
+        @param just_applied: also yield the compacted revisions above `swept_revision`,
+            for a reader that was up to date until shortly before.
         @raise CompactedRevision: some of the requested revisions have been compacted.
         """
         return self._history.event_parts(

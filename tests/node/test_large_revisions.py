@@ -13,7 +13,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from kvdb.common.key_range import with_prefix
-from kvdb.database import Selection, Stopping
+from kvdb.database import CompactedRevision, Selection, Stopping
 from kvdb.etcd.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from kvdb.etcd.services import watch as service
 from kvdb.etcd.transports.gateway import Gateway
@@ -334,3 +334,47 @@ def test_nothing_else_is_sent_between_fragments(
         assert [one.fragment for one in own] == [one is not own[-1] for one in own]
         assert len(own) > 1 or number > 1
     assert [one.watch_id for one in responses if one.canceled] == [0]
+
+
+class WholeListener:
+    """A listener as programs for release 0.4.0 have them, which takes no slices."""
+
+    def __init__(self, world: World) -> None:
+        self.calls: list[list[bytes]] = []
+        self.errors: list[Exception] = []
+        world.watches.watch(Selection(with_prefix(b"/k/"), True), None, self)
+
+    def changed(self, changes) -> None:
+        self.calls.append([change.key for change in changes])
+
+    def ended(self, error) -> None:
+        self.errors.append(error)
+
+
+@pytest.mark.parametrize("kind", [MANY_KEYS, LONG_VALUES])
+def test_a_listener_that_takes_no_slices_gets_a_large_revision_whole(kind):
+    world = World(*kind)
+    listener = WholeListener(world)
+    world.delete()
+    world.database.write(Put(b"/k/next", b""))
+    world.run()
+    assert (listener.calls, listener.errors) == ([world.keys, [b"/k/next"]], [])
+
+
+@pytest.mark.parametrize("is_swept", [False, True])
+@pytest.mark.parametrize("kind", [MANY_KEYS, LONG_VALUES])
+def test_a_live_watch_reads_unswept_history_after_a_large_revision(kind, is_swept):
+    world = World(*kind)
+    listener = WholeListener(world)
+    world.delete()
+    world.database.write(Put(b"/k/next", b""))
+    if is_swept:
+        world.compact()
+    else:
+        world.database.write(Put(b"/unwatched", b""))
+        world.database.write(Compact(world.database.store.revision))
+    world.run()
+    if is_swept:
+        assert [type(error) for error in listener.errors] == [CompactedRevision]
+    else:
+        assert (listener.calls, listener.errors) == ([world.keys, [b"/k/next"]], [])
