@@ -247,3 +247,17 @@ def test_the_limit_on_bytes_counts_keys_and_values(monkeypatch):
 def test_a_member_stops_at_a_version_that_it_does_not_know():
     with pytest.raises(UnknownCommand, match="a later release"):
         new_store().apply([entry(2, RecordVersion(NEWEST_STORED_VERSION + 1))])
+
+
+def test_fetched_records_include_the_entries_that_a_pause_writes():
+    store = new_store()
+    do(store, Put(b"a", b""), Put(b"b", b""))
+    first = store.applied_index + 1
+    deletes = together(first, Delete(b"a"), Delete(b"b"))
+    puts = together(first + 1, Put(b"a", b""), Put(b"b", b""))
+    # The time ends after the first fetch for the puts, while the deletes are unwritten.
+    checks = count()
+    store.time_limit = lambda: lambda: next(checks) == 1
+    store.apply([deletes, puts])
+    assert store.applied_index == puts.index
+    assert [store.get(key).version for key in (b"a", b"b")] == [1, 1]
