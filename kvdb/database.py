@@ -19,6 +19,8 @@ from kvdb.health import Health, Stopping
 from kvdb.store.commands import Command, Member, Outcome, Record
 from kvdb.store.errors import CompactedRevision, DatabaseError, Unavailable
 from kvdb.store.store_reads import StoreReads
+from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 __all__ = [
     "Backup",
@@ -666,6 +668,9 @@ class Database(Protocol):
         """
         This member's view of itself and the cluster, without contacting other members.
         """
+
+    def pools(self) -> Mapping[Limit, PoolUse]:
+        """How full the pools of this member's node and store are, such as watches."""
 
     def agreed_time(self) -> float:
         """The time that a write would record now, in seconds since 1970."""

@@ -57,6 +57,7 @@ from kvdb.access.secrets import (
     hash_secret,
 )
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.access")
@@ -403,6 +404,10 @@ class Guard:
         queued = _Queued(digest, shown)
         self._queues.setdefault(place, deque()).append(queued)
         return queued.done
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of secrets that wait to be checked, and its limit."""
+        return PoolUse(sum(map(len, self._queues.values())), MAX_QUEUED)
 
     def _take_turns(self) -> None:
         """Begin the checks of queued requests, one for each address in turn."""

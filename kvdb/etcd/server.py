@@ -30,6 +30,8 @@ from kvdb.etcd.version import VERSION
 from kvdb.http.turns import Turns
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.queries.range_query import SortMemory
+from kvdb.queries.renewals import Renewals
 from kvdb.telemetry.limits import LimitHits
 
 
@@ -46,6 +48,8 @@ def make_services(
     limit_hits: LimitHits | None = None,
     forwarder: RenewalForwarder | None = None,
     deletions: Deletions | None = None,
+    sorting: SortMemory | None = None,
+    renewals: Renewals | None = None,
 ) -> Services:
     """
     Create the handlers of all methods of etcd's API, for both gRPC and JSON.
@@ -60,6 +64,8 @@ def make_services(
         counter.
     @param forwarder: passes renewals of leases to the leader; None to serve them here.
     @param deletions: owns the deletions that proceed in parts; by default, a new owner.
+    @param sorting: the memory for sorted ranges; by default, a new budget.
+    @param renewals: batches the renewals that are served here; by default, a new queue.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(
@@ -70,6 +76,7 @@ def make_services(
         max_request_bytes=max_request_bytes,
         max_key_bytes=max_key_bytes,
         max_txn_ops=max_txn_ops,
+        sorting=sorting or SortMemory(),
         deletions=deletions or Deletions(),
     )
     keys, auth = KV(backend), Auth(backend)
@@ -78,7 +85,7 @@ def make_services(
         **RangeStream(keys).services(),
         **Txn(keys).services(),
         **Watches(backend, limit_hits or LimitHits(clock)).services(),
-        **Leases(backend, forwarder).services(),
+        **Leases(backend, forwarder, renewals or Renewals(database, clock)).services(),
         **Locks(backend).services(),
         **Elections(backend).services(),
         **auth.services(),

@@ -19,6 +19,8 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
+from kvdb.telemetry.pools import PoolUse
+
 MAX_BODIES_BYTES: Final = 32 << 20
 """Bytes of memory that all long request bodies on a member share.  A body counts with
 its full length from before it is read until its response is sent."""
@@ -55,6 +57,10 @@ class BodyQuota:
     def is_full(self) -> bool:
         """Whether any request body is waiting for other bodies to free memory."""
         return bool(self._waiting)
+
+    def pool_use(self) -> PoolUse:
+        """Return the bytes of all admitted bodies, and their limit."""
+        return PoolUse(self.held_bytes, MAX_BODIES_BYTES)
 
     def admit(self, sender: BodySender, length: int) -> bool:
         """

@@ -44,6 +44,7 @@ from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
+from kvdb.telemetry.pools import Pools, PoolUse
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.rest")
@@ -147,6 +148,7 @@ class Site(server.Site):
     @ivar is_urgent: returns whether a request for a given URL is served even on a
         connection that was accepted beyond `--max-connections`.
     @ivar limit_hits: counts how often clients exceed each of the server's limits.
+    @ivar pools: returns how full all pools of the member are.
     @param label_of: maps a request's target to its route label in metrics.
     @param streams: the route labels of streaming responses, such as watches, whose
         durations are not measured.
@@ -174,6 +176,7 @@ class Site(server.Site):
         make_http2: Callable[[Site], HTTP2] | None = None,
         is_for_probes: bool = False,
         stop_work: Callable[[], None] = lambda: None,
+        pools: Pools = dict,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -187,6 +190,7 @@ class Site(server.Site):
         self._next_sweep: IDelayedCall | None = None
         self.intake = BodyQuota()
         self.calls = calls
+        self.pools = pools
         self.turns = turns
         self._lane = turns.probes if is_for_probes else turns.requests
         self.limit_hits = limit_hits
@@ -199,6 +203,10 @@ class Site(server.Site):
         self.histograms: dict[str, Histogram] = defaultdict(Histogram)
         # This comes last, because the HTTP/2 server uses the site's quotas.
         self.http2 = None if make_http2 is None else make_http2(self)
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of open connections, and `--max-connections`."""
+        return PoolUse(len(self.open), self._max_connections)
 
     def refuses(self, target: bytes) -> bool:
         """

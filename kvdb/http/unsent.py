@@ -20,6 +20,8 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
+from kvdb.telemetry.pools import PoolUse
+
 MAX_UNSENT_BYTES: Final = 64 << 20
 """Bytes of unsent responses that a member holds for all slow clients together."""
 
@@ -56,6 +58,10 @@ class UnsentQuota:
     def is_scarce(self) -> bool:
         """Whether over half of the quota is used, so long responses should wait."""
         return self.held_bytes > MAX_UNSENT_BYTES // 2
+
+    def pool_use(self) -> PoolUse:
+        """Return the unsent bytes that count, and their limit."""
+        return PoolUse(self.held_bytes, MAX_UNSENT_BYTES)
 
     def hold(self, connection: FullConnection, length: int) -> None:
         """

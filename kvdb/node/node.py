@@ -70,8 +70,11 @@ from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import NO_NODE, Entry, Message
 from kvdb.store.commands import Command, Member, Outcome
+from kvdb.store.pools import store_pools
 from kvdb.store.releases import HISTORIES_VERSION, LOG_FORMATS
 from kvdb.store.store import Settled, Store
+from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 from kvdb.wal.moves import Move
 
 log = Logger(namespace="kvdb.node")
@@ -518,6 +521,15 @@ class Node(PumpObserver):
         )
         status = node_status(self.pump, self.reports, warnings)
         return evolve(status, backup=self.backup_progress.status())
+
+    def pools(self) -> Mapping[Limit, PoolUse]:
+        return {
+            Limit.WATCHES: self.watches.pool_use(),
+            Limit.BACKUPS: self.backups.pool_use(),
+            Limit.WAITING_WRITES: self.pump.proposals.pool_use(),
+            Limit.WAITING_READS: self.pump.reads.pool_use(),
+            **store_pools(self.store),
+        }
 
     def is_in_outage(self) -> bool:
         return self.watches.is_in_outage

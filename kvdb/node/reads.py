@@ -30,6 +30,7 @@ from kvdb.database import Completion, Unavailable
 from kvdb.raft.messages import ReadState
 from kvdb.store.engine.base import never_over
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 MAX_WAITING: Final = 65_536
 """The most linearizable reads that may wait on one member.  Further reads are
@@ -81,6 +82,10 @@ class Reads:
     _lowest_awaited: int = 0  # no lower index is waited for
     _waiting: int = 0
     _number: int = 0
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of waiting reads, and its limit."""
+        return PoolUse(self._waiting, MAX_WAITING)
 
     def submit(self, now: float, caller: Completion[None]) -> None:
         """

@@ -6,7 +6,7 @@ applications, and that of kvdb's own tests.  A server never uses it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from random import Random
 
 from attrs import define, field
@@ -40,8 +40,10 @@ from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import Command, Outcome
 from kvdb.store.limits import excess_of
+from kvdb.store.pools import store_pools
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 
 def apply_now(store: Store, command: Command, term: int, time_ms: int) -> Outcome:
@@ -162,6 +164,13 @@ class Unreplicated(Database):
 
     def slow_watches(self) -> Iterator[SlowWatch]:
         return self.watches.slow()
+
+    def pools(self) -> Mapping[Limit, PoolUse]:
+        return {
+            Limit.WATCHES: self.watches.pool_use(),
+            Limit.BACKUPS: self.backups.pool_use(),
+            **store_pools(self.store),
+        }
 
     def open_backup(self) -> Backup:
         return self.backups.open_backup()

@@ -67,6 +67,7 @@ from kvdb.store.codecs.record_codec import Event
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 MAX_WATCHES: Final = 20_000
 """The most watches that may be open on one member."""
@@ -387,6 +388,10 @@ class Watches:
         large revision is searched.
         """
         return self._delivered_revision != self.store.revision
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of open watches, and its limit."""
+        return PoolUse(len(self), MAX_WATCHES)
 
     def slow(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""

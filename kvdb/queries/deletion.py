@@ -45,6 +45,7 @@ from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS
 from kvdb.store.releases import LARGE_CHANGES
 from kvdb.store.transaction import DeleteKeys, Transaction
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 log = Logger(namespace="kvdb.queries")
 
@@ -134,6 +135,10 @@ class Deletions:
             )
         running = self._running[deletion] = deletion.run()
         running.addBoth(self._forget, deletion)
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of running deletions in parts, and its limit."""
+        return PoolUse(len(self._running), MAX_DELETIONS_IN_PARTS)
 
     def _forget(self, _: object, deletion: _DeletionInParts) -> None:
         del self._running[deletion]

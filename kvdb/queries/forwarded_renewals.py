@@ -53,6 +53,7 @@ from kvdb.queries.renewal_codec import (
 from kvdb.queries.renewals import RENEW_SECONDS, RENEWED_TOGETHER, Renewals
 from kvdb.rights.lease_rights import may_use, may_use_all
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 _DECLINED: Final = RenewalResult(Verdict.DECLINED)
 _UNKNOWN: Final = RenewalResult(Verdict.UNKNOWN)
@@ -133,6 +134,10 @@ class RenewalForwarder:
             # The leader may have been started without initial accounts, and so be open.
             and not (self._guard is not None and self._guard.awaits_accounts)
         )
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of waiting renewals, and its limit."""
+        return PoolUse(self._waiting, renewals.MAX_WAITING_RENEWALS)
 
     def renew(self, lease: int, credentials: Credentials, requester: Requester) -> None:
         """

@@ -19,6 +19,7 @@ from kvdb.database import Database, Unavailable
 from kvdb.store.commands import Outcome, OutcomeStatus, RenewLease, RenewLeases
 from kvdb.store.releases import COMMAND_VERSIONS
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 RENEWED_TOGETHER: Final = 256
 """The most leases that one command renews."""
@@ -56,6 +57,10 @@ class Renewals:
     _clock: IReactorTime
     _gathered: list[tuple[int, Renewer]] = field(factory=list)
     _waiting: int = 0
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of waiting renewals, and its limit."""
+        return PoolUse(self._waiting, MAX_WAITING_RENEWALS)
 
     def renew(self, lease_id: int, renewer: Renewer) -> None:
         """

@@ -11,6 +11,7 @@ The HTTP API.  Begin with `endpoints`, and then read `dispatch` and `handlers/ke
     over_http2           feeds twisted.web with the streams of HTTP/2
     server               assembles the server for clients
     monitoring           assembles the server for probes and metrics
+    pools                lists the member's pools, for the status and the metrics
     context              what all handlers share
     authorization        checks a request's credentials and rights
     parsing, json_bodies paths, queries, headers and bodies

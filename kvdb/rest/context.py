@@ -29,6 +29,7 @@ from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.rights.rechecks import wait_and_check
 from kvdb.store.commands import Command, Outcome
 from kvdb.telemetry.limits import LimitHits
+from kvdb.telemetry.pools import Pools
 
 Exposition = Callable[[str], tuple[bytes, str]]
 """A function that is given an `Accept` header, and returns the member's metrics and
@@ -86,6 +87,7 @@ class Context:
         its rates and latencies of the last hour; None if the member has no metrics.
     @ivar forwarder: passes renewals of leases to the leader; None to serve them here.
     @ivar deletions: owns the deletions that proceed in parts.
+    @ivar pools: returns how full all pools of the member are.
     @ivar last_events: caches the changes that were last sent to a watch, with their
         encoding, so that other watches can reuse it.  There is one entry for each
         choice of values in events: none, the new one, or both old and new.
@@ -104,6 +106,7 @@ class Context:
     deletions: Deletions = field(factory=Deletions)
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)
+    pools: Pools = dict
 
     def wait(self, request: ApiRequest, awaited: object) -> Steps[Any]:
         """

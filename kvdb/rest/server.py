@@ -26,6 +26,7 @@ from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder, RenewalServer
+from kvdb.queries.range_query import SortMemory
 from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
@@ -33,10 +34,12 @@ from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import SAMPLED_ROUTE, KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.over_twisted import API, RawPathResource
+from kvdb.rest.pools import MemberPools
 from kvdb.rest.routes import label_of, routed_path
 from kvdb.rights.accounts import EnforcedAccounts
 from kvdb.telemetry.histogram import Histogram
-from kvdb.telemetry.limits import LimitHits
+from kvdb.telemetry.limits import Limit, LimitHits
+from kvdb.telemetry.pools import PoolUse
 
 
 def make_site(
@@ -65,10 +68,18 @@ def make_site(
     turns = Turns(clock)
     limit_hits = LimitHits(clock)
     forwarder = RenewalForwarder(database, clock, guard)
+    own_renewals = Renewals(database, clock)
+    followers_renewals = Renewals(database, clock)
     database.serve_calls(
-        RenewalServer(database, turns, guard, Renewals(database, clock)).serve
+        RenewalServer(database, turns, guard, followers_renewals).serve
     )
     deletions = Deletions()
+    sorting = SortMemory()
+
+    def pools() -> dict[Limit, PoolUse]:
+        # The owners of some pools are created below, and need this function first.
+        return owners.use(site)
+
     services = make_services(
         database,
         clock,
@@ -81,6 +92,8 @@ def make_site(
         limit_hits=limit_hits,
         forwarder=forwarder,
         deletions=deletions,
+        sorting=sorting,
+        renewals=own_renewals,
     )
     activity = Activity(database, clock, guard, audit)
     actions = CallActions(activity, database)
@@ -96,6 +109,7 @@ def make_site(
         rates=rates,
         forwarder=forwarder,
         deletions=deletions,
+        pools=pools,
     )
     calls = GrpcService(
         services,
@@ -105,6 +119,14 @@ def make_site(
         max_message_bytes(settings.max_request_bytes),
         certificates_are_optional=guard is not None and guard.certificates_are_optional,
         actions=actions,
+    )
+    owners = MemberPools(
+        database=database,
+        guard=guard,
+        calls=calls,
+        deletions=deletions,
+        sorting=sorting,
+        renewals=(own_renewals, followers_renewals, forwarder),
     )
     api = API(context, guard)
     fast_path = KeyFastPath(api.dispatcher) if settings.has_fast_path else None
@@ -145,6 +167,7 @@ def make_site(
         calls=calls,
         make_http2=make_http2,
         stop_work=deletions.stop,
+        pools=pools,
     )
     site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample
     return site

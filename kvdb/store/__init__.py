@@ -11,6 +11,7 @@ with `commands`, and then read `store`.
     leases, alarms,          the other replicated state
     idempotency, store_state
     limits, releases         what a command may contain, and since which release
+    pools                    how much of each limit on leases, views and so on is used
     rolling_hash             the hash with which members compare their states
     pair_kinds, pair_checks  every kind of record in the engine, and its checks
     access/                  users and roles

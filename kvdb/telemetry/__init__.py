@@ -1,1 +1,1 @@
-"""Measurements and logging for all layers: histograms, limits, rate-limited logs."""
+"""Measurements and logging for all layers: histograms, limits, pools and logs."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import define, field
+from attrs import Factory, define, field
 from twisted.internet.defer import inlineCallbacks, maybeDeferred
 from twisted.python.failure import Failure
 
@@ -63,10 +63,10 @@ class Leases:
 
     backend: Backend
     forwarder: RenewalForwarder | None = None
-    _renewals: Renewals = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self._renewals = Renewals(self.backend.database, self.backend.clock)
+    _renewals: Renewals = Factory(
+        lambda self: Renewals(self.backend.database, self.backend.clock),
+        takes_self=True,
+    )
 
     def services(self) -> Services:
         """

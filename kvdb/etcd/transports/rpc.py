@@ -63,6 +63,7 @@ from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
+from kvdb.telemetry.pools import PoolUse
 
 log = Logger(namespace="kvdb.etcd")
 
@@ -255,6 +256,10 @@ class GrpcService:
             streaming.begin()
             return streaming
         return UnaryCall(self, stream, service, caller, reader, now)
+
+    def pool_use(self) -> PoolUse:
+        """Return the bytes of large responses that are unread, and their limit."""
+        return PoolUse(self._held_bytes, MAX_HELD_RESPONSE_BYTES)
 
     def hold(self, body: bytes) -> LongResponse | None:
         """

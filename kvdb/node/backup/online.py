@@ -17,6 +17,7 @@ from kvdb.store.snapshots.etcd_snapshot import EtcdSnapshot
 from kvdb.store.snapshots.snapshot import StoreSnapshot
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 from kvdb.wal.filesystem import DiskFull
 
 MAX_BACKUPS: Final = 2
@@ -108,6 +109,10 @@ class Backups:
             snapshot,
             self._closed,
         )
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of open backups, and its limit."""
+        return PoolUse(self.open, MAX_BACKUPS)
 
     def _take_slot(self) -> None:
         if self.open >= MAX_BACKUPS:

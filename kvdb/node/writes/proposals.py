@@ -45,6 +45,7 @@ from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Outcome
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 _QUEUED: Final = 0
 """The value of a proposal's `term` while no leader has accepted the proposal."""
@@ -166,6 +167,10 @@ class Proposals:
 
     def __len__(self) -> int:
         return len(self._queue)
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of waiting writes, and its limit."""
+        return PoolUse(len(self._queue), MAX_WAITING)
 
     def next_sequence(self) -> int:
         """

@@ -165,6 +165,9 @@ def status(context: Context, request: ApiRequest) -> Response:
     fields = asdict(status)
     if status.backup is None:
         del fields["backup"]
+    fields["pools"] = {
+        limit.label: asdict(use) for limit, use in context.pools().items()
+    }
     return json_response(200, fields, _leader_header(status.leader))
 
 

@@ -382,7 +382,24 @@ _STATUS: Final[dict[str, Json]] = {
             "sync_interval": number("Seconds between syncs; 0 syncs every write."),
             "free_member_id": nullable(integer("The lowest id that was never used.")),
         },
-        {"backup": ref("BackupStatus")},
+        {
+            "backup": ref("BackupStatus"),
+            "pools": record(
+                "The use of each pool that refuses requests when it is full, by the"
+                " name of its limit, as `used` and `limit`.",
+                {},
+                additionalProperties=ref("Pool"),
+            ),
+        },
+    ),
+    "Pool": record(
+        "A limited resource that all clients share.  Memory is counted in bytes.",
+        {
+            "used": integer(
+                "The amount in use, which a reserve lets exceed the limit."
+            ),
+            "limit": integer("The use from which requests are refused."),
+        },
     ),
     "BackupStatus": record(
         "The state of continuous backup, if it is on.",

@@ -435,6 +435,20 @@ METRICS: Final = (
         ["limit"],
     ),
     Row(
+        "kvdb_pool_used",
+        GAUGE,
+        lambda s: {limit.label: use.used for limit, use in s.site.pools().items()},
+        "Use of a pool that refuses requests when it is full; in bytes for memory.",
+        ["pool"],
+    ),
+    Row(
+        "kvdb_pool_limit",
+        GAUGE,
+        lambda s: {limit.label: use.limit for limit, use in s.site.pools().items()},
+        "Use at which a pool refuses requests; in bytes for memory.",
+        ["pool"],
+    ),
+    Row(
         "kvdb_log_lines_dropped",
         COUNTER,
         lambda s: s.dropped_log_lines,

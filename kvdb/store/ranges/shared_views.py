@@ -21,6 +21,7 @@ from attrs import define, field
 from kvdb.store.engine.base import Engine, Pair, View
 from kvdb.store.errors import Unavailable
 from kvdb.telemetry.limits import Limit
+from kvdb.telemetry.pools import PoolUse
 
 MAX_HELD_VIEWS: Final = 256
 """
@@ -130,6 +131,10 @@ class SharedViews:
         view.readers += 1
         view.oldest_read = min(view.oldest_read, read)
         return view
+
+    def pool_use(self) -> PoolUse:
+        """Return the number of views that slow readers hold, and its limit."""
+        return PoolUse(len(self._held), MAX_HELD_VIEWS)
 
     def hold(self, view: SharedView) -> None:
         """
