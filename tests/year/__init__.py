@@ -1,0 +1,1 @@
+"""Tests that steady use takes steady resources, however long it lasts."""
