@@ -1,0 +1,83 @@
+"""Three whole members in virtual time, on which a test runs coroutines of clients."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from random import Random
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvdb.node.settings import NodeSettings
+from kvdb.simulation.backup_storage import SimulatedStorage
+from kvdb.simulation.machine import CLIENT_PORT, Machine, address
+from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
+from kvdb.simulation.timeline import Timeline
+
+MEMBERS: Final = (1, 2, 3)
+
+MAX_RUN_SECONDS: Final = 100_000.0
+"""The virtual time after which a coroutine counts as stuck."""
+
+T = TypeVar("T")
+
+
+class VirtualCluster:
+    """
+    The simulator's machines without its checks, which remember every operation.
+
+    @ivar addresses: the address and the client port of each member.
+    """
+
+    def __init__(self, seed: int, settings: NodeSettings) -> None:
+        self.timeline = Timeline()
+        self.network = SimulatedNetwork(self.timeline, Random(f"{seed} network"))
+        self.backups = SimulatedStorage(Random(f"{seed} backups"))
+        self.addresses = [(address(number), CLIENT_PORT) for number in MEMBERS]
+        self.machines = [
+            Machine(
+                node_id=number,
+                founders=MEMBERS,
+                joins=False,
+                node_settings=settings,
+                timeline=self.timeline,
+                network=self.network,
+                random=Random(f"{seed} machine {number}"),
+                observe=lambda machine: None,
+                ended=_fail,
+                backup_storage=self.backups,
+            )
+            for number in MEMBERS
+        ]
+        for machine in self.machines:
+            machine.start()
+        self.wait(5 * settings.election_timeout)
+
+    def new_reactor(self, host: str) -> SimulatedReactor:
+        """Create the reactor of a client's machine at the address `host`."""
+        reactor = SimulatedReactor(
+            self.timeline, lambda: None, network=self.network, host=host
+        )
+        reactor.power_on()
+        return reactor
+
+    def wait(self, seconds: float) -> None:
+        """Let `seconds` of virtual time pass."""
+        self.timeline.run(self.timeline.now + seconds)
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Let virtual time pass until `work` has ended, and return its result."""
+        results: list[Any] = []
+        done = Deferred.fromCoroutine(work).addBoth(results.append)
+        if not results:
+            done.addCallback(lambda _: self.timeline.stop())
+            self.wait(MAX_RUN_SECONDS)
+        assert results, "the work has not ended"
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
+        return results[0]  # type: ignore[no-any-return]
+
+
+def _fail(machine: Machine, why: str, status: int) -> None:
+    raise AssertionError(f"member {machine.node_id} has stopped: {why}")
