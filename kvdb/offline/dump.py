@@ -125,6 +125,8 @@ def _command_line(command: Command, show_keys: bool) -> Line:
         if isinstance(command, Put):
             line["value_bytes"] = len(command.value)
             line |= _lease_field(command.lease)
+            if command.ttl:
+                line["ttl"] = command.ttl
         if command.condition.kind:
             line["condition"] = command.condition.kind.name.lower()
         return line

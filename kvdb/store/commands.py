@@ -73,6 +73,8 @@ class Put:
     @ivar idempotency_key: empty for none.  A retry with the same idempotency key gets
         the first outcome, and changes nothing.
     @ivar lease: the lease that the key is attached to; 0 for none.
+    @ivar ttl: if not 0, the command also creates `lease`, with this time to live.  The
+        lease is abandoned when the key leaves it (`kvdb.store.leases`).
     """
 
     key: bytes
@@ -80,6 +82,7 @@ class Put:
     condition: Condition = ALWAYS
     idempotency_key: bytes = b""
     lease: int = 0
+    ttl: int = 0
 
 
 @frozen(slots=True)
@@ -171,6 +174,16 @@ class EndLease:
 
 
 @frozen(slots=True)
+class ForgetLeases:
+    """
+    The command that ends those of several leases that are still abandoned when it is
+    applied (`kvdb.store.leases`).
+    """
+
+    lease_ids: tuple[int, ...]
+
+
+@frozen(slots=True)
 class AdvanceLeaseClock:
     """
     The command that adds `milliseconds`, measured by the leader of `term`, to the lease
@@ -221,7 +234,9 @@ class RecordVersion:
     version: int
 
 
-LeaseCommand = GrantLease | RenewLease | RenewLeases | EndLease | AdvanceLeaseClock
+LeaseCommand = (
+    GrantLease | RenewLease | RenewLeases | EndLease | ForgetLeases | AdvanceLeaseClock
+)
 Command = (
     Put
     | Delete

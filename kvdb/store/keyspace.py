@@ -103,7 +103,7 @@ class Keyspace:
         self.index.note_change(revision, key, previous, current, record)
         self.rolling_hash.fold(record)
         if lease or before:
-            self.leases.move(self.batch, key, before, lease)
+            self.leases.move(self.batch, key, before, lease, revision)
         self.history.note_put(self.batch, key, previous, current, time_ms, joins)
         return Outcome(OutcomeStatus.DONE, revision)
 
@@ -125,7 +125,7 @@ class Keyspace:
         self.recent.discard(name)
         self.index.note_change(self.revision, key, previous, current, None)
         if lease:
-            self.leases.move(self.batch, key, lease, 0)
+            self.leases.move(self.batch, key, lease, 0, self.revision)
         self.history.note_delete(
             self.batch, key, self.revision, previous, current, time_ms, joins
         )
@@ -140,6 +140,7 @@ class Keyspace:
         if not joins:
             self.revision += 1
         self.batch.long_write = removal.write
+        self.leases.note_abandoned(removal.abandoned, self.revision)
         self.recent.clear()  # cheaper than removing each key
         keys, sizes, key_bytes = removal.keys, removal.sizes, removal.key_bytes
         self.index.note_deletions(self.revision, keys, sizes, removal.last)

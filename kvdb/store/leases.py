@@ -12,17 +12,23 @@ renewal of a lease, and a leader proposes the end of those that are due
 (`kvdb.node.leases.lease_expiry`).  For members that restart, leaders record how time
 passes.
 
+A put with a TTL creates a lease for its key alone.  Such a lease is *abandoned* once
+the key has left it, unless a client has claimed it by renewing it or attaching a key.
+It stays usable, but the leader has the oldest abandoned leases forgotten.
+
 Rules: a lease expires only if it has not been renewed since the leader decided to end
 it (the index of the last renewal shows that, also when the id has been reused for a new
-lease); a lease that is ending cannot be renewed, and no key can be attached to it; the
-number of leases is limited.
+lease); a lease that is ending cannot be renewed, and no key can be attached to it; an
+abandoned lease has no keys, and is forgotten only if it is still abandoned; the number
+of leases is limited.
 """
 
 from __future__ import annotations
 
 import struct
 from bisect import bisect_left, insort
-from collections.abc import Iterator
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from attrs import Factory, define, evolve, field
@@ -34,7 +40,7 @@ from kvdb.store.commands import (
     OutcomeStatus,
     Reason,
 )
-from kvdb.store.engine.base import Engine
+from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.engine.batch import WriteBatch
 
 MAX_LEASES: Final = 500_000
@@ -42,6 +48,12 @@ MAX_LEASES: Final = 500_000
 The maximum number of leases at one time.  All leases are kept in memory, at about 200
 bytes each.  The limit must be equal on all members, so changing it requires a new store
 format.
+"""
+
+MAX_ABANDONED_LEASES: Final = 20_000
+"""
+The most leases that a cluster keeps although the key for which a put with a TTL created
+them has left them.  Only the leader applies the limit, so members may differ in it.
 """
 
 MAX_CLOCK_STEP_MS: Final = 3000
@@ -66,6 +78,10 @@ class Lease:
         (`LeaseTable.clock_ms`) at the grant or the last renewal.
     @ivar renewed_index: the index of the entry with the grant or the last renewal.
     @ivar is_ending: whether some of the lease's keys are deleted, and the rest will be.
+    @ivar is_unclaimed: whether a put with a TTL created the lease, and no client has
+        renewed it or attached a key since.
+    @ivar abandoned_at: the revision at which the key of an unclaimed lease left it;
+        0 for any other lease.
     """
 
     id: int
@@ -73,19 +89,41 @@ class Lease:
     renewed_ms: int
     renewed_index: int
     is_ending: bool = False
+    is_unclaimed: bool = False
+    abandoned_at: int = 0
+
+    def claimed(self) -> Lease:
+        """This lease as an ordinary one, which is never forgotten before its time."""
+        return evolve(self, is_unclaimed=False, abandoned_at=0)
 
 
 def encode_lease(lease: Lease) -> bytes:
     """Encode a lease as the value of an engine record, whose key holds the lease id."""
-    return _LEASE.pack(
+    data = _LEASE.pack(
         lease.ttl, lease.renewed_ms, lease.renewed_index, lease.is_ending
     )
+    return data + _U64.pack(lease.abandoned_at) if lease.is_unclaimed else data
 
 
 def decode_lease(lease_id: int, data: bytes) -> Lease:
     """Decode the lease `lease_id` from the value of its engine record."""
-    ttl, renewed_ms, index, is_ending = _LEASE.unpack(data)
-    return Lease(lease_id, ttl, renewed_ms, index, bool(is_ending))
+    ttl, renewed_ms, index, is_ending = _LEASE.unpack_from(data)
+    lease = Lease(lease_id, ttl, renewed_ms, index, bool(is_ending))
+    if rest := data[_LEASE.size :]:
+        lease.is_unclaimed, lease.abandoned_at = True, _U64.unpack(rest)[0]
+    return lease
+
+
+def abandonment_record(lease: Lease, revision: int) -> Pair:
+    """The engine record of an unclaimed `lease` after its key left it at `revision`."""
+    return b"l" + _U64.pack(lease.id), encode_lease(
+        evolve(lease, abandoned_at=revision)
+    )
+
+
+def _abandoned_in_order(leases: Iterable[Lease]) -> OrderedDict[int, None]:
+    found = sorted((one.abandoned_at, one.id) for one in leases if one.abandoned_at)
+    return OrderedDict.fromkeys(lease_id for _, lease_id in found)
 
 
 @define(slots=True, eq=False)
@@ -100,12 +138,21 @@ class LeaseTable:
     @ivar clock_ms: the lease clock: the milliseconds that leaders have recorded in the
         log as elapsed, from which a restarted member learns the age of leases.
     @ivar removed: the number of leases that have ended since the table was loaded.
+    @ivar abandoned: the ids of the abandoned leases, the oldest first.  Members may
+        differ in the order of those that were abandoned at one revision.
     """
 
     by_id: dict[int, Lease] = field(factory=dict)
     changed: dict[int, None] = field(factory=dict)
     clock_ms: int = 0
     removed: int = field(default=0, init=False)
+    abandoned: OrderedDict[int, None] = field(
+        default=Factory(
+            lambda self: _abandoned_in_order(self.by_id.values()), takes_self=True
+        ),
+        init=False,
+        repr=False,
+    )
     # The keys of `by_id` in order, for `page`.
     _ids: list[int] = field(
         default=Factory(lambda self: sorted(self.by_id), takes_self=True),
@@ -134,17 +181,27 @@ class LeaseTable:
         lease = self.by_id.get(lease_id)
         return lease is not None and not lease.is_ending
 
-    def grant(self, batch: WriteBatch, command: GrantLease, index: int) -> Outcome:
+    def grant(
+        self,
+        batch: WriteBatch,
+        command: GrantLease,
+        index: int,
+        *,
+        is_unclaimed: bool = False,
+    ) -> Outcome:
         """
         Create a lease, unless its id is in use or there are too many leases.
 
         @param index: the index of the entry that is being applied.
+        @param is_unclaimed: whether the lease is for the key of a put with a TTL.
         """
         if command.lease_id in self.by_id:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.LEASE_EXISTS)
         if len(self.by_id) >= MAX_LEASES:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.TOO_MANY_LEASES)
-        self._put(batch, Lease(command.lease_id, command.ttl, self.clock_ms, index))
+        lease = Lease(command.lease_id, command.ttl, self.clock_ms, index)
+        lease.is_unclaimed = is_unclaimed
+        self._put(batch, lease)
         insort(self._ids, command.lease_id)
         return Outcome(OutcomeStatus.DONE)
 
@@ -160,6 +217,20 @@ class LeaseTable:
             return False
         self._put(batch, Lease(lease_id, lease.ttl, self.clock_ms, index))
         return True
+
+    def claim(self, batch: WriteBatch, lease_id: int) -> None:
+        """Record that a client attaches a key to the lease `lease_id`, which exists."""
+        lease = self.by_id[lease_id]
+        if lease.is_unclaimed:
+            self._put(batch, lease.claimed())
+
+    def forget(self, batch: WriteBatch, lease_ids: Iterable[int]) -> Outcome:
+        """End those of `lease_ids` that are abandoned; the outcome has their number."""
+        before = self.removed
+        for lease_id in lease_ids:
+            if lease_id in self.abandoned:
+                self.remove(batch, lease_id)
+        return Outcome(OutcomeStatus.DONE, results=(self.removed - before,))
 
     def advance(self, batch: WriteBatch, milliseconds: int) -> Outcome:
         """
@@ -189,30 +260,53 @@ class LeaseTable:
 
     def remove(self, batch: WriteBatch, lease_id: int) -> None:
         """Remove a lease whose keys have all been deleted."""
-        del self.by_id[lease_id]
+        if self.by_id.pop(lease_id).abandoned_at:
+            del self.abandoned[lease_id]
         self.removed += 1
         del self._ids[bisect_left(self._ids, lease_id)]
         self.changed[lease_id] = None
         batch.changes[b"l" + _U64.pack(lease_id)] = None
 
     def _put(self, batch: WriteBatch, lease: Lease) -> None:
+        if lease.id in self.abandoned and not lease.abandoned_at:
+            del self.abandoned[lease.id]
         self.by_id[lease.id] = lease
         self.changed[lease.id] = None
         batch.changes[b"l" + _U64.pack(lease.id)] = encode_lease(lease)
 
     # Keys.
 
-    def move(self, batch: WriteBatch, key: bytes, before: int, after: int) -> None:
+    def move(
+        self, batch: WriteBatch, key: bytes, before: int, after: int, revision: int
+    ) -> None:
         """
-        Detach `key` from the lease `before` and attach it to the lease `after`; the id
-        0 means no lease.
+        Detach `key` from the lease `before` and attach it to the lease `after`, at
+        `revision`; the id 0 means no lease.
         """
         if before == after:
             return
         if before:
             batch.changes[attachment(before, key)] = None
+            # A restore by an earlier release may have left a key without its lease.
+            left = self.by_id.get(before)
+            if left is not None and left.is_unclaimed:
+                name, record = abandonment_record(left, revision)
+                batch.changes[name] = record
+                self.note_abandoned((left,), revision)
         if after:
             batch.changes[attachment(after, key)] = b""
+
+    def note_abandoned(self, leases: Iterable[Lease], revision: int) -> None:
+        """
+        Note in memory that the keys of unclaimed `leases` left them at `revision`.  The
+        caller writes each `abandonment_record`.  A lease that has been claimed since
+        the caller looked it up is skipped.
+        """
+        by_id, abandoned = self.by_id, self.abandoned
+        for lease in leases:
+            if by_id[lease.id] is lease:
+                lease.abandoned_at = revision
+                abandoned[lease.id] = None
 
     def keys_of(
         self, batch: WriteBatch, lease_id: int, after: bytes = b""

@@ -124,9 +124,10 @@ def _record_and_lease(key: bytes, value: bytes) -> Iterable[Pair]:
 def _renewed_lease(key: bytes, value: bytes) -> Iterable[Pair]:
     """
     Copy a lease to a restored cluster as if that cluster's first log entry had renewed
-    it, so that the lease gets its full time to live.
+    it, so that the lease gets its full time to live.  A renewal also claims the lease,
+    which keeps its record within the format in which a new cluster starts.
     """
-    lease = decode_lease(0, value)
+    lease = decode_lease(0, value).claimed()
     renewed = evolve(lease, renewed_ms=0, renewed_index=BOOTSTRAP_INDEX)
     return ((key, encode_lease(renewed)),)
 
@@ -152,7 +153,10 @@ def _show_member(found: tuple[int, Member], beside: Beside) -> Fields:
 
 
 def _show_lease(lease: Lease, beside: Beside) -> Fields:
-    return asdict(lease) | {"id": f"{lease.id:016x}"}
+    shown = asdict(lease) | {"id": f"{lease.id:016x}"}
+    if not lease.is_unclaimed:
+        del shown["is_unclaimed"], shown["abandoned_at"]
+    return shown
 
 
 def _show_record(found: tuple[bytes, Record], beside: Beside) -> Fields:

@@ -12,7 +12,7 @@ The numbers below are those versions::
     6      release 0.3.0: many leases renewed together, longer compares
     7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
            continuous backups; no new command or store format
-    8      release 0.5.0: large deletions at one revision
+    8      release 0.5.0: large deletions at one revision, abandoned leases
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -44,6 +44,7 @@ from kvdb.store.commands import (
     ConditionKind,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     Put,
     RecordVersion,
@@ -92,6 +93,7 @@ COMMAND_VERSIONS: Final[Mapping[type[Command], int]] = {
     AdvanceRevision: 5,
     RenewLeases: 6,
     RecordVersion: 8,
+    ForgetLeases: 8,
 }
 """The first protocol version whose members can apply each kind of command."""
 
@@ -167,6 +169,9 @@ LEASED_PUT: Final = 4
 The first protocol version that supports a `Put` with a lease.  Earlier releases would
 store the lease id, but have no leases.
 """
+
+PUT_WITH_TTL: Final = 8
+"""The first protocol version that supports a `Put` which creates its own lease."""
 
 STRICT_COMPACTION: Final = 4
 """
@@ -284,7 +289,7 @@ def _versions(command: Command) -> Iterator[int]:
     if isinstance(command, Put | Delete):
         yield _since_kind(command.condition.kind)
         if isinstance(command, Put) and command.lease:
-            yield LEASED_PUT
+            yield PUT_WITH_TTL if command.ttl else LEASED_PUT
     elif isinstance(command, Transaction):
         yield from _parts(command)
     elif isinstance(command, EndLease) and command.is_short_of_space:

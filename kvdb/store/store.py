@@ -68,6 +68,7 @@ from kvdb.store.commands import (
     ConditionKind,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     Member,
     Outcome,
@@ -133,6 +134,12 @@ MAX_CHANGES_AT_ONCE: Final = 4096
 """
 The number of commands and of changed or compared engine records after which
 `Store.apply` by default returns at the end of an entry, so that one call stays short.
+"""
+
+_TEMPORARY: Final = (Reason.ALARM, Reason.TOO_MANY_LEASES, Reason.LEASE_EXISTS)
+"""
+The refusals of a write that are not stored under its idempotency key, because a retry
+would then still be refused after the cause has gone.
 """
 
 _OUTCOME: Final = struct.Struct(">BQ")
@@ -513,15 +520,13 @@ class Store(StoreReads):
             return self._apply_other_command(command, entry)
         token = command.idempotency_key
         if not token:
-            return self._write(command, envelope.time_ms, plan)
+            return self._write(command, envelope.time_ms, entry.index, plan)
         mark = fingerprint(envelope)
         known = self._outcomes.known(self._batch, token, mark)
         if known is not None:
             return known
-        outcome = self._write(command, envelope.time_ms, plan)
-        # An alarm is temporary.  If its refusal were stored, a retry would still be
-        # refused after the alarm has been deactivated.
-        if outcome.reason is not Reason.ALARM:
+        outcome = self._write(command, envelope.time_ms, entry.index, plan)
+        if outcome.reason not in _TEMPORARY:
             self._outcomes.remember(self._batch, token, outcome, mark)
         return outcome
 
@@ -536,6 +541,8 @@ class Store(StoreReads):
                 renew, batch = self.leases.renew, self._batch
                 found = [renew(batch, one, entry.index) for one in command.lease_ids]
                 return Outcome(OutcomeStatus.DONE, results=tuple(found))
+            case ForgetLeases():
+                return self.leases.forget(self._batch, command.lease_ids)
             case GrantLease():
                 # Earlier releases grant leases during an alarm.  Refusing before all
                 # members do so would make their states differ.
@@ -578,11 +585,12 @@ class Store(StoreReads):
         self,
         command: Put | Delete | Transaction,
         time_ms: int,
+        index: int,
         plan: Plan | Outcome | None,
     ) -> Outcome:
         """
-        Apply a put, a delete or a transaction.  While etcd's alarm `NOSPACE` is active,
-        commands that can set a key are refused.
+        Apply a put, a delete or a transaction of the entry at `index`.  While etcd's
+        alarm `NOSPACE` is active, commands that can set a key are refused.
         """
         if self.alarms.active and (
             isinstance(command, Put)
@@ -590,18 +598,25 @@ class Store(StoreReads):
         ):
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.ALARM)
         if isinstance(command, Put):
-            return self._put(command, time_ms)
+            return self._put(command, time_ms, index)
         if isinstance(command, Delete):
             return self._delete(command, time_ms)
         return transact(self._keys, command, time_ms, self.known_version, plan)
 
-    def _put(self, command: Put, time_ms: int) -> Outcome:
+    def _put(self, command: Put, time_ms: int, index: int) -> Outcome:
         current = self._keys.current(b"k" + command.key)
         condition = command.condition
         if failure := _condition_failure(condition.kind, condition.revision, current):
             return failure
-        if command.lease and not self.leases.is_usable(command.lease):
-            return Outcome(OutcomeStatus.REFUSED, reason=Reason.NO_LEASE)
+        if command.ttl:
+            grant = GrantLease(command.lease, command.ttl)
+            granted = self.leases.grant(self._batch, grant, index, is_unclaimed=True)
+            if granted.status is not OutcomeStatus.DONE:
+                return granted
+        elif command.lease:
+            if not self.leases.is_usable(command.lease):
+                return Outcome(OutcomeStatus.REFUSED, reason=Reason.NO_LEASE)
+            self.leases.claim(self._batch, command.lease)
         return self._keys.put(
             command.key, command.value, command.lease, time_ms, current
         )

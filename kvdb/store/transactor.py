@@ -329,7 +329,7 @@ def prepare_deletions(
     for at, found in enumerate(plan.deleted):
         assert isinstance(found, list), "prepared twice"
         plan.deleted[at] = yield from prepare_removal(
-            found, next(ranges, None), revision, time_ms, write, pace
+            found, next(ranges, None), keys.leases.by_id, revision, time_ms, write, pace
         )
 
 
@@ -346,6 +346,8 @@ def _change(keys: Keyspace, plan: Plan, time_ms: int) -> Outcome:
             if lease is None:
                 assert current is not None, "a kept lease was checked"
                 lease = RECORD.unpack_from(current)[3]
+            elif lease:
+                keys.leases.claim(keys.batch, lease)
             keys.put(step.key, value, lease, time_ms, current, joins)
             joins = True
         elif isinstance(step, DeleteKeys):

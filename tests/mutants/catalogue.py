@@ -1569,6 +1569,20 @@ MUTANTS: Final = (
         tests="tests/node/leases/test_lease_expiry.py::test_an_end_that_failed_is_proposed_again",
     ),
     Mutant(
+        "a lease is forgotten although a client has claimed it meanwhile",
+        "store/leases.py",
+        "            if lease_id in self.abandoned:\n",
+        "            if lease_id in self.by_id:\n",
+        tests="tests/node/leases/test_abandoned_leases.py",
+    ),
+    Mutant(
+        "a large deletion abandons a lease that its transaction has claimed",
+        "store/leases.py",
+        "            if by_id[lease.id] is lease:\n",
+        "            if lease.id in by_id:\n",
+        tests="tests/node/leases/test_abandoned_leases.py",
+    ),
+    Mutant(
         "a new leader records the time of the one before it again",
         "store/store.py",
         "                if command.term != entry.term:\n",

@@ -6,6 +6,7 @@ import random
 from itertools import count
 
 import pytest
+from attrs import astuple
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key, with_prefix
 from kvdb.store import history, idempotency, rolling_hash, transactor
@@ -16,6 +17,7 @@ from kvdb.store.commands import (
     Compact,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     OutcomeStatus,
     Put,
@@ -75,7 +77,9 @@ def random_command(rng, revision):
         for one in rng.sample(KEYS, 3)
     ]
     value = bytes(rng.choice([1, 3000]))
-    steps = [DeleteKeys(ranges[0]), DeleteKeys(ranges[1]), PutKey(b"z", value, 0)]
+    own = rng.randrange(10, 20)
+    last = PutKey(b"z", value, rng.choice([0, own]))
+    steps = [DeleteKeys(ranges[0]), DeleteKeys(ranges[1]), last]
     compare = Compare(ranges[2], Target.MOD, Relation.LESS, revision)
     fill = Transaction(
         success=[PutKey(one, value, lease) for one in rng.sample(KEYS, 15)]
@@ -84,6 +88,8 @@ def random_command(rng, revision):
         [
             Put(key, value),
             Put(key, value, idempotency_key=token, lease=lease),
+            *[Put(key, value, lease=own, ttl=10)] * 4,
+            ForgetLeases((own, own + 1)),
             Delete(key),
             GrantLease(lease or 1, 10),
             EndLease(lease or 1),
@@ -109,6 +115,11 @@ def visible(store):
     assert usage.keys == len(records)
     assert usage.size == sum(len(key) + len(one.value) for key, one in records)
     leases = {one: store.keys_of_lease(one, b"", 100) for one in store.leases.by_id}
+    assert set(store.leases.abandoned) == {
+        one.id for one in store.leases.by_id.values() if one.abandoned_at
+    }
+    assert not any(leases[one] for one in store.leases.abandoned)
+    leases = leases, {one.id: astuple(one) for one in store.leases.by_id.values()}
     events = list(store.events(max(store.compacted_revision, 1)))
     return store.revision, store.history_bytes(), records, earlier, leases, events
 
@@ -126,7 +137,7 @@ def test_pauses_change_nothing_and_show_no_half_entry(
     )
     store.time_limit = lambda: lambda: rng.random() < 0.3
     pauses = 0
-    for _ in range(25):
+    for _ in range(40):
         entries, outcomes, states = [], [], {plain.applied_index: visible(plain)}
         monkeypatch.setattr(transactor, "PREPARED_FROM_KEYS", 1000)
         for _ in range(rng.randint(1, 3)):

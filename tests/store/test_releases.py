@@ -12,7 +12,7 @@ from kvdb.common.key_range import one_key
 from kvdb.node.unreplicated import apply_now
 from kvdb.store import commands, releases, store, store_state, transaction
 from kvdb.store.access import account_change
-from kvdb.store.codecs.command_codec import CommandType, encode_command
+from kvdb.store.codecs.command_codec import CommandType, decode_command, encode_command
 from kvdb.store.commands import (
     Command,
     Compact,
@@ -72,7 +72,11 @@ class Rows(SynchronousTestCase):
     def test_each_command_has_one(self) -> None:
         self.assertEqual(set(COMMAND_VERSIONS), set(get_args(Command)))
         self.assertEqual(set(EXAMPLES), set(COMMAND_VERSIONS), "add an example")
-        encoded = {encode_command(0, 0, 0, one)[24] for one in EXAMPLES.values()}
+        with_ttl = Put(b"k", b"v", lease=1, ttl=60)
+        self.assertEqual(since(with_ttl), 8)
+        self.assertEqual(decode_command(encode_command(0, 0, 0, with_ttl))[1], with_ttl)
+        examples = [*EXAMPLES.values(), with_ttl]
+        encoded = {encode_command(0, 0, 0, one)[24] for one in examples}
         self.assertEqual(encoded, set(CommandType))
 
     def test_each_part_of_a_command_has_one(self) -> None:

@@ -50,6 +50,7 @@ from kvdb.store.commands import (
     ConditionKind,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     Member,
     Put,
@@ -143,6 +144,10 @@ def _keys() -> list[Command]:
         RenewLease(3),
         RenewLeases((3, 99)),
         RecordVersion(8),
+        Put(b"/app/beat", b"1", lease=6, ttl=TTL),
+        Put(b"/app/beat", b"2", lease=7, ttl=TTL),
+        Put(b"/app/beat", b"3", lease=8, ttl=TTL),
+        ForgetLeases((3, 6, 99)),
         EndLease(5),
         RETRIED,
         Put(b"/app/retried", b"second"),
@@ -266,7 +271,7 @@ class Client:
         yield "keys", found["kvs"]
         for lease in self.ask("lease/leases").get("leases", []):
             answer = self.ask("lease/timetolive", ID=lease["ID"], keys=True)
-            yield f"lease {lease['ID']}", (answer["grantedTTL"], answer["keys"])
+            yield f"lease {lease['ID']}", (answer["grantedTTL"], answer.get("keys"))
         yield "alarms", self.ask("maintenance/alarm", action="GET")
         reply = self.server.ask(
             "PUT",

@@ -1,5 +1,5 @@
 """
-Ends leases that were not renewed.
+Ends leases that were not renewed, and abandoned ones beyond their limit.
 
 Every member measures how long ago it applied the last renewal of each lease, in working
 time (`kvdb.node.leases.working_time`), which stands still during an outage.  The leader
@@ -7,9 +7,9 @@ proposes the end of those whose time is over.
 
 Rules:
 
-* No lease ends early: its time begins when the renewal is applied, so after the client
-  asked for it; `GRACE_SECONDS` are added, as the client counts from the response; and
-  the proposal counts only if the lease was not renewed since
+* No lease expires early: its time begins when the renewal is applied, so after the
+  client asked for it; `GRACE_SECONDS` are added, as the client counts from the
+  response; and the proposal counts only if the lease was not renewed since
   (`kvdb.store.transactor.end_lease`).
 * The end of a lease is proposed only after an entry was applied when the lease was
   already over.  Otherwise a leader that has lost its majority without knowing it would
@@ -44,6 +44,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heappop, heappush
+from itertools import islice
 from typing import Final
 
 from attrs import Factory, define, field, frozen
@@ -57,11 +58,12 @@ from kvdb.store.commands import (
     AdvanceLeaseClock,
     Command,
     EndLease,
+    ForgetLeases,
     Outcome,
     OutcomeStatus,
 )
 from kvdb.store.engine.base import EngineError
-from kvdb.store.leases import MAX_CLOCK_STEP_MS, Lease
+from kvdb.store.leases import MAX_ABANDONED_LEASES, MAX_CLOCK_STEP_MS, Lease
 from kvdb.store.store import Store
 
 GRACE_SECONDS: Final = 0.5
@@ -91,6 +93,13 @@ the leader and must end the lease."""
 MAX_UNDER_WAY: Final = 1000
 """The most proposals to revoke an expired lease that the leader has in flight at
 once."""
+
+MAX_FORGOTTEN_AT_ONCE: Final = 250
+"""The most abandoned leases that one command ends, so that it is quickly applied."""
+
+MAX_FORGOTTEN_PER_TICK: Final = 4000
+"""The most abandoned leases whose end the leader proposes in one tick, and has in
+flight.  It is more than the writes of a tick can abandon one by one."""
 
 MAX_NOTED_AT_ONCE: Final = 5000
 """The most new or changed leases whose expiry is scheduled in one reactor turn.  A
@@ -157,6 +166,7 @@ class LeaseExpiry:
     _stepped_at: float = 0.0  # in real time
     _step_seconds: float = FIRST_STEP_SECONDS
     _is_recording: bool = False
+    _forgetting: int = field(default=0, init=False)  # leases, in flight
     _large: OrderedDict[int, None] = field(factory=OrderedDict, init=False)  # expired
     _ending_keys: int = field(default=0, init=False)  # of large leases, in flight
     _is_ending_large: bool = field(default=False, init=False)
@@ -259,6 +269,23 @@ class LeaseExpiry:
         self._end_large()
         if term is not None:
             self._record_time(term)
+            self._forget_abandoned()
+
+    def _forget_abandoned(self) -> None:
+        """Propose to forget the oldest abandoned leases beyond their limit."""
+        abandoned = self.store.leases.abandoned
+        excess = min(len(abandoned) - MAX_ABANDONED_LEASES, MAX_FORGOTTEN_PER_TICK)
+        if excess <= 0 or self._forgetting:
+            return
+        oldest = tuple(islice(abandoned, excess))
+        self._forgetting = excess
+        for first in range(0, excess, MAX_FORGOTTEN_AT_ONCE):
+            some = oldest[first : first + MAX_FORGOTTEN_AT_ONCE]
+            self.write(ForgetLeases(some)).addBoth(self._forgotten, len(some))
+
+    def _forgotten(self, result: Outcome | Failure, count: int) -> None:
+        # After a failure the leases are still abandoned, so the next tick finds them.
+        self._forgetting -= count
 
     def _begin_step(self) -> None:
         """

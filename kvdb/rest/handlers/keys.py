@@ -16,7 +16,7 @@ from kvdb.http.responses import Problem, Response
 from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import TURN_SECONDS, Steps
 from kvdb.rest.context import Context
-from kvdb.rest.handlers.leases import check_leases, grant
+from kvdb.rest.handlers.leases import check_leases, grant, id_for
 from kvdb.rest.parsing import (
     condition_of,
     consistency_of,
@@ -36,8 +36,10 @@ from kvdb.store.commands import (
     Outcome,
     OutcomeStatus,
     Put,
+    Reason,
     Record,
 )
+from kvdb.store.releases import PUT_WITH_TTL
 
 _ETAG = b'"%d"'
 _TEXT = b"text/plain; charset=utf-8"
@@ -161,25 +163,36 @@ def _put_with_lease(
     Grant a lease of `ttl` seconds, and write the key attached to it.  The response has
     the lease's id in the header `X-Kvdb-Lease`.
     """
-    token = command.idempotency_key
-    lease_id, is_new = yield from grant.steps(context, ttl, token)
-    if not is_new:
-        yield from check_leases.steps(context, request, lease_id)
-    outcome = yield context.write(evolve(command, lease=lease_id))
-    try:
-        response = written(outcome)
-    except Problem:
-        if is_new:
-            # The put failed, so end its unused lease.  If that fails too, the lease
-            # expires by itself.
-            ending = context.database.write(EndLease(lease_id))
-            ending.addErrback(lambda _: None)
-        raise
+    lease_id, outcome = id_for(context, command.idempotency_key), None
+    if context.database.store.known_version >= PUT_WITH_TTL:
+        outcome = yield context.write(evolve(command, lease=lease_id, ttl=ttl))
+    # The lease exists if an attempt before the end of an upgrade has granted it.
+    if outcome is None or outcome.reason is Reason.LEASE_EXISTS:
+        lease_id, outcome = yield from _grant_and_put(context, request, command, ttl)
+    response = written(outcome)
     headers = {
         **response.headers,
         b"x-kvdb-lease": format_lease_id(lease_id).encode(),
     }
     return evolve(response, headers=headers)
+
+
+def _grant_and_put(
+    context: Context, request: ApiRequest, command: Put, ttl: int
+) -> Steps[tuple[int, Outcome]]:
+    """
+    Write a key with a lease of `ttl` seconds in two commands, which members of every
+    release know.  Return the lease's id, and the outcome of the put.
+    """
+    lease_id, is_new = yield from grant.steps(context, ttl, command.idempotency_key)
+    if not is_new:
+        yield from check_leases.steps(context, request, lease_id)
+    outcome = yield context.write(evolve(command, lease=lease_id))
+    if is_new and outcome.status is not OutcomeStatus.DONE:
+        # If the end of the unused lease fails too, the lease expires by itself.
+        ending = context.database.write(EndLease(lease_id))
+        ending.addErrback(lambda _: None)
+    return lease_id, outcome
 
 
 @Stepwise

@@ -69,7 +69,7 @@ def grant(
         with the same idempotency key has created it.
     @raise Problem: a lease with that id exists, or there are too many leases.
     """
-    granted_id = lease_id or _id_for(context, token)
+    granted_id = lease_id or id_for(context, token)
     outcome: Outcome = yield context.write(GrantLease(granted_id, ttl))
     if outcome.status is OutcomeStatus.DONE:
         return granted_id, True
@@ -78,7 +78,11 @@ def grant(
     raise refused(outcome)
 
 
-def _id_for(context: Context, token: bytes) -> int:
+def id_for(context: Context, token: bytes) -> int:
+    """
+    Return the id for a new lease.  All attempts of a request with the idempotency key
+    `token` get the same id.
+    """
     if not token:
         return context.database.new_lease_id()
     # Positive as a signed number, as clients of etcd expect.

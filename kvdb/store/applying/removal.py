@@ -7,6 +7,7 @@ leaves the state that `Keyspace.remove` would leave for each of the keys.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import accumulate
 from typing import Final
 
@@ -18,7 +19,7 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import EVENT, JOINS, RECORD
 from kvdb.store.engine.base import LongWrite, Pair
 from kvdb.store.history import deletion_records
-from kvdb.store.leases import attachment
+from kvdb.store.leases import Lease, abandonment_record, attachment
 from kvdb.store.ranges.key_index import RECENT_CHANGES, bounds_of
 
 PREPARED_FROM_KEYS: Final = 512
@@ -45,6 +46,7 @@ class Removal:
     @ivar events: the encoded event of each key, all with the flag `JOINS`.
     @ivar key_bytes: the bytes of the keys alone.
     @ivar last: the last keys with their records, as many as `KeyIndex` remembers.
+    @ivar abandoned: the leases that the keys leave abandoned.
     """
 
     write: LongWrite
@@ -53,6 +55,7 @@ class Removal:
     events: list[bytes] = field(factory=list)
     key_bytes: int = 0
     last: list[Pair] = field(factory=list)
+    abandoned: list[Lease] = field(factory=list)
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -61,6 +64,7 @@ class Removal:
 def prepare_removal(
     found: list[Pair],
     whole: KeyRange | None,
+    leases: Mapping[int, Lease],
     revision: int,
     time_ms: int,
     write: LongWrite,
@@ -72,6 +76,7 @@ def prepare_removal(
     @param found: the keys with their current records, in order.  The list is emptied,
         so that the records are not held twice.
     @param whole: a range in which no key remains after the command; None if not known.
+    @param leases: all leases, by id.
     """
     removal = Removal(write, last=found[-RECENT_CHANGES:])
     # One marker for the range halves the time of the final write.  But each marker
@@ -83,7 +88,7 @@ def prepare_removal(
     while found:
         some = found[: -KEYS_AT_ONCE - 1 : -1]
         del found[-KEYS_AT_ONCE:]
-        _add(removal, some, revision, time_ms)
+        _add(removal, some, leases, revision, time_ms)
         if not is_marked:
             write.add([(b"k" + key, None) for key, _ in some])
         if pace.is_over():
@@ -91,7 +96,13 @@ def prepare_removal(
     return removal
 
 
-def _add(removal: Removal, some: list[Pair], revision: int, time_ms: int) -> None:
+def _add(
+    removal: Removal,
+    some: list[Pair],
+    leases: Mapping[int, Lease],
+    revision: int,
+    time_ms: int,
+) -> None:
     """Add to `removal` what deleting `some` keys changes besides their records."""
     changes: list[tuple[bytes, bytes | None]] = []
     add_event, pack_event = removal.events.append, EVENT.pack
@@ -101,6 +112,10 @@ def _add(removal: Removal, some: list[Pair], revision: int, time_ms: int) -> Non
         add_event(pack_event(len(key), _JOINING_DELETE, previous, time_ms) + key)
         if lease:
             changes.append((attachment(lease, key), None))
+            left = leases.get(lease)
+            if left is not None and left.is_unclaimed:
+                changes.append(abandonment_record(left, revision))
+                removal.abandoned.append(left)
     removal.write.add(changes)
     keys = [key for key, _ in some]
     removal.keys += keys

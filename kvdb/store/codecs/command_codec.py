@@ -39,6 +39,7 @@ from kvdb.store.commands import (
     ConditionKind,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     LeaseCommand,
     Put,
@@ -70,6 +71,8 @@ class CommandType(enum.IntEnum):
     ADVANCE_REVISION = 13
     RENEW_LEASES = 14
     RECORD_VERSION = 15
+    PUT_WITH_TTL = 16
+    FORGET_LEASES = 17
 
 
 class UnknownCommand(Exception):
@@ -97,6 +100,7 @@ class Envelope:
 
 _PUT: Final = int(CommandType.PUT)
 _DELETE: Final = int(CommandType.DELETE)
+_PUT_WITH_TTL: Final = int(CommandType.PUT_WITH_TTL)
 _TRANSACTION: Final = int(CommandType.TRANSACTION)
 _LENGTH: Final = struct.Struct(">I")
 _ENVELOPE: Final = struct.Struct(">QQQ")
@@ -142,6 +146,8 @@ def encode_command(
         operation, lease, value = _DELETE, 0, b""
         if type(command) is Put:
             operation, lease, value = _PUT, command.lease, command.value
+            if command.ttl:
+                operation, value = _PUT_WITH_TTL, _U64.pack(command.ttl) + value
         key, token, condition = command.key, command.idempotency_key, command.condition
         fixed = _WRITE_ENTRY.pack(
             session,
@@ -196,6 +202,9 @@ def _encode_numbers(
     if isinstance(command, RenewLeases):
         ids = command.lease_ids
         return struct.pack(f">B{len(ids)}Q", CommandType.RENEW_LEASES, *ids)
+    if isinstance(command, ForgetLeases):
+        ids = command.lease_ids
+        return struct.pack(f">B{len(ids)}Q", CommandType.FORGET_LEASES, *ids)
     lease = command.lease_id
     if isinstance(command, GrantLease):
         return bytes([CommandType.GRANT_LEASE]) + _TWO_U64.pack(lease, command.ttl)
@@ -278,7 +287,7 @@ def decode_command(data: bytes) -> tuple[Envelope, Command]:
 def _decode(data: bytes) -> tuple[Envelope, Command]:
     session, sequence, time_ms = _ENVELOPE.unpack_from(data)
     operation = data[_ENVELOPE.size]
-    if operation in (_PUT, _DELETE):
+    if operation in (_PUT, _DELETE, _PUT_WITH_TTL):
         return _decode_write(data)
     if operation == _TRANSACTION:
         return _decode_transaction(data)
@@ -298,6 +307,8 @@ def _decode(data: bytes) -> tuple[Envelope, Command]:
         return envelope, RenewLease(*_U64.unpack(body))
     if operation == CommandType.RENEW_LEASES:
         return envelope, RenewLeases(struct.unpack(f">{len(body) // 8}Q", body))
+    if operation == CommandType.FORGET_LEASES:
+        return envelope, ForgetLeases(struct.unpack(f">{len(body) // 8}Q", body))
     if operation == CommandType.END_LEASE:
         is_short = body[_TWO_U64.size :] == _SHORT_OF_SPACE
         lease, index = _TWO_U64.unpack(body[:-1] if is_short else body)
@@ -351,12 +362,19 @@ def _decode_write(data: bytes) -> tuple[Envelope, Command]:
     token = data[start:key_start]
     key = data[key_start:value_start]
     condition = ALWAYS if not kind else Condition(_CONDITIONS[kind], revision)
-    payload = b""
+    ttl = 0
+    if operation == _PUT_WITH_TTL:
+        (ttl,) = _U64.unpack_from(data, value_start)
+        if not ttl or not lease:
+            raise UnknownCommand("a put creates a lease without an id or a TTL")
+        operation, value_start = _PUT, value_start + _U64.size
+    value, payload = data[value_start:], b""
     if token:
-        payload = data[_ENVELOPE.size : start] + data[key_start:]
+        # The TTL is left out, because a retry may come as a grant and a plain put.
+        payload = bytes([operation]) + data[_ENVELOPE.size + 1 : start] + key + value
     envelope = Envelope(session, sequence, time_ms, payload)
-    if operation == CommandType.PUT:
-        return envelope, Put(key, data[value_start:], condition, token, lease)
+    if operation == _PUT:
+        return envelope, Put(key, value, condition, token, lease, ttl)
     return envelope, Delete(key, condition, token)
 
 
