@@ -25,7 +25,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	etcd-judges machines bench docs reference screenshots release format clean
+	soak etcd-judges machines bench docs reference screenshots release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -162,6 +162,10 @@ chaos: $(ALL)  ## Run real nodes under faults: make chaos MINUTES=30 SEED=1.
 leases: MINUTES = 5
 leases: $(ALL)  ## Hold 10,000 leases while leaders are killed: make leases MINUTES=5 SEED=1.
 	@$(BIN)/python -m tests.chaos.leases --minutes $(MINUTES) --seed $(SEED)
+
+soak: MINUTES = 60
+soak: $(RUNS)  ## Check that steady use takes steady resources: make soak MINUTES=60 SEED=1.
+	@$(LONG_CHECK) "$(MINUTES)" $(BIN)/python -m tests.year.soak --minutes $(MINUTES) --seed $(SEED)
 
 etcd-judges: $(ALL)  ## Run clients and tests of etcd against kvdb: make etcd-judges ONLY=etcdctl.
 	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.judges --only "$(ONLY)"

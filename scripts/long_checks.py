@@ -65,6 +65,7 @@ CHECKS: Final = {
     "mutants": Check("make mutants", lambda only: not only),
     # Which faults can be injected depends on the kernel.
     "chaos": Check("make chaos MINUTES=15", _at_least(15), may_skip=""),
+    "soak": Check("make soak", _at_least(60)),
     # With ON_ETCD, the judges test etcd instead of kvdb.
     "etcd-judges": Check(
         "make etcd-judges", lambda only: not only and not os.environ.get("ON_ETCD")

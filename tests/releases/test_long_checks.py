@@ -82,6 +82,8 @@ def test_what_changes_the_fingerprint(tree, name, before, after, matters):
         ("sim", "2999", False),
         ("chaos", "30", True),
         ("chaos", "0.5", False),
+        ("soak", "60", True),
+        ("soak", "30", False),
         ("machines", "renew", False),
         ("etcd-judges", "etcdctl", False),
         ("bench", "--output out --preset=performance", True),

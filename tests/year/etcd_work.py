@@ -58,6 +58,7 @@ class EtcdWork:
     @ivar members: the IPv4 address and the client port of each member.
     @ivar prefix: begins the client's keys and names; no other client may use it.
     @ivar used: the calls so far, as `grpc NAME` or `json NAME`.
+    @ivar kept_revisions: how many of the latest revisions a compaction keeps.
     """
 
     reactor: Any
@@ -65,6 +66,7 @@ class EtcdWork:
     random: Random
     prefix: bytes
     used: set[str] = field(factory=set)
+    kept_revisions: int = 50
     _channels: dict[tuple[type, int], Channel] = field(factory=dict)
     _member: int = 0
     _prefers_json: bool = False
@@ -261,7 +263,7 @@ class EtcdWork:
     async def maintain(self) -> None:
         """Compact, hash, defragment, and download a snapshot whole and in part."""
         revision = await self._put(self._key())
-        old = max(1, revision - 50)
+        old = max(1, revision - self.kept_revisions)
         await self._try("KV/Compact", [Code.OUT_OF_RANGE], revision=old, physical=True)
         await self._call("Maintenance/Hash")
         await self._call("Maintenance/HashKV")
@@ -374,7 +376,8 @@ class EtcdOperations:
     @ivar used: the calls of all clients so far, as `grpc NAME` or `json NAME`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, kept_revisions: int = 50) -> None:
+        self._kept_revisions = kept_revisions
         self.used: set[str] = set()
         self._clients: dict[Lane, EtcdWork] = {}
 
@@ -405,6 +408,7 @@ class EtcdOperations:
                 members = [(url.hostname or "", url.port or 80) for url in urls]
                 prefix = f"{lane.prefix}etcd/".encode()
                 client = EtcdWork(lane.reactor, members, lane.random, prefix, self.used)
+                client.kept_revisions = self._kept_revisions
                 self._clients[lane] = client
             await self._clients[lane].run(story, as_json)
 

@@ -422,6 +422,7 @@ async def read_only_the_first_page(lane: Lane) -> None:
 async def abandon_a_backup(lane: Lane) -> None:
     async with lane.workload.backup_turn:
         await drop_stream(lane, "/_/snapshot", 1)
+        await lane.sleep(1)  # until the member has noticed, and can send another
 
 
 @operation(2, is_careless=True)

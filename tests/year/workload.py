@@ -37,6 +37,9 @@ REQUEST_SECONDS: Final = 10.0
 OPERATION_SECONDS: Final = 300.0
 """Seconds after which an operation that has not ended counts as an error."""
 
+CATCH_UP_SECONDS: Final = 60.0
+"""Seconds of delay that the lanes make up for, so that the rate holds on average."""
+
 KEPT_ERRORS: Final = 1000
 """The most errors that a workload keeps; it counts the others."""
 
@@ -155,9 +158,9 @@ class Workload:
 
     @param agent: a Twisted agent for all requests; by default, real connections.
     @param name: the first part of all keys, which sets apart workloads of one cluster.
-    @param rate: the most operations that begin in a second.
+    @param rate: operations that begin in a second, if the lanes can keep up.
     @param on_error: called with the description of each error, when it happens.
-    @ivar rare_seconds: the least time between two runs of a rare operation.
+    @ivar rare_seconds: each rare operation runs at most once in each such period.
     @ivar large_bytes: the size of a large value.
     @ivar spare_peer_urls: two peer URLs at which nothing listens, for a member that is
         added and never started.  Without them, the membership does not change.
@@ -202,7 +205,12 @@ class Workload:
         self._on_error = on_error
         self._random = Random(f"{seed} {name}")
         self._round: deque[Operation] = deque()
-        self._last_runs: dict[Operation, float] = {}
+        # Rare operations are spread evenly over time, so that they seldom meet.
+        rare = [one for one in operations if one.is_rare]
+        self._due_times = {
+            one: reactor.seconds() + rare_seconds * (place + 0.5) / len(rare)
+            for place, one in enumerate(rare)
+        }
         self._next_start = 0.0
         self._remaining = 0.0
         self._lane_turns = [DeferredLock() for _ in self.lanes]
@@ -212,6 +220,7 @@ class Workload:
         Run `count` more operations, or until `stop`, and wait until all have ended.
         """
         self._remaining = count
+        self._next_start = self.reactor.seconds()
         await gatherResults(
             [Deferred.fromCoroutine(self._run_lane(lane)) for lane in self.lanes],
             consumeErrors=True,
@@ -231,8 +240,8 @@ class Workload:
         while self._remaining > 0:
             self._remaining -= 1
             now = self.reactor.seconds()
-            # Up to a second of delay is made up for, so that the rate holds on average.
-            self._next_start = max(self._next_start + self._interval, now - 1)
+            earliest = now - CATCH_UP_SECONDS
+            self._next_start = max(self._next_start + self._interval, earliest)
             await lane.sleep(max(self._next_start - now, 0))
             operation = self._next_operation()
             async with self._turn(lane, operation):
@@ -248,9 +257,8 @@ class Workload:
             operation = self._round.popleft()
             if not operation.is_rare:
                 return operation
-            last_run = self._last_runs.get(operation)
-            if last_run is None or now - last_run >= self.rare_seconds:
-                self._last_runs[operation] = now
+            if now >= self._due_times[operation]:
+                self._due_times[operation] += self.rare_seconds
                 return operation
 
     @asynccontextmanager
