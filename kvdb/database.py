@@ -8,7 +8,7 @@ after `OutcomeUnknown` the request may still be applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
 from attrs import frozen
@@ -275,6 +275,8 @@ class Selection:
         a while, so that its client can move to another member; see
         `Database.is_in_outage`.
     @ivar user, address: the client that watches; `user` is None if it is anonymous.
+    @ivar connection: identifies the client's connection, whose watches count together
+        when the member has too many.
     """
 
     keys: KeyRange = ALL_KEYS
@@ -283,6 +285,7 @@ class Selection:
     ends_in_outage: bool = True
     user: str | None = None
     address: str = ""
+    connection: Hashable = None
 
 
 class SlowWatch(NamedTuple):
@@ -594,6 +597,9 @@ class Database(Protocol):
 
     def slow_watches(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""
+
+    def watch_counts(self) -> Mapping[tuple[str | None, str], int]:
+        """The number of open watches, by their clients' user and address."""
 
     def open_backup(self) -> Backup:
         """

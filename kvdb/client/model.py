@@ -12,7 +12,7 @@ import binascii
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic
 
-from attrs import frozen
+from attrs import field, frozen
 
 from kvdb.client.errors import UnexpectedResponse
 from kvdb.client.value import Value as Value  # noqa: PLC0414 (exported)
@@ -116,6 +116,8 @@ class Top:
     @ivar approximate: whether there were too many prefixes or clients to count all.
     @ivar all_clients: false if the caller may see only the clients of its own user.
     @ivar clients: by user and address; the user of an anonymous client is None.
+    @ivar watch_holders: the number of open watches of the clients that hold the most,
+        by user and address.  Empty if the member runs release 0.4.0.
     """
 
     id: int
@@ -125,6 +127,7 @@ class Top:
     prefixes: Mapping[bytes, Traffic]
     clients: Mapping[tuple[str | None, str], Traffic]
     watchers: Sequence[SlowWatcher]
+    watch_holders: Mapping[tuple[str | None, str], int] = field(factory=dict)
 
 
 @frozen(slots=True)
@@ -606,6 +609,10 @@ def top_of(value: Any, endpoint: str) -> Top:
             for row in rows("clients")
         },
         watchers=[_slow_watcher_of(row) for row in rows("watchers")],
+        watch_holders={
+            (row.maybe_text("user"), row.text("address")): row.number("watches")
+            for row in (rows("watch_holders") if "watch_holders" in value else ())
+        },
     )
 
 

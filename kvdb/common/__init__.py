@@ -17,5 +17,6 @@ client's wheel contains them too.
     manual           how messages refer to a page of the manual
     portable         calls that only Linux has, with fallbacks for other systems
     recorded_times   maps a time to a revision, or finds that it is ambiguous
+    shared_pool      a pool that one leaking client cannot empty for the others
     version          the version of this release
 """

@@ -19,7 +19,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, Final, Protocol, TypeAlias
 
 from attrs import define, field, frozen
@@ -50,6 +50,7 @@ class Caller:
     @ivar certificate_name: the common name in the client's certificate, if it has one.
     @ivar deadline: the time, in seconds of the clock, at which the call is ended.
     @ivar action: describes the call to the audit log and `top`; None if unobserved.
+    @ivar connection: identifies the client's connection, equal for all its calls.
     """
 
     metadata: Mapping[str, str] = field(repr=False)  # some are secret
@@ -57,6 +58,7 @@ class Caller:
     certificate_name: str | None = None
     deadline: float | None = None
     action: Action | None = None
+    connection: Hashable = field(default=None, repr=False)
 
     def note_write(self, revision: int) -> None:
         """Tell the audit log the revision of a write, if the response lacks it."""

@@ -105,7 +105,7 @@ class Permissions:
         @param replaced: whether the watch also needs the records that changes replace.
         """
         client = partial(self._current_principal, caller)
-        return selection_for(client, keys, replaced, caller.address)
+        return selection_for(client, keys, replaced, caller.address, caller.connection)
 
     def _current_principal(self, caller: Caller) -> Principal | None:
         if self.guard is None:

@@ -4,7 +4,7 @@ A request as its handler sees it, independent of the server.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
@@ -41,6 +41,8 @@ class ApiRequest:
     @ivar generation: the `Guard.generation` of the rules by which access was checked.
     @ivar recheck: given this request, checks its access again if the rules have changed
         since, and otherwise returns None.  Handlers use it through `Context.wait`.
+    @ivar connection: identifies the client's connection, equal for all its requests.
+        None on the fast path, which serves nothing that lasts.
     """
 
     method: bytes
@@ -62,6 +64,7 @@ class ApiRequest:
     recheck: Callable[[ApiRequest], Deferred[None] | None] = field(
         default=lambda _: None, repr=False
     )
+    connection: Hashable = field(default=None, repr=False)
 
     def header(self, name: str) -> str | None:
         """Return the value of the header with the lower-case `name`; None if absent."""

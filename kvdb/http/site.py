@@ -8,7 +8,8 @@ Rules, checked once per `SWEEP_SECONDS` for each connection:
 * A client must read its last response within `LINGER_SECONDS`, and others within
   `HTTP_UNREAD_SECONDS`.
 * When the number of connections nears its limit, idle ones are closed early.
-* Connections beyond that limit are *spare*: they serve only probes and operators, and
+* Beyond that limit, a reserve serves the addresses that hold few connections.
+* Other connections beyond it are *spare*: they serve only probes and operators, and
   are closed afterwards.  A new spare connection displaces an old one if necessary.
 
 The number of connections is limited by `--max-connections`, bodies by
@@ -31,6 +32,7 @@ from twisted.logger import Logger
 from twisted.web import server
 
 from kvdb.common.lanes import Lane
+from kvdb.common.shared_pool import Place, SharedPool
 from kvdb.http.body_quota import BodyQuota
 from kvdb.http.connection import (
     HTTP2,
@@ -156,6 +158,8 @@ class Site(server.Site):
         connections.
     @param is_for_probes: whether all of the server's requests are served in the lane of
         health checks.
+    @param reserved_connections: the size of the reserve beyond `max_connections`
+        (`kvdb.common.shared_pool`).
     @param stop_work: ends the work that outlives its requests, when the server stops.
     """
 
@@ -177,6 +181,7 @@ class Site(server.Site):
         is_for_probes: bool = False,
         stop_work: Callable[[], None] = lambda: None,
         pools: Pools = dict,
+        reserved_connections: int = 0,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -184,7 +189,8 @@ class Site(server.Site):
         self._label_of = label_of
         self._stop_work = stop_work
         self._streams = streams
-        self._max_connections = max_connections
+        self._pool = SharedPool(max_connections, reserved_connections)
+        self._places: dict[Any, Place] = {}  # by the transport's own protocol
         self._clock: IReactorTime = kwargs["reactor"]
         self._warnings = RateLimitedLog(self._clock, log)
         self._next_sweep: IDelayedCall | None = None
@@ -206,7 +212,7 @@ class Site(server.Site):
 
     def pool_use(self) -> PoolUse:
         """Return the number of open connections, and `--max-connections`."""
-        return PoolUse(len(self.open), self._max_connections)
+        return PoolUse(len(self.open), self._pool.size)
 
     def refuses(self, target: bytes) -> bool:
         """
@@ -243,13 +249,17 @@ class Site(server.Site):
     def buildProtocol(self, addr: Any) -> Any:
         """
         Create and register the protocol object for a new connection.  A connection
-        beyond `--max-connections` is accepted, but serves only health checks and
-        operators' requests.
+        beyond `--max-connections` and its reserve is accepted, but serves only health
+        checks and operators' requests.
         """
         if self._next_sweep is None:
             self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         channel: Any = super().buildProtocol(addr)
-        if len(self.open) - len(self._spare) < self._max_connections:
+        # Nothing but its address tells whose a new connection is.
+        address = str(getattr(addr, "host", ""))
+        place = self._pool.take(address, address)
+        if place is not None:
+            self._places[channel] = place
             channel.fast_path = self._fast_path
         else:
             channel.refuses = self.refuses
@@ -276,6 +286,8 @@ class Site(server.Site):
         def connection_lost(reason: Any) -> None:
             self.open.pop(connection, None)
             self._spare.pop(connection, None)
+            if (place := self._places.pop(channel, None)) is not None:
+                self._pool.release(place)
             if not self.open and self._next_sweep is not None:
                 self._next_sweep.cancel()
                 self._next_sweep = None
@@ -331,7 +343,7 @@ class Site(server.Site):
             elif not channel.busy:
                 idle.append((-seconds, len(idle), channel))
         staying = sum(not channel.closing for channel in self.open)
-        too_many = staying - int(self._max_connections * CROWDED)
+        too_many = staying - int(self._pool.size * CROWDED)
         for _, _, channel in nsmallest(too_many, idle):
             self.limit_hits.hit(Limit.CONNECTIONS)
             channel.loseConnection()

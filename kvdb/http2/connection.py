@@ -194,32 +194,28 @@ class ServedStream:
     def __init__(
         self, connection: HTTP2Connection, number: int, headers: Headers
     ) -> None:
-        self._connection = connection
+        self.connection = connection
         self.number = number
         self.headers = headers
         self._since = connection.server.now
 
     @property
-    def connection(self) -> HTTP2Connection:
-        return self._connection
-
-    @property
     def local_address(self) -> Any:
-        return self._connection.local_address
+        return self.connection.local_address
 
     @property
     def address(self) -> str:
-        return self._connection.address
+        return self.connection.address
 
     @property
     def certificate_name(self) -> str | None:
-        return self._connection.certificate_name
+        return self.connection.certificate_name
 
     # The response.
 
     @property
     def is_full(self) -> bool:
-        connection = self._connection
+        connection = self.connection
         if self._is_closed or not connection.is_full_for(self.number, FULL_BYTES):
             return False
         connection.full_streams[self] = None
@@ -227,7 +223,7 @@ class ServedStream:
 
     @property
     def is_half_full(self) -> bool:
-        connection = self._connection
+        connection = self.connection
         if self._is_closed or not (
             connection.is_full_for(self.number, FULL_BYTES // 2)
             or connection.must_spare_quota
@@ -238,33 +234,33 @@ class ServedStream:
 
     @property
     def is_congested(self) -> bool:
-        if self._is_closed or not self._connection.is_congested:
+        if self._is_closed or not self.connection.is_congested:
             return False
-        self._connection.full_streams[self] = None
+        self.connection.full_streams[self] = None
         return True
 
     def inform(self, headers: Headers) -> None:
         if not self._is_closed:
-            self._connection.engine.inform(self.number, headers)
-            self._connection.written(0)
+            self.connection.engine.inform(self.number, headers)
+            self.connection.written(0)
 
     def respond(self, headers: Headers) -> None:
         if not self._is_closed:
             self.has_response = True
             if self._message_bytes:
                 self.count_message(-self._message_bytes)
-            self._connection.engine.respond(self.number, headers, False)
-            self._connection.written(0)
+            self.connection.engine.respond(self.number, headers, False)
+            self.connection.written(0)
 
     def send(self, data: bytes) -> None:
         if not self._is_closed:
-            self._connection.engine.send(self.number, data)
-            self._connection.written(len(data))
+            self.connection.engine.send(self.number, data)
+            self.connection.written(len(data))
 
     def end(self, trailers: Headers) -> None:
         if self._is_closed:
             return
-        connection = self._connection
+        connection = self.connection
         if self.has_response:
             connection.engine.end(self.number, trailers)
         else:
@@ -277,7 +273,7 @@ class ServedStream:
     def respond_whole(self, headers: Headers, body: bytes, trailers: Headers) -> None:
         if self._is_closed:
             return
-        connection = self._connection
+        connection = self.connection
         connection.engine.respond_whole(self.number, headers, body, trailers)
         if not self._half_closed:
             connection.ended_early[self.number] = None
@@ -286,9 +282,9 @@ class ServedStream:
 
     def reset(self, code: int) -> None:
         if not self._is_closed:
-            self._connection.engine.reset(self.number, code)
+            self.connection.engine.reset(self.number, code)
             self.close()
-            self._connection.written(0)
+            self.connection.written(0)
 
     def close(self) -> StreamHandler:
         """
@@ -298,7 +294,7 @@ class ServedStream:
             its reference, because a cycle would leave both to the garbage collector.
         """
         self._is_closed = True
-        connection = self._connection
+        connection = self.connection
         connection.streams.pop(self.number, None)
         if connection.full_streams:
             connection.full_streams.pop(self, None)
@@ -319,7 +315,7 @@ class ServedStream:
         against a memory limit for all HTTP/2 connections.
         """
         self._held_bytes += change
-        self._connection.server.hold(self._connection, change)
+        self.connection.server.hold(self.connection, change)
 
     # The request.
 
@@ -366,7 +362,7 @@ class ServedStream:
         if self._is_closed or not self._paused:
             return
         self._paused = False
-        self._since = self._connection.server.now
+        self._since = self.connection.server.now
         held, self._held = self._held or [], None
         for place, data in enumerate(held):
             self.count(-len(data))
@@ -383,11 +379,11 @@ class ServedStream:
     def expect(self, length: int, arrived: int = 0) -> None:
         if self._is_closed:
             return
-        self._since = self._connection.server.now
+        self._since = self.connection.server.now
         self._missing_bytes, self._arrived_bytes = length - arrived, 0
         if self._message_bytes:
             self.count_message(-self._message_bytes)
-        intake = self._connection.server.intake
+        intake = self.connection.server.intake
         if self._waits or self._admitted:
             self._waits = self._admitted = False
             intake.release(self)
@@ -405,7 +401,7 @@ class ServedStream:
         """
         self._waits, self._admitted = False, True
         self.count_message(-self._message_bytes)
-        self._since = self._connection.server.now
+        self._since = self.connection.server.now
         self._regulate()
 
     def count_message(self, change: int) -> None:
@@ -427,8 +423,8 @@ class ServedStream:
             window = 0
         if window != self._window:
             self._window = window
-            self._connection.engine.window(self.number, window)
-            self._connection.written(0)
+            self.connection.engine.window(self.number, window)
+            self.connection.written(0)
 
     def check(self, now: float) -> None:
         """
@@ -447,7 +443,7 @@ class ServedStream:
             self._abort(CANCEL, Limit.ARRIVAL_TIME)
 
     def _abort(self, code: int, limit: Limit) -> None:
-        self._connection.server.limit_hits.hit(limit)
+        self.connection.server.limit_hits.hit(limit)
         handler = self.handler
         self.reset(code)
         handler.gone()

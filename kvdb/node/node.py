@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
+from kvdb.common.shared_pool import SharedPool
 from kvdb.database import (
     BatchListener,
     CallHandler,
@@ -209,7 +210,12 @@ class Node(PumpObserver):
             health=self.health,
         )
         self.failover = Failover(self.pump, self.clock, self.random)
-        self.watches = Watches(store, self.clock, self.settings.progress_seconds)
+        self.watches = Watches(
+            store,
+            self.clock,
+            self.settings.progress_seconds,
+            pool=SharedPool(self.settings.max_watches),
+        )
         self.backups = Backups(store, self.clocks.now, self.pump.disk.room)
         self.reports = Reports(
             self.pump,
@@ -459,6 +465,9 @@ class Node(PumpObserver):
 
     def slow_watches(self) -> Iterator[SlowWatch]:
         return self.watches.slow()
+
+    def watch_counts(self) -> Mapping[tuple[str | None, str], int]:
+        return self.watches.by_client
 
     def open_backup(self) -> OpenBackup:
         self.health.require(Ability.BACKUP)

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import field, frozen
 
-from kvdb.node.watches import PROGRESS_SECONDS
+from kvdb.node.watches import MAX_WATCHES, PROGRESS_SECONDS
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
 
 NO_HISTORY: Final = -1
@@ -31,6 +31,7 @@ class NodeSettings:
         are synced.  With 0 they are synced first.
     @ivar request_timeout: the seconds that a caller waits for a write or a read.
     @ivar progress_seconds: the seconds between progress notifications to a watch.
+    @ivar max_watches: the open watches beyond which only a reserve is left.
     @ivar snapshot_count: the number of applied entries after which the store is flushed
         to disk and old entries are removed from the log.
     @ivar snapshot_bytes: the bytes of applied entries that trigger the same flush and
@@ -69,6 +70,7 @@ class NodeSettings:
     sync_interval: float = 0.0
     request_timeout: float = 7.0
     progress_seconds: float = PROGRESS_SECONDS
+    max_watches: int = MAX_WATCHES
     snapshot_count: int = 10_000
     snapshot_bytes: int = 48 << 20
     catch_up_entries: int = 5_000

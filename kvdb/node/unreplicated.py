@@ -165,6 +165,9 @@ class Unreplicated(Database):
     def slow_watches(self) -> Iterator[SlowWatch]:
         return self.watches.slow()
 
+    def watch_counts(self) -> Mapping[tuple[str | None, str], int]:
+        return self.watches.by_client
+
     def pools(self) -> Mapping[Limit, PoolUse]:
         return {
             Limit.WATCHES: self.watches.pool_use(),

@@ -30,13 +30,14 @@ Rules:
   until its keys have been searched;
 * a paused watch waits for its reader indefinitely.  If its history was compacted in the
   meantime, it ends when the reader returns;
+* a client that leaks watches is refused before the others are;
 * in an outage, the watches that have asked for it end, since they wait for nothing.
 """
 
 from __future__ import annotations
 
 import enum
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
 
@@ -45,6 +46,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.common.lanes import Lane, time_limit
+from kvdb.common.shared_pool import Place, SharedPool, count_down
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -70,7 +72,11 @@ from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
 
 MAX_WATCHES: Final = 20_000
-"""The most watches that may be open on one member."""
+"""The default of `--max-watches`: the open watches of one member, beyond which only
+connections that hold few get more (`kvdb.common.shared_pool`)."""
+
+MAX_WATCHES_LIMIT: Final = 1_000_000
+"""The highest `--max-watches`."""
 
 SLICE_EVENTS: Final = 500
 """The number of past changes that are read from the store's history in one reactor
@@ -205,6 +211,7 @@ class StoreWatch:
     @ivar position: the revision up to which all selected changes were delivered.  While
         the watch is up to date (state `LIVE`), this may lag behind the store's
         revision, because only changes of the watched keys advance it.
+    @ivar place: the watch's place in the member's pool of watches.
     @ivar delivery: the large revision after `position`, while the watch is getting it.
     @ivar reads_unswept: whether the watch may read compacted history that is not swept
         yet, because it was live and has since paused only within a large revision.
@@ -216,6 +223,7 @@ class StoreWatch:
     position: int
     state: WatchState = WatchState.BEHIND
     delivery: Delivery | None = None
+    place: Place = field(kw_only=True)
     reads_unswept: bool = field(default=False, init=False)
 
     @property
@@ -337,6 +345,8 @@ class Watches:
         received yet were compacted.
     @ivar is_in_outage: whether this member has known no leader for so long that the
         cluster counts as unavailable (see `ticked`).
+    @ivar pool: limits the number of watches.  Its holders are connections.
+    @ivar by_client: the number of open watches, by user and address.
     """
 
     store: Store
@@ -345,6 +355,8 @@ class Watches:
     told_events: int = 0
     ended_slow: int = 0
     is_in_outage: bool = False
+    pool: SharedPool = field(kw_only=True, factory=lambda: SharedPool(MAX_WATCHES))
+    by_client: Counter[tuple[str | None, str]] = field(init=False, factory=Counter)
     _live: WatchIndex = field(factory=WatchIndex)
     _delivered_revision: int = 0
     _behind: dict[StoreWatch, None] = field(factory=dict)
@@ -391,7 +403,7 @@ class Watches:
 
     def pool_use(self) -> PoolUse:
         """Return the number of open watches, and its limit."""
-        return PoolUse(len(self), MAX_WATCHES)
+        return PoolUse(len(self), self.pool.size)
 
     def slow(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""
@@ -405,16 +417,20 @@ class Watches:
     def watch(
         self, selection: Selection, since: int | None, listener: WatchListener
     ) -> StoreWatch:
-        if len(self) >= MAX_WATCHES:
-            raise Unavailable(
-                f"there are {MAX_WATCHES} watches on this member, which is the maximum",
-                "Ask another member, or watch a prefix instead of many keys.",
-                limit=Limit.WATCHES,
-            )
         position = self.store.revision if since is None else since
         if position < self.store.history_start:
             raise CompactedRevision(self._compacted_text(position))
-        watch = StoreWatch(self, selection, listener, position)
+        place = self.pool.take(selection.connection, selection.address)
+        if place is None:
+            raise Unavailable(
+                f"there are {self.pool.size} watches on this member, which is the"
+                " maximum",
+                "Cancel unused watches (kvdbctl top shows who holds the most), watch a"
+                " prefix instead of many keys, or raise the server's --max-watches.",
+                limit=Limit.WATCHES,
+            )
+        self.by_client[selection.user, selection.address] += 1
+        watch = StoreWatch(self, selection, listener, position, place=place)
         if selection.ends_in_outage:
             self._ending_in_outage[watch] = None
         self._place(watch)
@@ -451,6 +467,8 @@ class Watches:
             self._remove(watch)
             self._ending_in_outage.pop(watch, None)
             watch.state = WatchState.ENDED
+            self.pool.release(watch.place)
+            count_down(self.by_client, (watch.selection.user, watch.selection.address))
             self._end_delivery(watch)
 
     def _place(self, watch: StoreWatch) -> None:

@@ -54,6 +54,8 @@ class RestSettings:
         twisted.web, which saves CPU time and changes no response.
     @ivar max_connections: beyond this number, connections serve only health checks and
         operators' requests.
+    @ivar reserved_connections: how many connections beyond `max_connections` are
+        served in full nevertheless, for addresses that hold few.
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: the foreign origins whose web pages may use the API (CORS).
     @ivar strict_version: whether `/version` has only the fields of etcd.
@@ -70,6 +72,7 @@ class RestSettings:
     idle_seconds: int = SERVER_IDLE_SECONDS
     has_fast_path: bool = True
     max_connections: int = MAX_CONNECTIONS
+    reserved_connections: int = 0
     hosts: Hosts | None = None
     origins: Origins = Origins()
     strict_version: bool = False

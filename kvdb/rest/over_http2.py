@@ -23,7 +23,7 @@ Rules:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import wraps
 from typing import Any, Final
 
@@ -231,6 +231,11 @@ class StreamChannel:
     def certificate_name(self) -> str | None:
         """The common name in the client's certificate, if it has one."""
         return self._stream.certificate_name
+
+    @property
+    def connection(self) -> Hashable:
+        """A key that identifies the stream's connection, equal for all its streams."""
+        return self._stream.connection
 
     def getPeer(self) -> _Address:
         return _Address(self._stream.address)

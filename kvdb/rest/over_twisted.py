@@ -155,6 +155,7 @@ def api_request(request: Any) -> ApiRequest:
 
 def _unchecked(raw: Any, path: bytes, headers: Mapping[str, str]) -> ApiRequest:
     """Return the `ApiRequest` for a twisted.web request, without validating it."""
+    channel = raw.channel
     return ApiRequest(
         raw.method,
         path,
@@ -162,6 +163,9 @@ def _unchecked(raw: Any, path: bytes, headers: Mapping[str, str]) -> ApiRequest:
         headers,
         raw.read_body,
         str(getattr(raw.getClientAddress(), "host", "")),
+        connection=channel.connection
+        if isinstance(channel, StreamChannel)
+        else channel,
     )
 
 

@@ -167,6 +167,7 @@ def make_site(
         calls=calls,
         make_http2=make_http2,
         stop_work=deletions.stop,
+        reserved_connections=settings.reserved_connections,
         pools=pools,
     )
     site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample

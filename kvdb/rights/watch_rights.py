@@ -8,7 +8,7 @@ start a new watch to present them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 
 from kvdb.access.rights import reads
 from kvdb.access.rules import Principal
@@ -21,6 +21,7 @@ def selection_for(
     keys: KeyRange,
     replaced: bool = False,
     address: str = "",
+    connection: Hashable = None,
 ) -> Selection:
     """
     Create the `Selection` (the description of what a watch receives) for a watch on
@@ -30,6 +31,7 @@ def selection_for(
     @param client: returns the watch's client under the current access rules, or None if
         its credentials are not recognized.
     @param address: the client's IP address.
+    @param connection: identifies the client's connection.
     """
 
     def refusal(why: str) -> DatabaseError | None:
@@ -45,4 +47,6 @@ def selection_for(
 
     first = client()
     user = None if first is None else first.name
-    return Selection(keys, replaced, refusal, user=user, address=address)
+    return Selection(
+        keys, replaced, refusal, user=user, address=address, connection=connection
+    )

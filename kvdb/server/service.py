@@ -368,6 +368,7 @@ class HTTPService(Service):
             max_request_bytes=settings.max_request_bytes,
             max_txn_ops=settings.max_txn_ops,
             max_connections=settings.connections,
+            reserved_connections=settings.reserved_connections,
             idle_seconds=settings.idle_seconds,
             hosts=clients.hosts if checks_hosts else None,
             restricts_hosts=clients.restricts_hosts,

@@ -58,7 +58,7 @@ class Limit(Enum):
     IDEMPOTENCY_KEY_SIZE = "refused an idempotency key that is too long"
 
     # Watches and backups.
-    WATCHES = "refused a watch: this member has 20000, which is the maximum"
+    WATCHES = "refused a watch: this member has too many; see --max-watches"
     STREAM_WATCHES = "refused a watch: its stream has too many"
     BACKUPS = "refused a backup: too many are in progress"
     BACKUP_STALL = "ended a backup whose client reads nothing"

@@ -78,6 +78,10 @@ def test_a_user_sees_only_its_own_prefixes_clients_and_watchers():
     assert everything["all_clients"] and not own["all_clients"]
     assert counts(own).keys() == {"/a/"}
     assert {one["user"] for one in own["clients"] + own["watchers"]} == {"alice"}
+    assert {one["user"] for one in everything["watch_holders"]} == {"root", "alice"}
+    assert [(one["user"], one["watches"]) for one in own["watch_holders"]] == [
+        ("alice", 1)
+    ]
     assert server.send("GET /_/top").replies()[0].status == 401
 
 

@@ -52,6 +52,7 @@ class MemoryStream:
     expected: list[int] = field(factory=list)
     ended: bool = False
     _room: int | None = None
+    connection: object = None
 
     @property
     def is_half_full(self) -> bool:

@@ -1355,8 +1355,8 @@ MUTANTS: Final = (
     Mutant(
         "the number of connections is not bounded",
         "http/site.py",
-        "        if len(self.open) - len(self._spare) < self._max_connections:\n",
-        "        if len(self.open) - len(self._spare) < self._max_connections * 2:\n",
+        "SharedPool(max_connections, reserved_connections)",
+        "SharedPool(max_connections * 2, reserved_connections)",
         tests="tests/http/test_abuse.py",
     ),
     # Backups.

@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.common.key_range import one_key, with_prefix
+from kvdb.common.shared_pool import SharedPool
 from kvdb.database import (
     Change,
     CompactedRevision,
@@ -307,7 +308,7 @@ class WatchesTests(SynchronousTestCase):
         self.assertEqual((heard.revisions, heard.end), ([], None))
 
     def test_the_number_of_watches_is_bounded(self) -> None:
-        self.patch(module, "MAX_WATCHES", 2)
+        self.world.watches.pool = SharedPool(2)
         self.world.listen()
         heard = self.world.listen()
         with self.assertRaises(Unavailable):

@@ -434,5 +434,5 @@ async def test_fewer_connections_than_configured(nodes: Nodes) -> None:
             "only 99 client connections are allowed, not 100"
         ] * warned
         assert kvdb.http.site is not None
-        assert kvdb.http.site._max_connections == limit
+        assert kvdb.http.site.pool_use().limit == limit
         await nodes.stop(1)

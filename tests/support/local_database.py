@@ -201,7 +201,7 @@ class Conversation:
 
     def __init__(self, site: Site, transport: Any = None) -> None:
         self.transport: Any = StringTransport() if transport is None else transport
-        self.protocol: Any = site.buildProtocol(None)
+        self.protocol: Any = site.buildProtocol(self.transport.getPeer())
         self.protocol.makeConnection(self.transport)
 
     def say(self, data: bytes) -> None:

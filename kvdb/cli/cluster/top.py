@@ -1,5 +1,5 @@
 """
-`top`: show the busiest prefixes and clients of the cluster, and its slowest watchers.
+`top`: show the busiest prefixes and clients of the cluster, and its watchers.
 
 Each member counts only the requests that it serves, over a time of its own.  So the
 members' counts are turned into rates, and the rates are added up.
@@ -49,12 +49,23 @@ class _Rates(NamedTuple):
         return {name: round(rate, 3) for name, rate in zip(names, self, strict=True)}
 
 
+class _WatchHolder(NamedTuple):
+    """The number of watches that one client has open on one member."""
+
+    watches: int
+    member: int
+    user: str | None
+    address: str
+
+
 class Summary(NamedTuple):
     """
     The reports of several members, merged.
 
     @ivar members: the ids of the members that have reported.
     @ivar watchers: each with the id of the member that serves it.
+    @ivar watch_holders: the clients with the most watches on one member, since each
+        member has its own limit.
     """
 
     members: Sequence[int]
@@ -63,12 +74,18 @@ class Summary(NamedTuple):
     prefixes: Sequence[tuple[bytes, _Rates]]
     clients: Sequence[tuple[tuple[str | None, str], _Rates]]
     watchers: Sequence[tuple[int, SlowWatcher]]
+    watch_holders: Sequence[_WatchHolder] = ()
 
 
 def merge(reports: Mapping[int, Top], limit: int) -> Summary:
     """Merge the reports of members, by id, and keep `limit` rows of each kind."""
     tops = reports.values()
     watchers = [(node, one) for node, top in reports.items() for one in top.watchers]
+    holders = [
+        _WatchHolder(watches, node, user, address)
+        for node, top in reports.items()
+        for (user, address), watches in top.watch_holders.items()
+    ]
     return Summary(
         sorted(reports),
         any(top.approximate for top in tops),
@@ -76,6 +93,7 @@ def merge(reports: Mapping[int, Top], limit: int) -> Summary:
         _busiest((top.prefixes, top.seconds) for top in tops)[:limit],
         _busiest((top.clients, top.seconds) for top in tops)[:limit],
         sorted(watchers, key=lambda row: -row[1].behind)[:limit],
+        sorted(holders, key=lambda holder: -holder.watches)[:limit],
     )
 
 
@@ -126,6 +144,7 @@ async def top(
     """
     Show the busiest prefixes and clients, and the slowest watchers.
 
+    The report also lists the clients that hold the most watches on a member.
     On a terminal, the report is refreshed until you press Ctrl-C.
     """
     refreshes = session.on_terminal and not (once or session.as_json)
@@ -175,7 +194,7 @@ async def _ask(
 
 
 def _print(session: Session, summary: Summary, missing: Sequence[int]) -> None:
-    right = (*_RATE_HEADS, "BEHIND", "MEMBER")
+    right = (*_RATE_HEADS, "WATCHES", "BEHIND", "MEMBER")
     prefixes = [
         (*rates.cells(), escaped(prefix) or "(no prefix)")
         for prefix, rates in summary.prefixes
@@ -188,6 +207,13 @@ def _print(session: Session, summary: Summary, missing: Sequence[int]) -> None:
     ]
     session.table((*_RATE_HEADS, "USER", "ADDRESS"), clients, right)
     session.line("")
+    holders = [
+        (one.watches, one.member, one.user, one.address or None)
+        for one in summary.watch_holders
+    ]
+    if holders:
+        session.table(("WATCHES", "MEMBER", "USER", "ADDRESS"), holders, right)
+        session.line("")
     watchers = [
         (
             one.behind,
@@ -234,6 +260,7 @@ def _fields(summary: Summary, missing: Sequence[int]) -> dict[str, Any]:
             for (user, address), rates in summary.clients
         ],
         "watchers": [_watcher_fields(node, one) for node, one in summary.watchers],
+        "watch_holders": [one._asdict() for one in summary.watch_holders],
     }
 
 

@@ -205,7 +205,12 @@ class Gateway:
             raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
         metadata, action = _metadata(request.headers), request.action
         caller = Caller(
-            metadata, request.address, request.certificate_name, None, action
+            metadata,
+            request.address,
+            request.certificate_name,
+            None,
+            action,
+            request.connection,
         )
         if action is not None and "token" in metadata:
             action.credentials = metadata["token"].encode("latin-1")

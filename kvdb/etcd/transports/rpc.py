@@ -248,7 +248,9 @@ class GrpcService:
             if action is not None:
                 failed(action, error)
             return _ENDED
-        caller = Caller(Metadata(head), stream.address, user, deadline, action)
+        caller = Caller(
+            Metadata(head), stream.address, user, deadline, action, stream.connection
+        )
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method
         if method.client_streaming or method.server_streaming:

@@ -1,5 +1,5 @@
 """
-The handler that reports a member's busiest prefixes and clients, and slowest watchers.
+The handler that reports a member's busiest prefixes and clients, and its watchers.
 
 Rules: a prefix or a watcher is shown only to a client that may read all of its keys.
 Other clients and their watchers are shown only with the permission `admin`.
@@ -29,7 +29,7 @@ DEFAULT_TOP_ITEMS: Final = 20
 
 
 def get(context: Context, request: ApiRequest) -> Response:
-    """Serve `GET /_/top`: return this member's recent traffic and its slow watchers."""
+    """Serve `GET /_/top`: return this member's recent traffic and its watchers."""
     check_query(request.args, ("depth", "limit"))
     depth = number_of(request.args, "depth", 1, MAX_TOP_DEPTH) or 1
     limit = number_of(request.args, "limit", 1, MAX_TOP_ITEMS) or DEFAULT_TOP_ITEMS
@@ -57,6 +57,7 @@ def get(context: Context, request: ApiRequest) -> Response:
         "prefixes": list(islice(prefixes, limit)),
         "clients": list(islice(clients, limit)),
         "watchers": _watchers(context, request, limit),
+        "watch_holders": _watch_holders(context, request, limit),
     }
     return json_response(200, fields)
 
@@ -87,4 +88,15 @@ def _watchers(
             "paused": watch.is_paused,
         }
         for watch in nlargest(limit, visible, key=lambda watch: watch.behind)
+    ]
+
+
+def _watch_holders(
+    context: Context, request: ApiRequest, limit: int
+) -> list[dict[str, Any]]:
+    counts = context.database.watch_counts()
+    visible = (client for client in counts if _may_see(request, *client))
+    return [
+        {"user": user, "address": address, "watches": counts[user, address]}
+        for user, address in nlargest(limit, visible, key=counts.__getitem__)
     ]

@@ -123,7 +123,11 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     values = _values_of(request)
     keys = one_key(key) if key is not None else with_prefix(prefix or b"")
     selection = selection_for(
-        request.principal_now, keys, values is Values.BOTH, request.address
+        request.principal_now,
+        keys,
+        values is Values.BOTH,
+        request.address,
+        request.connection,
     )
     since = _since_of(request)
     yield from context.wait(request, context.database.read_barrier())

@@ -440,6 +440,11 @@ _STATUS: Final[dict[str, Json]] = {
             "clients": array(ref("ClientTraffic")),
             "watchers": array(ref("SlowWatcher")),
         },
+        {"watch_holders": array(ref("WatchHolder"))},
+    ),
+    "WatchHolder": record(
+        "A client with open watches.  Those with the most come first.",
+        {**_CLIENT, "watches": integer("The number of its watches on this member.")},
     ),
     "PrefixTraffic": record("The requests for one prefix.", _COUNTS, _PREFIX),
     "ClientTraffic": record("The requests of one client.", _CLIENT | _COUNTS),

@@ -31,6 +31,7 @@ from kvdb.etcd.version import VERSION, parse_version
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.web_pages import parse_host, parse_origin
 from kvdb.node.settings import NodeSettings
+from kvdb.node.watches import MAX_WATCHES, MAX_WATCHES_LIMIT
 from kvdb.peer.addresses import is_secured
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config import listen_urls, own_id
@@ -383,9 +384,18 @@ GROUPS: Final = {
         Option(
             "max-connections",
             "N",
-            "The maximum number of client connections.",
+            "The maximum number of client connections, apart from a reserve for"
+            " addresses that hold few.",
             number_parser(1, MAX_CONNECTIONS_LIMIT),
             default=str(MAX_CONNECTIONS),
+        ),
+        Option(
+            "max-watches",
+            "N",
+            "The maximum number of watches, apart from a reserve for connections that"
+            " hold few.",
+            number_parser(1, MAX_WATCHES_LIMIT),
+            default=str(MAX_WATCHES),
         ),
     ),
     "Timing": (
@@ -753,6 +763,7 @@ class Options(usage.Options):
                 sync_interval=self["sync-interval"] / 1000,
                 request_timeout=self["request-timeout"],
                 progress_seconds=self["watch-progress-interval"],
+                max_watches=self["max-watches"],
                 snapshot_count=self["snapshot-count"],
                 low_space_bytes=self["low-space"] << 20,
                 history_revisions=0 if is_by_time else history,

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import field, frozen
 
+from kvdb.common.shared_pool import usual_reserve
 from kvdb.etcd.backend import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
@@ -127,6 +128,17 @@ class Settings:
         if self.room_for_connections is None:
             return self.max_connections
         return min(self.max_connections, self.room_for_connections)
+
+    @property
+    def reserved_connections(self) -> int:
+        """
+        The connections beyond `connections` for addresses that hold few, as far as the
+        limit of open files allows.
+        """
+        reserve = usual_reserve(self.connections)
+        if self.room_for_connections is None:
+            return reserve
+        return min(reserve, self.room_for_connections - self.connections)
 
     def warnings(self) -> Iterator[str]:
         """

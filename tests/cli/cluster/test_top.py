@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import io
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import Deferred
 
 from kvdb.cli.cluster.top import merge
 from kvdb.client.model import SlowWatcher, Top, Traffic, top_of
+from kvdb.common.key_range import one_key
+from kvdb.database import Selection
 from tests.support.shell import Shell
 
 
@@ -44,6 +47,23 @@ def test_json_names_a_member_that_is_missing(shell):
     assert (found["members"], found["missing_members"]) == ([1, 2], [3])
     rates = {one["prefix"]: one["writes_per_second"] for one in found["prefixes"]}
     assert rates == pytest.approx({"/a/x/": 0.5, "/a/y/": 0.5}, rel=0.1)
+
+
+def test_the_clients_with_the_most_watches_come_first(shell):
+    members = shell.cluster.members
+    for node, user, count in ((1, "careful", 1), (2, "leaky", 3)):
+        for _ in range(count):
+            selection = Selection(one_key(b"/idle"), user=user, address="192.0.2.7")
+            members[node].watches.watch(selection, None, Mock())
+    lines = [line.split() for line in shell.run("top")[1].decode().splitlines()]
+    head = lines.index(["WATCHES", "MEMBER", "USER", "ADDRESS"])
+    assert lines[head + 1 : head + 3] == [
+        ["3", "2", "leaky", "192.0.2.7"],
+        ["1", "1", "careful", "192.0.2.7"],
+    ]
+    assert shell.json("top", "--limit", "1")["watch_holders"] == [
+        {"watches": 3, "member": 2, "user": "leaky", "address": "192.0.2.7"}
+    ]
 
 
 def test_a_terminal_is_refreshed(shell):

@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.common.key_range import ALL_KEYS
+from kvdb.common.shared_pool import SharedPool
 from kvdb.database import NoLeader, Selection, Stopping, TimedOut
 from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import EtcdError
@@ -22,7 +23,6 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.services import watch as watches
 from kvdb.etcd.services.watch import PROGRESS_POLL_SECONDS, Watches
 from kvdb.node.unreplicated import apply_now
-from kvdb.node.watches import MAX_WATCHES
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from kvdb.telemetry.limits import Limit
@@ -300,8 +300,8 @@ def test_a_member_that_cannot_serve_watches_ends_the_stream(client: Client) -> N
     assert client.stream.error.text == "etcdserver: server stopped"
 
 
-def test_the_watch_beyond_the_limit_is_refused_alone(client, monkeypatch) -> None:
-    monkeypatch.setattr("kvdb.node.watches.MAX_WATCHES", 1)
+def test_the_watch_beyond_the_limit_is_refused_alone(client) -> None:
+    client.database.watches.pool = SharedPool(1)
     client.create(b"a")
     client.create(b"b")
     _, refused = client.responses()
@@ -346,10 +346,6 @@ def test_a_cancellation_follows_its_creation(client: Client) -> None:
     created, cancelled = client.responses()
     assert created.created and cancelled.canceled
     assert not len(client.database.watches)
-
-
-def test_the_log_names_the_number_of_watches() -> None:
-    assert str(MAX_WATCHES) in Limit.WATCHES.value
 
 
 def test_requested_progress_waits_for_changes_of_a_snapshot(client: Client) -> None:
