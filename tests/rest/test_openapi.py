@@ -95,7 +95,9 @@ def test_conditions_are_described_where_they_are_supported(row):
     [("Status", NodeStatus), ("Member", MemberStatus), ("BackupStatus", BackupStatus)],
 )
 def test_the_status_has_the_described_fields(name, kind):
-    assert set(SCHEMAS[name]["properties"]) == set(fields_dict(kind))
+    # The server adds the pools, since the node knows only some of them.
+    added = {"pools"} if kind is NodeStatus else set()
+    assert set(SCHEMAS[name]["properties"]) == set(fields_dict(kind)) | added
 
 
 def test_the_document_is_served_and_its_references_resolve():
