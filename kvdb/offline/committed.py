@@ -106,7 +106,8 @@ class Overlay:
     def damage(self) -> Damage:
         return self._below.damage
 
-    compaction_bytes = 0
+    compaction_bytes = held_bytes = 0
+    is_reclaiming = is_reclaim_deferred = False
     backlog = 0
 
     def reclaim(self) -> None:

@@ -74,6 +74,46 @@ def test_space_is_reclaimed_once_what_is_left_fits(engine, monkeypatch):
     assert len(engine.get(b"0")) == 100_000
 
 
+def with_free_space(monkeypatch, size):
+    disk = SimpleNamespace(free=size)
+    monkeypatch.setattr(compactions.shutil, "disk_usage", lambda _: disk)
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_no_files_are_rewritten_into_the_reserve_while_a_view_holds_them(
+    engine, monkeypatch, is_closed
+):
+    write(engine, 9)
+    engine.flush()
+    with_free_space(monkeypatch, compactions.WRITING_BYTES + (3 << 19))
+    view = engine.open_view()
+    until(lambda: engine._compactions.is_paused, "compactions are paused")
+    engine.write({b"0": None})
+    engine.reclaim()
+    until(lambda: engine.is_reclaim_deferred, "the request waits")
+    assert engine.is_reclaiming
+    assert engine.held_bytes == 0
+    if is_closed:
+        view.close()
+    else:
+        del view
+    until(lambda: not engine.is_reclaiming, "the request is served")
+    assert size_of(engine) < 850_000
+
+
+def test_files_are_rewritten_beside_a_view_if_little_is_left(engine, monkeypatch):
+    write(engine, 9)
+    engine.flush()
+    with_free_space(monkeypatch, compactions.WRITING_BYTES + (3 << 19))
+    with closing(engine.open_view()):
+        until(lambda: engine._compactions.is_paused, "compactions are paused")
+        engine.write({b"%d" % number: None for number in range(1, 9)})
+        engine.reclaim()
+        until(lambda: not engine.is_reclaiming, "the request is served")
+        assert size_of(engine) < 200_000
+        assert engine.held_bytes > 900_000
+
+
 def test_the_threads_that_writes_wait_for_have_the_usual_priority(engine):
     for _ in range(2):
         write(engine, 1)

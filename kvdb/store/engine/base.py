@@ -180,6 +180,10 @@ class Engine(Protocol):
         """
 
     @property
+    def held_bytes(self) -> int:
+        """The size of the replaced files that stay on disk for open views."""
+
+    @property
     def backlog(self) -> int:
         """
         How far the disk is behind the writes, as a percentage of the most unflushed or
@@ -191,6 +195,17 @@ class Engine(Protocol):
         """
         Start freeing the disk space of overwritten and deleted records, and return
         immediately.
+        """
+
+    @property
+    def is_reclaiming(self) -> bool:
+        """Whether the work that `reclaim` has asked for is not finished yet."""
+
+    @property
+    def is_reclaim_deferred(self) -> bool:
+        """
+        Whether a reclaim waits for a view to be closed, because the disk has no space
+        for new files beside the old ones that the view holds.
         """
 
     def close(self) -> None:

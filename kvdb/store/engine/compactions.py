@@ -10,6 +10,9 @@ Rules:
 
 * RocksDB's own compactions are paused while the next one might not fit;
 * all files are compacted on request, even during such a pause if the live records fit;
+* an open view keeps the files that a compaction replaces, so the new files are a loss
+  of space until it is closed.  Both kinds of compaction wait if the reserve, or the
+  space for writes, would pay for that;
 * requested compactions take at most half of the time, and run in a thread.
 """
 
@@ -22,6 +25,7 @@ from collections import Counter
 from contextlib import suppress
 from threading import Event, Thread
 from typing import Any, Final
+from weakref import ref
 
 from attrs import define, field
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
@@ -32,6 +36,18 @@ STEP_BYTES: Final = 512 << 20
 """
 The maximum input of one RocksDB compaction.  A compaction from level 0 may exceed it,
 because it takes all files of that level.
+"""
+
+WRITING_BYTES: Final = 128 << 20
+"""
+The free space, beyond the reserve for compactions, that a compaction must leave for
+writes while a view holds the files that it replaces.
+"""
+
+DEFERRED_PAUSE: Final = 10
+"""
+A compaction that waits for a view is considered again after this many times the time
+that it took to decide, which may have included reading all records.
 """
 
 ENGINE_POLL_SECONDS: Final = 0.2
@@ -63,6 +79,18 @@ def may_be_cramped(path: str) -> bool:
     return size > 0 and shutil.disk_usage(path).free < size
 
 
+@define(eq=False)
+class FileHold:
+    """
+    Stands for an open view, until the last reference to it is dropped.
+
+    @ivar files: the names of the files that the view holds; None until the thread of
+        `Compactions` has seen it, which spares short views the cost of finding out.
+    """
+
+    files: frozenset[str] | None = None
+
+
 @define(slots=True, eq=False)
 class Compactions:
     """
@@ -70,12 +98,17 @@ class Compactions:
     all files on request.
 
     @ivar is_requested: set to True to have all files compacted.
+    @ivar is_running: whether a request is being served.
+    @ivar is_deferred: whether the request waits for a view to be closed.
     """
 
     _path: str
     _db: Rdict
     is_paused: bool
     is_requested: bool = False
+    is_running: bool = field(default=False, init=False)
+    is_deferred: bool = field(default=False, init=False)
+    _holds: set[ref[FileHold]] = field(factory=set, init=False)
     _stopping: Event = field(factory=Event, init=False)
     _thread: Thread = field(init=False)
 
@@ -88,6 +121,28 @@ class Compactions:
         self._stopping.set()
         self._db.cancel_all_background(False)
         self._thread.join()
+
+    def hold_files(self) -> FileHold:
+        """Note that a view holds the present files, for as long as the result lives."""
+        hold = FileHold()
+        self._holds.add(ref(hold, self._holds.discard))
+        return hold
+
+    def _held_bytes(self) -> int:
+        """The size of the files in use that views have held since an earlier call."""
+        # A copy, because the reactor's thread changes the set.
+        holds = [hold for weak in self._holds.copy() if (hold := weak()) is not None]
+        if not holds:
+            return 0
+        sizes = {file["name"]: file["size"] for file in self._db.live_files()}
+        names = frozenset(sizes)
+        held: set[str] = set()
+        for hold in holds:
+            if hold.files is None:
+                hold.files = names
+            else:
+                held |= hold.files
+        return sum(sizes[name] for name in held & names)
 
     @property
     def unfinished_bytes(self) -> int:
@@ -107,18 +162,49 @@ class Compactions:
             # rocksdict has no type for its errors.  A lasting error is not lost: the
             # next write raises it.
             with suppress(Exception):
-                free_bytes = self._pause_if_short_of_space()
+                held = self._held_bytes()
+                free_bytes = self._pause_if_short_of_space(held)
                 began = time.monotonic()
-                if self.is_requested and began >= next_allowed_at and free_bytes >= 0:
-                    self.is_requested = False
-                    if not self.is_paused or self._live_records_fit(free_bytes):
-                        self._compact_all()
-                    next_allowed_at = 2 * time.monotonic() - began
+                is_due = began >= next_allowed_at or (self.is_deferred and not held)
+                if self.is_requested and is_due and free_bytes >= 0:
+                    self._serve_request(free_bytes, held)
+                    pause = DEFERRED_PAUSE if self.is_deferred else 1
+                    ended = time.monotonic()
+                    next_allowed_at = ended + pause * (ended - began)
 
-    def _pause_if_short_of_space(self) -> int:
+    def _serve_request(self, free_bytes: int, held: int) -> None:
+        """
+        Compact all files if the result fits.  The request stays if that is only a
+        matter of waiting for the views that hold `held` bytes of the files.
+        """
+        self.is_deferred = held > 0 and not self._fits_beside_views(free_bytes, held)
+        if self.is_deferred:
+            return
+        self.is_running, self.is_requested = True, False
+        try:
+            if not self.is_paused or self._live_records_fit(free_bytes):
+                self._compact_all()
+        finally:
+            self.is_running = False
+
+    def _fits_beside_views(self, free_bytes: int, held: int) -> bool:
+        """
+        Whether compacting all files would gain space although `held` bytes of them
+        stay, or would at least leave the reserve and `WRITING_BYTES` free.
+        """
+        size = self._property("live-sst-files-size")
+        freed = size - held
+        space = free_bytes + freed - WRITING_BYTES
+        # The new files need a reserve of their own size, up to its maximum.
+        most = min(max(freed, space // 2, space - MAX_RESERVE_BYTES), free_bytes)
+        return size <= most or self._live_records_fit(most)
+
+    def _pause_if_short_of_space(self, held: int) -> int:
         """
         Pause or resume RocksDB's compactions according to the free space, and return
         the bytes that compactions may use.
+
+        @param held: the bytes of the files in use that views hold.
         """
         free_bytes = shutil.disk_usage(self._path).free
         free_bytes -= self._property("cur-size-all-mem-tables")
@@ -126,6 +212,10 @@ class Compactions:
             free_bytes < MAX_RESERVE_BYTES
             and free_bytes + self.unfinished_bytes < self._largest_input()
         )
+        if held and not is_cramped:
+            reserve = min(self._property("live-sst-files-size"), MAX_RESERVE_BYTES)
+            loss = min(held, self._largest_input())
+            is_cramped = free_bytes - loss < reserve + WRITING_BYTES
         if is_cramped != self.is_paused:
             self.is_paused = is_cramped
             self._db.set_options({"disable_auto_compactions": str(is_cramped).lower()})

@@ -71,6 +71,9 @@ class MemoryEngine:
 
     flush_polls: int = 0
     backlog: int = 0
+    held_bytes: int = field(default=0, init=False)
+    is_reclaiming: bool = field(default=False, init=False)
+    is_reclaim_deferred: bool = field(default=False, init=False)
     corrupt_keys: frozenset[bytes] = field(default=frozenset(), kw_only=True)
     damage: Damage = field(factory=Damage, kw_only=True)
     _pairs: SortedDict[bytes, bytes] = field(factory=SortedDict)

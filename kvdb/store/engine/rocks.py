@@ -62,6 +62,7 @@ from kvdb.store.engine.base import (
 from kvdb.store.engine.compactions import (
     STEP_BYTES,
     Compactions,
+    FileHold,
     is_writing_files,
     may_be_cramped,
 )
@@ -232,6 +233,7 @@ class RocksView:
     of rocksdict, the Python binding, would not do: it preserves old content for reads
     of single keys, but not for iteration.
 
+    @ivar _hold: tells the compactions, while it exists, that the view holds files.
     @ivar _empty: the keys that the last seek passed without finding any.  The iterator
         has no upper bound, so a seek steps over all deleted keys up to the next key
         that exists.  A range that is read in parts would repeat that for each part.
@@ -240,6 +242,7 @@ class RocksView:
     _path: str
     _iterator: Any
     _damage: Damage = field(factory=Damage)
+    _hold: FileHold | None = None
     _empty: KeyRange = field(init=False, default=KeyRange(b"", b""))
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
@@ -255,7 +258,7 @@ class RocksView:
         return _scan(self._path, self._damage, iterator, None, high)
 
     def close(self) -> None:
-        self._iterator = None
+        self._iterator = self._hold = None
 
 
 @define(slots=True, eq=False)
@@ -391,7 +394,8 @@ class RocksEngine:
             raise _engine_error(self.path, error) from error
 
     def open_view(self) -> RocksView:
-        return RocksView(self.path, self._db.iter(), self.damage)
+        hold = self._compactions.hold_files()
+        return RocksView(self.path, self._db.iter(), self.damage, hold)
 
     @property
     def size_bytes(self) -> int:
@@ -407,6 +411,11 @@ class RocksEngine:
         return max(0, min(size, MAX_RESERVE_BYTES) - self._compactions.unfinished_bytes)
 
     @property
+    def held_bytes(self) -> int:
+        total = self._property("total-sst-files-size")
+        return max(0, total - self._property("live-sst-files-size"))
+
+    @property
     def backlog(self) -> int:
         part = (self.unflushed_bytes / WRITE_BUFFER_BYTES - 1) / (WRITE_BUFFERS - 1)
         if part >= 1:
@@ -419,6 +428,14 @@ class RocksEngine:
 
     def reclaim(self) -> None:
         self._compactions.is_requested = True
+
+    @property
+    def is_reclaiming(self) -> bool:
+        return self._compactions.is_requested or self._compactions.is_running
+
+    @property
+    def is_reclaim_deferred(self) -> bool:
+        return self._compactions.is_deferred
 
     def close(self) -> None:
         try:
@@ -585,7 +602,8 @@ class RocksReader:
         """Always 0, because a read-only engine writes nothing."""
         return 0
 
-    compaction_bytes = 0
+    compaction_bytes = held_bytes = 0
+    is_reclaiming = is_reclaim_deferred = False
     backlog = 0
 
     def reclaim(self) -> None:
