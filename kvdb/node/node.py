@@ -62,6 +62,7 @@ from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NodeSettings
 from kvdb.node.status import node_status
 from kvdb.node.storage.compaction import Compaction
+from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.replica import Replica
 from kvdb.node.storage.snapshots import Incoming, Snapshots
 from kvdb.node.timestamps import time_ms_of
@@ -155,6 +156,7 @@ class Node(PumpObserver):
     failover: Failover = field(init=False)
     watches: Watches = field(init=False)
     reports: Reports = field(init=False)
+    history_space: HistorySpace = field(init=False)
     clocks: Clocks = field(init=False)
     leadership: Leadership = field(init=False)
     leader_calls: LeaderCalls = field(init=False)
@@ -223,7 +225,9 @@ class Node(PumpObserver):
             self._diverged,
             access_digest=self.access_digest,
             backup=lambda: self.backup_progress.report(),
+            history=lambda: self.history_space.report(),
         )
+        self.history_space = HistorySpace(self.pump, self.reports.latest)
         self.backup_progress = BackupProgress(self.pump, self.reports.latest)
         if self.backup_destination is not None:
             # It has its own `Backups`, so that it and clients never refuse each other.
@@ -295,7 +299,10 @@ class Node(PumpObserver):
             self,
             # After the watches, which may need the history that it discards.
             Compaction(
-                self.pump, network.connected, self.backup_progress.shipped_index
+                self.pump,
+                network.connected,
+                self.backup_progress.shipped_index,
+                space=self.history_space,
             ),
         )
 
@@ -526,6 +533,7 @@ class Node(PumpObserver):
             self.membership.warnings(),
             self.backup_progress.warnings(),
             self.clocks.warnings(),
+            self.history_space.warnings(),
             self.more_warnings(),
         )
         status = node_status(self.pump, self.reports, warnings)

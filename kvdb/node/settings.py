@@ -91,6 +91,11 @@ class NodeSettings:
     shared_options: tuple[tuple[str, int], ...] = field(default=(), eq=False)
 
     @property
+    def compacts_history(self) -> bool:
+        """Whether history is discarded without a client's request."""
+        return bool(self.history_revisions or self.history_seconds)
+
+    @property
     def election_timeout(self) -> float:
         """The shortest time without a leader before a campaign, in seconds."""
         return self.tick * self.election_ticks

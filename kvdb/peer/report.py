@@ -4,7 +4,8 @@ version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
 guide leadership transfers, and the refusal of writes for lack of space.  The backup's
-index decides which entries stay in the log.  The times expose a wrong clock.
+index decides which entries stay in the log, and the space for history which revisions
+stay in the store.  The times expose a wrong clock.
 Everything else is only displayed.  A report may be a second old.
 """
 
@@ -67,6 +68,7 @@ _ID: Final = struct.Struct(">Q")
 _CONDITIONS: Final = struct.Struct(">I")
 _DIGEST: Final = struct.Struct(">Q")
 _TIME: Final = struct.Struct(">Q")
+_HISTORY: Final = struct.Struct(">QQ")
 _CHECKSUM: Final = struct.Struct(">I")
 _WINDOW: Final = struct.Struct(">QQ")
 _BACKUP: Final = struct.Struct(">QQQqqIH")
@@ -97,6 +99,20 @@ class BackupReport:
     notice: str = ""
 
 
+@frozen(slots=True)
+class HistoryReport:
+    """
+    What a member knows about the disk space for the history of keys.
+
+    @ivar limit: the bytes of history that the member's disk can keep.
+    @ivar cut_revision: the newest revision to which any leader has compacted the
+        history for lack of space, as far as the member knows; 0 for none.
+    """
+
+    limit: int
+    cut_revision: int
+
+
 @frozen(slots=True, kw_only=True)
 class MemberReport:
     """
@@ -120,6 +136,8 @@ class MemberReport:
         release does not report that.
     @ivar options: the name and a checksum of each option that should be equal on all
         members; empty if its release does not report them.
+    @ivar history: the member's space for history; None if its release does not report
+        that.
     """
 
     role: str
@@ -143,6 +161,7 @@ class MemberReport:
     backup: BackupReport | None = None
     time_ms: int | None = None
     options: Sequence[tuple[str, int]] = ()
+    history: HistoryReport | None = None
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -178,7 +197,8 @@ def encode_report(report: MemberReport) -> bytes:
     if report.backup is not None and report.backup.notice:
         notice = report.backup.notice.encode(errors="replace")[:MAX_BACKUP_ERROR_BYTES]
         parts += [len(notice).to_bytes(2, "big"), notice]
-    if report.time_ms is not None and (options := report.options[:MAX_LISTED]):
+    options, history = report.options[:MAX_LISTED], report.history
+    if report.time_ms is not None and (options or history):
         parts += [bytes([len(options)])]
         for name, checksum in options:
             parts += [
@@ -186,6 +206,8 @@ def encode_report(report: MemberReport) -> bytes:
                 name.encode("ascii"),
                 _CHECKSUM.pack(checksum),
             ]
+        if history is not None:
+            parts += [_HISTORY.pack(history.limit, history.cut_revision)]
     return b"".join(parts)
 
 
@@ -254,6 +276,9 @@ def decode_report(body: bytes) -> MemberReport:
         (read(read(1)[0]).decode("ascii", "replace"), *_CHECKSUM.unpack(read(4)))
         for _ in range(read(1)[0] if has_options else 0)
     ]
+    history = None
+    if has_options and len(body) - offset >= _HISTORY.size:
+        history = HistoryReport(*_HISTORY.unpack(read(_HISTORY.size)))
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -271,4 +296,5 @@ def decode_report(body: bytes) -> MemberReport:
         backup=backup,
         time_ms=time_ms,
         options=tuple(options),
+        history=history,
     )

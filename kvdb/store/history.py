@@ -462,9 +462,15 @@ class History:
         The approximate size of the retained history in bytes.  History from releases
         that did not record sizes is not counted.
         """
-        for _, written in self._marks(batch):
+        for _, written in self._marks(batch, self.compacted):
             return self.written - written
         return 0
+
+    def swept_bytes(self, batch: WriteBatch) -> int:
+        """The approximate size of all history that was ever swept, in bytes."""
+        for _, written in self._marks(batch, self.swept + 1):
+            return written
+        return self.written
 
     def within(self, batch: WriteBatch, max_bytes: int) -> int:
         """
@@ -475,21 +481,18 @@ class History:
         none, return the revision already compacted to.
         """
         last = self.compacted
-        for revision, written in self._marks(batch):
+        for revision, written in self._marks(batch, self.compacted):
             last = revision
             if self.written - written <= max_bytes:
                 break
         return last
 
-    def _marks(self, batch: WriteBatch) -> Iterator[tuple[int, int]]:
+    def _marks(self, batch: WriteBatch, after: int) -> Iterator[tuple[int, int]]:
         """
-        Yield the uncompacted revisions at which the history's size was recorded (about
-        once per MiB), each with the total bytes of history written up to that revision.
+        Yield the revisions above `after` at which the history's size was recorded
+        (about once per MiB), each with the total bytes of history written up to it.
         """
-        low, high = (
-            b"b" + _U64.pack(self.compacted + 1),
-            b"b" + _U64.pack(_MAX_REVISION),
-        )
+        low, high = b"b" + _U64.pack(after + 1), b"b" + _U64.pack(_MAX_REVISION)
         for key, data in batch.engine.scan(low, high):
             yield _U64.unpack(key[1:])[0], _U64.unpack(data)[0]
 

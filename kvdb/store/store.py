@@ -704,6 +704,10 @@ class Store(StoreReads):
         """Approximate size of all history that was ever compacted, in bytes."""
         return self._history.written - self.history_bytes()
 
+    def swept_bytes(self) -> int:
+        """The part of `discarded_bytes` that has been deleted from the engine."""
+        return self._history.swept_bytes(self._batch)
+
     def history_within(self, max_bytes: int) -> int:
         """The revision to compact to, to keep about `max_bytes` of history."""
         return self._history.within(self._batch, max_bytes)

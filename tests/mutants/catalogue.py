@@ -178,6 +178,27 @@ MUTANTS: Final = (
         tests="tests/node/health/test_failed_reads.py",
     ),
     Mutant(
+        "one full disk discards everybody's history",
+        "node/storage/history_space.py",
+        "limits[len(limits) // 2]",
+        "limits[-1]",
+        tests="tests/node/storage/test_history_space.py",
+    ),
+    Mutant(
+        "history is discarded again while its space is coming back",
+        "node/storage/history_space.py",
+        "(0 if engine.is_reclaim_deferred else garbage)",
+        "0",
+        tests="tests/node/storage/test_history_space.py",
+    ),
+    Mutant(
+        "files that a view holds are rewritten into the reserve",
+        "store/engine/compactions.py",
+        "held > 0 and not self._fits_beside_views(free_bytes, held)",
+        "False",
+        tests="tests/store/test_background.py",
+    ),
+    Mutant(
         "a failed read of old history stops the member",
         "node/storage/compaction.py",
         "suppress(EngineUnreadable):  # a later slice",

@@ -15,7 +15,7 @@ from kvdb.peer.handshake import (
     RefusalCode,
     encode_hello,
 )
-from kvdb.peer.report import BackupReport, MemberReport, encode_report
+from kvdb.peer.report import BackupReport, HistoryReport, MemberReport, encode_report
 from kvdb.peer.snapshots import ResultCode
 from kvdb.raft.messages import Entry, Message, MessageType
 from kvdb.store.releases import MAX_VERSION, MIN_VERSION
@@ -137,6 +137,7 @@ def test_report():
         access_digest=16,
         time_ms=22,
         options=(("tick", 23),),
+        history=HistoryReport(24, 25),
         backup=BackupReport(
             url_digest=17,
             index=18,
@@ -177,6 +178,8 @@ def test_report():
         "number of options": 1,
         "length of the option's name": b"tick",
         "CRC-32": 23,
+        "bytes of history": 24,
+        "where a leader": 25,
     }
     assert laid_out("Reports", values) == encode_report(report)
 

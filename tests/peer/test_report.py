@@ -8,7 +8,13 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.peer.framing import ProtocolError
-from kvdb.peer.report import ROLES, MemberReport, decode_report, encode_report
+from kvdb.peer.report import (
+    ROLES,
+    HistoryReport,
+    MemberReport,
+    decode_report,
+    encode_report,
+)
 
 U64 = st.integers(0, 2**64 - 1)
 TEXT = st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=60)
@@ -120,3 +126,10 @@ class ReportTests(SynchronousTestCase):
         )
         read = decode_report(encode_report(report))
         self.assertEqual((len(read.version), len(read.links)), (255, 255))
+
+
+@given(REPORTS, U64, U64, st.sampled_from([(), (("tick", 1),)]), st.binary(max_size=20))
+def test_the_space_for_history_follows_the_options(report, limit, cut, options, later):
+    history = HistoryReport(limit, cut)
+    report = evolve(report, time_ms=1, options=options, history=history)
+    assert decode_report(encode_report(report) + later) == report

@@ -116,7 +116,10 @@ class DiskHealth:
             needed = spare + has_store * store.unflushed_bytes
             reserved = needed + spare // UNDER_WAY
             if has_store and space.free < reserved + MAX_RESERVE_BYTES:
-                reserved += store.engine.compaction_bytes
+                # Replaced files that a view holds count towards the reserve: their
+                # space comes back when it is closed, and compactions can wait for that.
+                engine = store.engine
+                reserved += max(0, engine.compaction_bytes - engine.held_bytes)
             if has_store:
                 self.usable_bytes = max(0, space.free - reserved)
             if space.free < reserved:
@@ -129,6 +132,23 @@ class DiskHealth:
         if room < 0:
             raise DiskFull(str(self.full))
         return room
+
+    def headroom(self) -> int | None:
+        """
+        The bytes by which the store can grow before writes are refused, if the Raft log
+        grows to its bound too.  It is negative if the store would have to shrink, and
+        None if the file system does not report its free space.
+        """
+        store, wal = self._replica.store, self._replica.log
+        space = wal.space(store.engines.directory)
+        if space is None:
+            return None
+        spare = SPARE_SEGMENTS * self._settings.segment_bytes
+        log_growth = max(0, self._settings.max_log_bytes + spare - wal.file_bytes)
+        free = space.free - spare - spare // UNDER_WAY - log_growth
+        free -= store.unflushed_bytes + store.engine.compaction_bytes
+        # The reserve for compactions grows with a small store, byte for byte.
+        return free // 2 if store.size_bytes < MAX_RESERVE_BYTES else free
 
     def _spaces(self) -> Iterator[tuple[str, Space]]:
         replica = self._replica

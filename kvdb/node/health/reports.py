@@ -26,7 +26,7 @@ from kvdb.common.version import __version__
 from kvdb.health import Fitness, fitness_of, from_bits, to_bits
 from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.pump import Pump
-from kvdb.peer.report import BackupReport, MemberReport
+from kvdb.peer.report import BackupReport, HistoryReport, MemberReport
 from kvdb.raft.messages import Role
 from kvdb.raft.status import Status
 from kvdb.store.membership.member_rules import can_commit, voters_of
@@ -74,6 +74,7 @@ class Reports:
         members that it names.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
     @ivar backup: returns what this member knows about continuous backup, if that is on.
+    @ivar history: returns how much history this member has space for.
     @ivar leads: how far the other members are ahead of this one in applying entries.
     """
 
@@ -84,6 +85,9 @@ class Reports:
     alarms: dict[str, list[int]] = field(factory=dict)
     access_digest: Callable[[], int] = lambda: 0
     backup: Callable[[], BackupReport | None] = lambda: None
+    history: Callable[[], HistoryReport | None] = field(
+        default=lambda: None, kw_only=True
+    )
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
@@ -127,6 +131,7 @@ class Reports:
             access_digest=self.access_digest(),
             backup=self.backup(),
             options=pump.settings.shared_options,
+            history=self.history(),
         )
 
     def full_voters(self) -> list[int]:

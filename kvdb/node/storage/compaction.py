@@ -16,9 +16,9 @@ same revisions; the space is freed in slices.  Clients can propose it too; if
 `history_revisions` is 0, only they do.  `kvdb.node.storage.garbage` decides when the
 engine is asked to give that space back to the file system.
 
-On a full disk both give way to writes: the log keeps no tail, and the engine is asked
-for the space of what was removed.  The leader cuts all history once the disk has stayed
-full, or keys are deleted to free space, because their values stay in the history.
+The leader also cuts the oldest history when the disks have no space for it
+(`kvdb.node.storage.history_space`).  On a full disk the log keeps no tail, and the
+engine is asked for the space of whatever was removed.
 """
 
 from __future__ import annotations
@@ -34,17 +34,21 @@ from twisted.python.failure import Failure
 from kvdb.node.health.disk_health import TREND_TICKS
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
-from kvdb.node.storage.garbage import GARBAGE, Garbage
+from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_age import HistoryAge
+from kvdb.node.storage.history_space import HistorySpace
 from kvdb.store.commands import Compact, Outcome
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
-from kvdb.store.history import MARK_BYTES
 
 log = Logger(namespace="kvdb.node")
 
 SLICE_EVENTS: Final = 500
 """How many changes of keys are deleted from the store's history at each tick of the
 member's timer, after a compaction has made them obsolete."""
+
+URGENT_SLICE_EVENTS: Final = 5000
+"""How many obsolete changes of keys are deleted from the store's history at each tick
+while the disk is running out of space."""
 
 SWEEP_AHEAD: Final = 4
 """Under load, compacted history is deleted faster than new history is written, by the
@@ -56,11 +60,6 @@ so that not every write causes a compaction."""
 
 AGE_CHECK_SECONDS: Final = 60.0
 """The longest time between two compactions when history is limited by its age."""
-
-FULL_SECONDS: Final = 10.0
-"""How long a disk must stay full before the leader discards all past revisions of keys
-to free space.  Until then space may come back, or another member may become the
-leader."""
 
 LOW_SPACE_UNSHIPPED_BYTES: Final = 16 << 20
 """The most bytes of entries that stay in the log for continuous backup while free space
@@ -85,11 +84,13 @@ class Compaction(PumpObserver):
     @ivar connected: returns the ids of the members that this one is connected to.
     @ivar shipped_index: returns the last entry that continuous backup has stored, or
         None if that is off.
+    @ivar space: says how much history the disks can keep.
     """
 
     pump: Pump
     connected: Callable[[], Collection[int]]
     shipped_index: Callable[[], int | None] = lambda: None
+    space: HistorySpace = field(kw_only=True)
     _entries_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
@@ -97,15 +98,11 @@ class Compaction(PumpObserver):
     _next_read_failure_log: float = field(default=0.0, init=False)
     _reclaim_until: float = 0.0
     _reclaim_in: int | None = None  # ticks
-    _had_space_at: float = field(init=False)
     _garbage: Garbage = field(init=False)
     _age: HistoryAge = field(init=False)
-    _deleted_bytes: int = 0  # before the disk was full
-    _reclaimed_bytes: int = 0
     _last_reclaim_state: tuple[bool, int] = (False, 0)
 
     def __attrs_post_init__(self) -> None:
-        self._had_space_at = self.pump.clock.seconds()
         self._garbage = Garbage(self.pump.store)
         self._age = HistoryAge(self.pump.settings.history_seconds)
 
@@ -212,25 +209,16 @@ class Compaction(PumpObserver):
         is_full = disk.full or self.pump.gate.others_full
         if is_full:
             self._reclaim_until = now + RECLAIM_SECONDS
-        if not (is_full and self.pump.leading):
-            self._had_space_at = now
         if disk.full is not None:
             self._free_space()
         is_urgent = now < self._reclaim_until
-        if not is_urgent:
-            self._deleted_bytes = store.deleted_bytes
         state = is_urgent, store.compacted_revision
-        if state == self._last_reclaim_state or not store.is_swept:
-            return
-        discarded = store.discarded_bytes()
-        self._last_reclaim_state = state
-        least = max(store.size_bytes // GARBAGE, self.pump.settings.segment_bytes)
-        if is_urgent or (
-            discarded - self._reclaimed_bytes > least and disk.low_space()
-        ):
-            self._reclaimed_bytes = discarded
-            if self._reclaim_in is None:
-                self._reclaim_in = TREND_TICKS
+        is_due = self.space.is_reclaim_due
+        if state != self._last_reclaim_state and store.is_swept:
+            self._last_reclaim_state = state
+            is_due = is_due or is_urgent
+        if is_due and self._reclaim_in is None:
+            self._reclaim_in = TREND_TICKS
 
     def _collect_garbage(self) -> None:
         """Flush the store, or schedule a reclaim, if its deleted data calls for it."""
@@ -256,6 +244,7 @@ class Compaction(PumpObserver):
         if self._reclaim_in:
             self._reclaim_in -= 1
         elif self._reclaim_in == 0 and self.pump.disk.is_safe_to_flush():
+            self.space.note_reclaim()
             self._garbage.note_reclaim()
             self._reclaim_in = None
             self.pump.store.engine.reclaim()
@@ -269,10 +258,11 @@ class Compaction(PumpObserver):
         if self._flushing:
             self._cut_log()
         self._keep_log_bounded()
-        self._sweep(SLICE_EVENTS)
+        self._sweep(URGENT_SLICE_EVENTS if self.space.is_short else SLICE_EVENTS)
         self.pump.store.continue_count()
         # The engine has recorded such an error, and the next tick tries again.
         with suppress(EngineUnreadable, EngineDamaged):
+            self.space.check()
             self._schedule_reclaim()
             self._collect_garbage()
             self._run_scheduled_reclaim()
@@ -307,9 +297,9 @@ class Compaction(PumpObserver):
         store, settings = self.pump.store, self.pump.settings
         bound, max_bytes = settings.history_revisions, settings.history_bytes
         target = 0
-        if not (bound or settings.history_seconds):
+        if not settings.compacts_history:
             return target
-        if bound == NO_HISTORY or self._must_drop_history():
+        if bound == NO_HISTORY:
             return store.revision
         kept = store.revision - store.compacted_revision
         if settings.history_seconds:
@@ -318,7 +308,26 @@ class Compaction(PumpObserver):
             target = store.revision - bound
         if store.history_bytes() > max_bytes + max_bytes // HISTORY_SLACK:
             target = max(target, store.history_within(max_bytes))
-        return target
+        return max(target, self._revision_that_fits(target))
+
+    def _revision_that_fits(self, configured: int) -> int:
+        """
+        The oldest revision that the disks have space to keep, or 0 if all of them fit.
+
+        @param configured: the revision to which the history is compacted anyway.
+        """
+        store, limit = self.pump.store, self.space.limit
+        if store.history_bytes() <= limit or not self.pump.disk.has_reserve():
+            return 0
+        revision = store.revision
+        if limit:
+            # One further, because the changes of the compacted revision itself stay,
+            # and may be a large deletion.
+            mark = store.history_within(limit - limit // HISTORY_SLACK)
+            revision = min(mark + 1, revision)
+        if revision > configured:
+            self.space.note_cut(revision)
+        return revision
 
     def _expired_revision(self) -> int:
         """
@@ -333,17 +342,6 @@ class Compaction(PumpObserver):
             return self._age.expired(self.pump.store, now)
         except EngineDamaged:
             return 0  # this member is about to hand over to one that can read it
-
-    def _must_drop_history(self) -> bool:
-        """
-        Whether the leader should discard all past revisions of keys because a disk is
-        full.
-        """
-        store, now = self.pump.store, self.pump.clock.seconds()
-        has_lasted = now - self._had_space_at >= FULL_SECONDS
-        is_emptied = store.deleted_bytes - self._deleted_bytes >= MARK_BYTES
-        is_due = has_lasted or is_emptied
-        return is_due and store.history_bytes() > 0 and self.pump.disk.has_reserve()
 
     def _cut_log(self) -> None:
         store = self.pump.store

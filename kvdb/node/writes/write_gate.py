@@ -10,7 +10,8 @@ Rules:
 * commands that add data are refused if this member's disk is full, or if those with
   space are no majority.  So are large deletions, which first add to the history;
 * as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
-  writes are hardly delayed; when it is full, nothing is proposed, appended or applied.
+  writes are hardly delayed; when it is full, nothing is proposed, appended or applied;
+* writes are also slowed down while they wait for the space of discarded history.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from attrs import define, evolve
+from attrs import define, evolve, field
 
 from kvdb.common.key_range import KeyRange
 from kvdb.database import NoSpace, NoSpaceForHistory
@@ -57,6 +58,8 @@ class WriteGate:
     @ivar allowance: the bytes that may be proposed until the next tick.  The last
         proposals may exceed it, and the excess is deducted from the following
         allowances.
+    @ivar space_rate: the bytes per second that the disk has space for until discarded
+        history is reclaimed; `kvdb.node.storage.history_space` sets it.
     @ivar is_stalled: whether the storage engine accepts no writes.
     @ivar stalled_seconds: how long the engine has accepted no writes, or one flush has
         kept the log at its size limit.
@@ -71,6 +74,7 @@ class WriteGate:
     allowance: float = math.inf
     is_stalled: bool = False
     stalled_seconds: float = 0.0
+    space_rate: float = field(default=math.inf, init=False)
     _waits_for_flush: bool = False
     _durable_index: int = 0  # as of the last tick
 
@@ -168,13 +172,13 @@ class WriteGate:
         self._durable_index = self._store.durable_index
         is_waiting = self.is_stalled or self._waits_for_flush
         self.stalled_seconds = self.stalled_seconds + seconds if is_waiting else 0
-        if backlog < SLOW_BACKLOG:
-            self.allowance = math.inf
-            return
-        part = max(0.0, FULL_BACKLOG - backlog) / (FULL_BACKLOG - SLOW_BACKLOG)
-        more = SLOW_BYTES_PER_SECOND * seconds * part**2
-        self.allowance = min(self.allowance, 0) + more
-        self._warnings.warn("backlog", self.why_slow)
+        rate = self.space_rate
+        if backlog >= SLOW_BACKLOG:
+            part = max(0.0, FULL_BACKLOG - backlog) / (FULL_BACKLOG - SLOW_BACKLOG)
+            rate = min(rate, SLOW_BYTES_PER_SECOND * part**2)
+        self.allowance = min(self.allowance, 0) + rate * seconds
+        if backlog >= SLOW_BACKLOG:
+            self._warnings.warn("backlog", self.why_slow)
 
 
 def _deleted_ranges(transaction: Transaction) -> Iterator[KeyRange]:

@@ -67,19 +67,26 @@ def test_a_member_with_space_refuses_for_a_majority_without():
 
 
 @pytest.mark.parametrize("history", [0, 1000])
-@pytest.mark.parametrize("deletes", [False, True])
-def test_history_gives_way_unless_all_of_it_is_to_be_kept(history, deletes):
+def test_history_gives_way_unless_all_of_it_is_to_be_kept(history):
     cluster = Cluster(1, history_revisions=history)
     node = cluster.leader()
     for _ in range(8):
         cluster.put(node, b"k", bytes(MIB))
     leave(cluster, MIB, node)
-    cluster.run(5)
-    assert node.store.compacted_revision == 0
-    if deletes:
-        cluster.result(node.write(Delete(b"k")))
-    cluster.run(1 if deletes else 6)
+    cluster.run(1)
     assert node.store.compacted_revision == (node.store.revision if history else 0)
+
+
+def test_held_files_count_towards_the_reserve(monkeypatch):
+    """A backup may begin after the engine has started to rewrite its files."""
+    cluster = Cluster(1)
+    node = cluster.leader()
+    monkeypatch.setattr(MemoryEngine, "compaction_bytes", 300 * MIB)
+    leave(cluster, 170 * MIB, node)
+    assert node.is_full()
+    node.store.engine.held_bytes = 300 * MIB
+    cluster.run(0.2)
+    assert cluster.put(node, b"k", b"v").status is OutcomeStatus.DONE
 
 
 def test_an_engine_that_is_behind_delays_long_writes():
