@@ -107,6 +107,9 @@ class NodeNetwork(Protocol):
     def connected(self) -> Collection[int]:
         """The ids of the members that this one is connected to."""
 
+    def connected_from(self) -> Collection[int]:
+        """The ids of the members that have connected to this one's peer port."""
+
     def receiving_from(self) -> Collection[int]:
         """
         The ids of the members from which long messages are on their way in, and have
@@ -160,6 +163,7 @@ class Node(PumpObserver):
     clocks: Clocks = field(init=False)
     leadership: Leadership = field(init=False)
     leader_calls: LeaderCalls = field(init=False)
+    no_leader_log: NoLeaderLog = field(init=False)
     upkeep: MemberUpkeep = field(init=False)
     backups: Backups = field(init=False)
     backup_progress: BackupProgress = field(init=False)
@@ -276,6 +280,13 @@ class Node(PumpObserver):
             self.reports,
             self.forget_moves,
         )
+        self.no_leader_log = NoLeaderLog(
+            self.pump,
+            self.membership.voters,
+            network.connected,
+            network.connected_from,
+            self.identity.url,
+        )
         self._observers = (
             # First, since the others act on the conditions that it finds.
             self.monitor,
@@ -287,12 +298,7 @@ class Node(PumpObserver):
             self.failover,
             self.leadership,
             self.leader_calls,
-            NoLeaderLog(
-                self.pump,
-                self.membership.voters,
-                network.connected,
-                self.identity.url,
-            ),
+            self.no_leader_log,
             InitialAccounts(self.pump, store, self.initial_users),
             self.backup_progress,
             *([] if self._shipper is None else [self._shipper]),
@@ -532,6 +538,7 @@ class Node(PumpObserver):
             self.capabilities.warnings(),
             self.membership.warnings(),
             self.backup_progress.warnings(),
+            self.no_leader_log.warnings(),
             self.clocks.warnings(),
             self.history_space.warnings(),
             self.more_warnings(),

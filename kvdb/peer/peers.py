@@ -361,6 +361,10 @@ class Peers(Service):
         """The sorted ids of the peers to which this member has an open link."""
         return [node for node in sorted(self._links) if self._links[node].is_open]
 
+    def connected_from(self) -> list[int]:
+        """The sorted ids of the peers that have an open link to this member."""
+        return sorted(self._inboxes)
+
     def receiving_from(self) -> list[int]:
         """
         The ids of the peers from which long messages are on their way in, and have made

@@ -129,6 +129,16 @@ class Wire:
             and machine.node is not None
         ]
 
+    def connected_from(self) -> Collection[int]:
+        """See there."""
+        return [
+            node
+            for node, machine in sorted(self.cluster.machines.items())
+            if node != self.node_id
+            and (node, self.node_id) not in self.cluster.cut
+            and machine.node is not None
+        ]
+
     def receiving_from(self) -> Collection[int]:
         """See there."""
         return ()  # messages arrive whole

@@ -70,6 +70,22 @@ class LeaderlessTests(SynchronousTestCase):
         self.cluster.run(1)
         self.assertTrue(any("pre-candidate" in line for line in self.said()))
 
+    def test_a_member_with_a_closed_peer_port_says_so(self) -> None:
+        node = self.cluster.node(1)
+        self.cluster.cut |= {(2, 1), (3, 1)}
+        self.cluster.until(lambda: node.pump.leader == 0)
+        self.assertEqual(node.status().warnings, [])
+        self.cluster.run((PATIENCE + 1) * self.cluster.settings.election_timeout)
+        [line] = [line for line in self.said() if "no leader is known" in line]
+        self.assertNotIn("reaches", line)
+        [warning] = node.status().warnings
+        self.assertIn("nobody has connected to member 1", warning)
+        self.assertIn(node.identity.url, warning)
+        self.assertIn(warning, line)
+        self.cluster.cut.clear()
+        self.cluster.until(lambda: node.pump.leader != 0)
+        self.assertEqual(node.status().warnings, [])
+
     def test_a_short_election_is_not_logged(self) -> None:
         leader = self.cluster.leader().pump.node_id
         self.cluster.machines[leader].stop()
