@@ -35,6 +35,7 @@ from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.journal import start_again
 from kvdb.wal.log import WalIdentity, WriteAheadLog
+from kvdb.wal.segment import CUT_SHORT_REMEDY
 from kvdb.wal.unsynced import LOST, REMEDY, UnsyncedMarker
 
 log = Logger(namespace="kvdb.server")
@@ -97,7 +98,13 @@ class LogService(Service):
         self._unsynced.end()
         if settings.node.sync_interval:
             self._acknowledge_early(self._unsynced)
-        if self.log.repaired is not None:
+        if self.log.repaired is not None and self.log.repaired.is_cut_short:
+            log.warn(
+                "the log has lost its end: {what}.  What to do: {remedy}",
+                what=self.log.repaired,
+                remedy=CUT_SHORT_REMEDY,
+            )
+        elif self.log.repaired is not None:
             log.info(
                 "erased an incomplete write, left by a crash, at the end of the log:"
                 " {what}",

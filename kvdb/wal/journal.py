@@ -33,6 +33,7 @@ from kvdb.wal.filesystem import DiskFull, File, FileSystem, SyncFailed
 from kvdb.wal.records import RecordType, encode_record
 from kvdb.wal.segment import (
     BATCH_BYTES,
+    CUT_SHORT,
     Batch,
     CorruptLog,
     Segment,
@@ -209,7 +210,13 @@ class Journal:
         """
         segment = self.segments[position]
         bad = segment.what_is_bad()
+        is_cut_short = self._is_cut_short(segment)
         if bad is None and segment.length:
+            # The file may have been cut between two batches, which leaves nothing to
+            # erase.  For the other segments, their successors reveal that.
+            if is_cut_short and segment is self.segments[-1]:
+                path = segment.file.path
+                self.repaired = TornEnd(path, segment.length, CUT_SHORT, True)
             return False
         path, place = segment.file.path, segment.end
         offset, why = (bad.offset, bad.why) if bad else (0, "its beginning is missing")
@@ -222,13 +229,26 @@ class Journal:
                     before.length,
                     "its end is missing",
                 )
+                is_cut_short = self._is_cut_short(before)
         # The first segment was already needed when the one before it was removed.
         lost = position == 0 and not segment.length and segment.number > 1
         if lost or self._is_recorded_durable(place, position):
             raise CorruptLog(path, offset, why)
-        self.repaired = TornEnd(path, offset, why)
+        why = CUT_SHORT if is_cut_short else why
+        self.repaired = TornEnd(path, offset, why, is_cut_short)
         self._end_at(position)
         return True
+
+    def _is_cut_short(self, segment: Segment) -> bool:
+        """
+        Whether the file of `segment` is shorter than it was allocated, and ends where
+        more batches may have followed.  A file that has lost only unwritten space has
+        lost no data.
+        """
+        size = segment.size
+        is_whole = size >= self.segment_bytes or size == SMALL_SEGMENT_BYTES
+        is_used_up = size - segment.length < BATCH_BYTES
+        return (is_used_up and not is_whole) or segment.ends_within_batch()
 
     def _is_recorded_durable(self, place: int, position: int) -> bool:
         """

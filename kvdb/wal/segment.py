@@ -70,17 +70,34 @@ class CorruptLog(Exception):
         self.why = why
 
 
+CUT_SHORT: Final = (
+    "the file is shorter than it was allocated, so the newest writes and votes that this"
+    " member acknowledged may be gone"
+)
+"""What it means that a segment's file ends in the middle of the log's data."""
+
+CUT_SHORT_REMEDY: Final = (
+    "check the disk, and whether the directory was copied completely; if other members"
+    " are healthy, replace this one (kvdbctl member replace); otherwise check the latest"
+    " writes, and restore a backup if it has more of them"
+)
+"""What an operator does about a segment whose file has lost its end."""
+
+
 @frozen(slots=True)
 class TornEnd:
     """
     An incomplete write at the end of the log, such as a crash leaves.
 
     @ivar offset: the position in the file `path` from which the log was erased.
+    @ivar is_cut_short: whether the file itself has lost its end.  A crash does not
+        shorten a file that was synced, so acknowledged writes may be gone.
     """
 
     path: str
     offset: int
     why: str
+    is_cut_short: bool = False
 
     def __str__(self) -> str:
         return f"{self.path} from offset {self.offset} on: {self.why}"
@@ -179,6 +196,21 @@ class Segment:
         except BadRecord as error:
             return BadRecord(self.length + error.offset, error.why)
         return BadRecord(self.length, "a batch that does not continue the log")
+
+    def ends_within_batch(self) -> bool:
+        """
+        Whether the batch after the last accepted one extends beyond the end of the
+        file.  No batch is written that does not fit, so the file was longer once.
+        """
+        head = self.file.read(self.length, BATCH_BYTES)
+        try:
+            kind, body, _ = decode_record(head, 0)
+        except BadRecord:
+            return len(head) < BATCH_BYTES and any(head)
+        if kind != RecordType.BATCH or len(body) != BATCH.size:
+            return False
+        length: int = BATCH.unpack(body)[1]
+        return self.length + BATCH_BYTES + length > self.size
 
     def claims(self, bad: int, offset: int) -> bool:
         """

@@ -167,6 +167,17 @@ def test_a_torn_end_is_not_an_error(member: Path) -> None:
     assert "the next start erases it" in finding.remedy
 
 
+@pytest.mark.parametrize("kept", [0, 3, 20, 30])
+def test_a_file_that_was_cut_short_is_no_torn_end(member: Path, kept: int) -> None:
+    path = sorted((member / "log").glob("log-*"))[-1]
+    start, _ = records(path)[-1]
+    os.truncate(path, start + kept)
+    finding = only(check(member))
+    assert (Path(finding.path), finding.offset) == (path, start)
+    assert "acknowledged may be gone" in finding.what
+    assert "kvdbctl member replace" in finding.remedy
+
+
 def test_missing_segment(member: Path) -> None:
     path = sorted((member / "log").glob("log-*"))[2]
     path.unlink()

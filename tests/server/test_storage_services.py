@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 from attrs import define, field
 from twisted.internet.task import Clock
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from kvdb.node.settings import NodeSettings
 from kvdb.offline.directory import result_of
@@ -254,3 +256,30 @@ def test_no_empty_store_begins_in_place_of_other_data(tmp_path, found, advice):
     with pytest.raises(StartupError, match=advice):
         Member(tmp_path).start()
     assert len(list(tmp_path.iterdir())) == 1
+
+
+@pytest.mark.parametrize(
+    ("lost", "size", "levels"),
+    [
+        pytest.param(5, None, [LogLevel.warn], id="cut within the data"),
+        pytest.param(5, 8 << 10, [LogLevel.info], id="torn"),
+        pytest.param(-100, None, [], id="cut after the data"),
+    ],
+)
+def test_only_a_log_that_was_cut_short_is_a_warning(
+    tmp_path: Path, lost: int, size: int | None, levels: list[LogLevel]
+) -> None:
+    member = Member(tmp_path / "data")
+    member.start(write=3)
+    member.start()  # so that the last batch has no entry, which the store would miss
+    [path] = (member.data / "log").glob("log-*")
+    os.truncate(path, len(path.read_bytes().rstrip(b"\0")) - lost)
+    if size is not None:
+        os.truncate(path, size)
+    with capturedLogs() as events:
+        member.start()
+    found = [event for event in events if str(path) in formatEvent(event)]
+    assert [event["log_level"] for event in found] == levels
+    for event in found:
+        is_warning = event["log_level"] is LogLevel.warn
+        assert ("may be gone" in formatEvent(event)) == is_warning

@@ -28,7 +28,13 @@ from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.moves import FORMER_URLS
 from kvdb.wal.moves import MOVES_FILE as MOVES
 from kvdb.wal.records import BadRecord
-from kvdb.wal.segment import CorruptLog, TornEnd, decode_batch, find_batch
+from kvdb.wal.segment import (
+    CUT_SHORT_REMEDY,
+    CorruptLog,
+    TornEnd,
+    decode_batch,
+    find_batch,
+)
 from kvdb.wal.unsynced import LOST, MARK, REMEDY, UnsyncedMarker
 
 _OTHER_FILES: Final = frozenset(
@@ -116,7 +122,13 @@ class LogCheck:
             self.findings.warning(mark.path, None, what, SYNC)
 
     def note_torn(self, torn: TornEnd) -> None:
-        """Add a warning that the log ends in an incomplete write, as after a crash."""
+        """
+        Add a warning that the log ends in an incomplete write, as after a crash, or
+        that its file has lost its end.
+        """
+        if torn.is_cut_short:
+            self.findings.warning(torn.path, torn.offset, torn.why, CUT_SHORT_REMEDY)
+            return
         what = f"the end of the log is incomplete ({torn.why})"
         self.findings.warning(torn.path, torn.offset, what, TORN)
 
