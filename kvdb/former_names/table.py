@@ -259,6 +259,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.deploy.administrator": {
         "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
     },
+    "kvdb.server.preflight": {
+        "RESERVED_FILES": "kvdb.server.open_files:RESERVED_FILES"
+    },
     "kvdb.server.backup_threads": {
         "ThreadedDestination": "kvdb.former_names.backup_threads:ThreadedDestination"
     },

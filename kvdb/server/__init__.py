@@ -11,6 +11,7 @@ The process of a member.  Begin with `service`.
     backup_threads        runs the calls to a continuous backup's storage
     security              TLS and the access file
     listeners, unix_socket  the ports and sockets for clients
+    open_files            divides the limit of open files
     preflight             checks before the start
     host, process, reactor  the machine, the process, and the reactor of a member
     termination           ends a starting member at a signal

@@ -25,6 +25,7 @@ from kvdb.http.port import BACKLOG, ImmediateWritePort
 from kvdb.server.logs import events as logs
 from kvdb.server.logs.destinations import Stream
 from kvdb.server.logs.queue import LogQueue
+from kvdb.server.open_files import file_limit, store_files
 from kvdb.server.systemd import READY, STOPPING, notify, status_line
 from kvdb.store.engine.base import Engines
 from kvdb.store.engine.rocks import RocksEngines
@@ -125,7 +126,10 @@ class Machine:
         self._worker_thread = OneThread(reactor)
 
     def engines(self, directory: str) -> Engines:
-        return RocksEngines(self.filesystem, directory, _in_own_thread)
+        files = store_files(file_limit())
+        return RocksEngines(
+            self.filesystem, directory, _in_own_thread, open_files=files
+        )
 
     def listen(self, port: int, factory: IProtocolFactory, address: str) -> Any:
         listening = ImmediateWritePort(port, factory, BACKLOG, address, self.reactor)

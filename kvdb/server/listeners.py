@@ -20,6 +20,7 @@ from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.config.listen_urls import Listener
 from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
+from kvdb.server.open_files import GuardedFactory
 from kvdb.server.preflight import listen_error
 from kvdb.server.unix_socket import UnixSocketPort
 from kvdb.store.membership.peer_urls import read_url
@@ -67,6 +68,8 @@ class Listeners:
 
         @raise StartupError: the port or the file cannot be used.
         """
+        if self._settings.room_for_connections is not None:  # not in a simulation
+            factory = GuardedFactory(factory, self._host.reactor)
         try:
             if listener.path:
                 port = UnixSocketPort(listener.path, factory, self._host.reactor)

@@ -19,16 +19,20 @@ from attrs import evolve
 
 from kvdb.client.network.lookups import Lookups
 from kvdb.common.portable import command_line
+from kvdb.former_names import keep_former_names
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.server.config.listen_urls import Listener
 from kvdb.server.config.own_id import why_no_id
 from kvdb.server.config.settings import Settings
 from kvdb.server.logs.events import is_device
+from kvdb.server.open_files import reserved_files
 from kvdb.server.security import load_access, load_initial_accounts, load_tls
 from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
 from kvdb.wal.data_directory import RealDirectories, why_unusable
 from kvdb.wal.filesystem import CannotLock, DirectoryInUse, hold_lock
+
+keep_former_names(__name__)
 
 NO_OWNER: Final = (-1, -1)
 """The user and group ids that mean "do not change the owner", as in `chown(2)`."""
@@ -36,13 +40,6 @@ NO_OWNER: Final = (-1, -1)
 
 class StartupError(Exception):
     """The member cannot start with its settings or data; the message says why."""
-
-
-RESERVED_FILES: Final = 1024
-"""
-The number of file descriptors that client connections leave for the storage engine, the
-log and the peers.
-"""
 
 
 MAX_CONNECTIONS_LIMIT: Final = 1_000_000
@@ -84,7 +81,7 @@ def connection_capacity() -> int:
 def _connections_within(open_files: int) -> int:
     if open_files == resource.RLIM_INFINITY:
         return MAX_CONNECTIONS_LIMIT
-    return max(FEWEST_CONNECTIONS, open_files - RESERVED_FILES)
+    return max(FEWEST_CONNECTIONS, open_files - reserved_files(open_files))
 
 
 def all_addresses() -> str:

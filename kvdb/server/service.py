@@ -66,6 +66,7 @@ from kvdb.server.logs import events as logs
 from kvdb.server.logs.queue import LogQueue
 from kvdb.server.metrics.exposition import Metrics
 from kvdb.server.metrics.recent_rates import RecentRates
+from kvdb.server.open_files import LAST_FILES_OF_PEERS, GuardedFactory
 from kvdb.server.preflight import (
     StartupError,
     allow_open_files,
@@ -207,10 +208,11 @@ class NodeService(Service):
         address, port = self._settings.peer_listen_address(address, port)
 
         def listen(factory: IProtocolFactory) -> IListeningPort:
+            factory = security.for_members(url, factory)
+            if self._settings.room_for_connections is not None:  # not in a simulation
+                factory = GuardedFactory(factory, reactor, LAST_FILES_OF_PEERS)
             try:
-                listening = reactor.listenTCP(
-                    port, security.for_members(url, factory), interface=address
-                )
+                listening = reactor.listenTCP(port, factory, interface=address)
             except CannotListenError as error:
                 # --cluster was checked before; the data may have another URL.
                 where = f"at {url_of('tcp', address, port)}"

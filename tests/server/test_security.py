@@ -321,7 +321,8 @@ def test_the_limit_of_open_files_is_raised(monkeypatch: pytest.MonkeyPatch) -> N
     set_: list[Any] = []
     for limits, expected in (
         ((1024, 1 << 20), (1 << 20) - 1024),
-        ((100, 1000), 64),
+        ((100, 1024), 672),
+        ((100, 256), 64),
         ((1024, resource.RLIM_INFINITY), 1_000_000),
     ):
         monkeypatch.setattr(
@@ -341,7 +342,7 @@ def test_the_limit_of_open_files_is_raised(monkeypatch: pytest.MonkeyPatch) -> N
         "kvdb.server.preflight.resource.getrlimit", lambda _: (3000, 9000)
     )
     monkeypatch.setattr("kvdb.server.preflight.resource.setrlimit", refuse)
-    assert allow_open_files() == 3000 - 1024
+    assert allow_open_files() == 3000 - 598
 
 
 @timed

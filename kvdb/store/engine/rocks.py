@@ -125,6 +125,7 @@ RocksDB holds a hash of every key of a file in memory until the file is complete
 """
 
 OPEN_FILES: Final = 512
+"""The most files that RocksDB keeps open for later reads."""
 
 TOMBSTONE_WINDOW: Final = 8192
 TOMBSTONES_IN_WINDOW: Final = 7000
@@ -141,7 +142,7 @@ _ROCKS_FILE: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.(sst|log)")
 _ENGINE_NAME: Final = re.compile(r"engine-\d{8}")
 
 
-def _options(is_bulk: bool = False) -> Options:
+def _options(is_bulk: bool = False, open_files: int = OPEN_FILES) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
@@ -158,7 +159,10 @@ def _options(is_bulk: bool = False) -> Options:
     # The threads keep their normal priority.  Writes wait for flushes and compactions
     # (`backlog`), and on a busy machine a low priority would leave those no CPU time.
     options.set_env(Env())
-    options.set_max_open_files(OPEN_FILES)
+    options.set_max_open_files(open_files)
+    # By default the open files are spread over 64 caches.  With a low limit each would
+    # hold one, and even a small store would open its files again and again.
+    options.set_table_cache_num_shard_bits(0)
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(INFO_LOG_BYTES)
     options.set_max_manifest_file_size(MANIFEST_BYTES)
@@ -299,10 +303,12 @@ class RocksEngine:
     The `Engine` that keeps its records in the RocksDB database at `path`.
 
     @ivar is_bulk: whether an offline command fills it, which needs less memory.
+    @ivar open_files: the most files that it keeps open for later reads.
     """
 
     path: str
     is_bulk: bool = False
+    open_files: int = OPEN_FILES
     damage: Damage = field(init=False, factory=Damage)
     _db: Rdict = field(init=False)
     _write_options: Any = field(init=False)  # its stubs are wrong
@@ -311,7 +317,7 @@ class RocksEngine:
     _flush_sequence: int = 0
 
     def __attrs_post_init__(self) -> None:
-        options = _options(self.is_bulk)
+        options = _options(self.is_bulk, self.open_files)
         is_cramped = may_be_cramped(self.path)
         options.set_disable_auto_compactions(is_cramped)
         # Also passed by name: an existing column family would otherwise be opened with
@@ -621,6 +627,7 @@ class RocksEngines:
     @ivar in_background: runs the closing and removal of an engine, which wait for the
         disk, outside the reactor.
     @ivar is_bulk: whether an offline command fills them, which needs less memory.
+    @ivar open_files: the most files that each keeps open for later reads.
     """
 
     filesystem: FileSystem
@@ -628,6 +635,7 @@ class RocksEngines:
     in_background: Callable[[Callable[[], None]], object] = lambda work: work()
     _current: RocksEngine | None = None
     is_bulk: bool = field(default=False, kw_only=True)
+    open_files: int = field(default=OPEN_FILES, kw_only=True)
     _discarded: set[RocksEngine] = field(factory=set, init=False)  # and not yet removed
 
     def open(self) -> Engine:
@@ -654,7 +662,8 @@ class RocksEngines:
                 self.filesystem.remove(f"{self.directory}/{other}")
             elif other not in (name, _CURRENT, INSTANCE):
                 shutil.rmtree(f"{self.directory}/{other}", ignore_errors=True)
-        self._current = RocksEngine(f"{self.directory}/{name}", self.is_bulk)
+        path = f"{self.directory}/{name}"
+        self._current = RocksEngine(path, self.is_bulk, self.open_files)
         return self._current
 
     def _check_unnamed(self) -> None:
@@ -688,7 +697,7 @@ class RocksEngines:
         numbers = [int(name[7:]) for name in names if name.startswith("engine-")]
         path = f"{self.directory}/engine-{max(numbers) + 1:08}"
         try:
-            return RocksEngine(path, self.is_bulk)
+            return RocksEngine(path, self.is_bulk, self.open_files)
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
             raise
