@@ -71,15 +71,15 @@ class CorruptLog(Exception):
 
 
 CUT_SHORT: Final = (
-    "the file is shorter than it was allocated, so the newest writes and votes that this"
-    " member acknowledged may be gone"
+    "the file is shorter than it was allocated, so the newest writes and votes that"
+    " this member acknowledged may be gone"
 )
 """What it means that a segment's file ends in the middle of the log's data."""
 
 CUT_SHORT_REMEDY: Final = (
     "check the disk, and whether the directory was copied completely; if other members"
-    " are healthy, replace this one (kvdbctl member replace); otherwise check the latest"
-    " writes, and restore a backup if it has more of them"
+    " are healthy, replace this one (kvdbctl member replace); otherwise check the"
+    " latest writes, and restore a backup if it has more of them"
 )
 """What an operator does about a segment whose file has lost its end."""
 

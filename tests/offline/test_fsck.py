@@ -170,7 +170,10 @@ def test_a_torn_end_is_not_an_error(member: Path) -> None:
 @pytest.mark.parametrize("kept", [0, 3, 20, 30])
 def test_a_file_that_was_cut_short_is_no_torn_end(member: Path, kept: int) -> None:
     path = sorted((member / "log").glob("log-*"))[-1]
-    start, _ = records(path)[-1]
+    data = path.read_bytes()
+    start = decode_batch(data, 0).end
+    while data[(end := decode_batch(data, start).end) :].strip(b"\0"):
+        start = end
     os.truncate(path, start + kept)
     finding = only(check(member))
     assert (Path(finding.path), finding.offset) == (path, start)
