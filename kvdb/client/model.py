@@ -214,11 +214,14 @@ class Lease:
     @ivar ttl: seconds that the lease lasts after each renewal.
     @ivar seconds_left: seconds until the lease ends unless it is renewed, as measured
         by the member that responded.
+    @ivar has_keys: whether any key is attached to the lease.  Only `leases` reports
+        this, and not from a member of release 0.4.0 or earlier; otherwise it is None.
     """
 
     id: str
     ttl: int
     seconds_left: float
+    has_keys: bool | None = field(default=None, eq=False)
 
 
 @frozen(slots=True)
@@ -633,7 +636,10 @@ def lease_of(value: Any, endpoint: str) -> Lease:
     """Decode a lease from its JSON object in a response."""
     fields = _Fields(value, "a lease", endpoint)
     return Lease(
-        fields.text("id"), fields.number("ttl"), fields.seconds("seconds_left")
+        fields.text("id"),
+        fields.number("ttl"),
+        fields.seconds("seconds_left"),
+        fields.maybe_flag("has_keys"),
     )
 
 

@@ -7,15 +7,18 @@ from __future__ import annotations
 import os
 
 import click
-from attrs import asdict
+from attrs import asdict, evolve
 
 from kvdb.cli.runtime.options import Count, Group, lease_argument
 from kvdb.cli.runtime.session import Session, reactor_job, short_job
+from kvdb.client.errors import ClientError
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 
 _ID = click.argument("lease", metavar="ID", callback=lease_argument)
+_KEYS = {True: "yes", False: "none", None: None}
+_NOT_REPORTED = "the member's release does not report which leases have keys"
 
 
 @click.group("lease", cls=Group)
@@ -33,16 +36,41 @@ async def create(session: Session, ttl: int) -> None:
 
 
 @lease.command("list")
+@click.option(
+    "--without-keys", is_flag=True, help="List only the leases that have no keys."
+)
 @short_job
-async def list_leases(session: Session) -> None:
-    """List the leases."""
+async def list_leases(session: Session, without_keys: bool) -> None:
+    """
+    List the leases, and say which have no keys.
+
+    On a terminal, the column KEYS says whether a lease has keys; with --json, the field
+    has_keys does.  Members of release 0.4.0 and earlier do not report this.
+    """
     found = [one async for one in session.client.leases()]
+    is_known = all(one.has_keys is not None for one in found)
+    empty = [one for one in found if one.has_keys is False]
+    if without_keys and not is_known:
+        raise ClientError(_NOT_REPORTED, hint="Upgrade it, or use kvdbctl lease show.")
+    listed = empty if without_keys else found
     if session.as_json:
-        for one in found:
+        for one in listed:
             session.json(asdict(one))
         return
-    rows = [(one.id, one.ttl, f"{one.seconds_left:.1f}") for one in found]
-    session.table(("ID", "SECONDS", "LEFT"), rows, ("SECONDS", "LEFT"))
+    # Scripts split the lines into three fields, so only a terminal gets the fourth.
+    heads = ("ID", "SECONDS", "LEFT", "KEYS")[: 4 if session.on_terminal else 3]
+    rows = [
+        (one.id, one.ttl, f"{one.seconds_left:.1f}", _KEYS[one.has_keys])[: len(heads)]
+        for one in listed
+    ]
+    session.table(heads, rows, ("SECONDS", "LEFT"))
+    if not is_known and session.on_terminal:
+        session.note(_NOT_REPORTED)
+    elif is_known and empty and not without_keys:
+        session.note(
+            f"leases without keys: {len(empty)} of {len(found)}; --without-keys lists"
+            " them"
+        )
 
 
 @lease.command("show")
@@ -53,6 +81,7 @@ async def show(session: Session, lease: str) -> None:
     found = await session.client.lease(lease)
     keys = [key async for key in session.client.lease_keys(lease)]
     if session.as_json:
+        found = evolve(found, has_keys=bool(keys))
         session.json({**asdict(found), "keys": [text_field("key", k) for k in keys]})
         return
     session.line(f"{found.seconds_left:.1f} of {found.ttl} seconds left")

@@ -55,6 +55,9 @@ MAX_ITEMS: Final = 1000
 
 DEFAULT_ITEMS: Final = 100
 
+LIST_SLICE: Final = 100
+"""The most leases whose keys a listing looks up in one turn of the reactor."""
+
 
 @Stepwise
 def grant(
@@ -100,7 +103,15 @@ def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
     yield from context.wait(request, context.turns.turn())
     found = context.database.store.leases.page(start, limit + 1)
     following = format_lease_id(found[limit].id) if len(found) > limit else None
-    leases = [_fields(context, lease) for lease in found[:limit]]
+    leases = []
+    for count, lease in enumerate(found[:limit]):
+        if count and count % LIST_SLICE == 0:
+            yield from context.wait(request, context.turns.turn())
+        store = context.database.store
+        # A lease that has ended meanwhile must not appear as one without keys.
+        if (current := store.leases.by_id.get(lease.id)) is not None:
+            has_keys = bool(store.keys_of_lease(lease.id, b"", 1))
+            leases.append(_fields(context, current) | {"has_keys": has_keys})
     return json_response(200, {"leases": leases, "next": following})
 
 

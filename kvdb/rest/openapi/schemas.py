@@ -273,7 +273,10 @@ _LEASES: Final[dict[str, Json]] = {
         additionalProperties=False,
     ),
     "Lease": record("A lease that was created or renewed.", _LEASE),
-    "ListedLease": record("A lease in a list.", _LEASE | _SECONDS_LEFT),
+    "ListedLease": record(
+        "A lease in a list.",
+        _LEASE | _SECONDS_LEFT | {"has_keys": boolean("Whether any key is attached.")},
+    ),
     "LeasePage": record(
         "A page of leases, sorted by id.",
         {

@@ -14,6 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.cli.keys.locks import TAKEN_SECONDS
 from kvdb.cli.main import Asked, StandardStreams, perform, read
+from kvdb.http.responses import json_response
 from tests.support.shell import Shell
 
 
@@ -40,6 +41,7 @@ def test_lease_commands(shell: Shell) -> None:
         "id": lease,
         "ttl": 30,
         "seconds_left": 30.0,
+        "has_keys": True,
     }
     assert shell.run("lease", "end", lease)[0] == 0
     assert shell.run("get", "/a")[0] == 1
@@ -47,6 +49,42 @@ def test_lease_commands(shell: Shell) -> None:
     assert "lease not found" in shell.error
     assert shell.run("lease", "end", "xyz")[0] == 2
     assert "'xyz' is not a lease id" in shell.error
+
+
+def test_the_list_says_which_leases_have_no_keys(shell: Shell) -> None:
+    used, empty = (shell.json("lease", "create", "30")["id"] for _ in range(2))
+    shell.run("put", "/a", "v", "--lease", used)
+    lines = shell.run("lease", "list")[1].decode().splitlines()
+    assert [len(line.split()) for line in lines] == [3, 3, 3]
+    assert "leases without keys: 1 of 2" in shell.error
+    assert shell.json("lease", "list", "--without-keys")["id"] == empty
+    shell.on_terminal = True
+    rows = [
+        line.split() for line in shell.run("lease", "list")[1].decode().splitlines()
+    ]
+    assert {row[0]: row[3] for row in rows} == {
+        "ID": "KEYS",
+        used: "yes",
+        empty: "none",
+    }
+
+
+def test_an_earlier_release_does_not_make_leases_look_empty(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def earlier(status: int, body: Any) -> Any:
+        for lease in body.get("leases", ()):
+            del lease["has_keys"]
+        return json_response(status, body)
+
+    monkeypatch.setattr("kvdb.rest.handlers.leases.json_response", earlier)
+    shell.run("lease", "create", "30")
+    assert shell.json("lease", "list")["has_keys"] is None
+    assert shell.run("lease", "list", "--without-keys")[0] != 0
+    assert "does not report" in shell.error
+    shell.on_terminal = True
+    status, out = shell.run("lease", "list")
+    assert (status, out.split()[-1]) == (0, b"-")
 
 
 def test_keep_alive_ends_with_the_lease(shell: Shell) -> None:

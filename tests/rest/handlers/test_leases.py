@@ -156,7 +156,8 @@ class LeaseTests(SynchronousTestCase):
         page = self.ask("GET", "/_/leases?limit=3")
         self.assertEqual([int(one["id"], 16) for one in page["leases"]], [1, 3, 5])
         self.assertEqual(
-            page["leases"][0], {"id": f"{1:016x}", "ttl": 11, "seconds_left": 11.0}
+            page["leases"][0],
+            {"id": f"{1:016x}", "ttl": 11, "seconds_left": 11.0, "has_keys": False},
         )
         rest = self.ask("GET", "/_/leases?start=" + page["next"])
         self.assertEqual([int(one["id"], 16) for one in rest["leases"]], [7, 2**64 - 1])
