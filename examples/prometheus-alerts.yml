@@ -159,6 +159,21 @@ groups:
           summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of requests with an error"
           description: "503 means no leader or too much load, 504 means that the outcome of a write is unknown, and 507 means a full disk."
 
+      - alert: KvdbPoolNearlyFull
+        expr: kvdb_pool_used / kvdb_pool_limit >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the pool {{ $labels.pool }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          description: "kvdbctl status says what to do. kvdbctl top shows the clients that hold the most watches, and kvdbctl lease list the leases without keys."
+
+      - alert: KvdbRequestsRefused
+        expr: increase(kvdb_limits_hit_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests or closes connections at the limit {{ $labels.limit }}"
+          description: "The manual's page on limits describes this limit, and what clients get beyond it. kvdbctl top shows the busiest clients."
+
       - alert: KvdbOpenFiles
         expr: process_open_fds{job="kvdb"} / process_max_fds{job="kvdb"} > 0.8
         for: 5m

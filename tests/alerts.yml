@@ -259,3 +259,28 @@ tests:
               summary: "the continuous backup has a new gap"
               description: "The storage was away for longer than the log could keep the changes. kvdbctl snapshot list shows the periods that can be restored."
       - {eval_time: 3h, alertname: KvdbBackupGap, exp_alerts: []}
+
+  - name: a pool fills up, and then refuses requests
+    interval: 1m
+    input_series:
+      - {series: 'kvdb_pool_used{job="kvdb", instance="a", pool="watches"}', values: "79x20 80x40"}
+      - {series: 'kvdb_pool_limit{job="kvdb", instance="a", pool="watches"}', values: "100x61"}
+      - {series: 'kvdb_limits_hit_total{job="kvdb", instance="a", limit="watches"}', values: "0x30 1x30"}
+    alert_rule_test:
+      - {eval_time: 24m, alertname: KvdbPoolNearlyFull, exp_alerts: []}
+      - {eval_time: 24m, alertname: KvdbRequestsRefused, exp_alerts: []}
+      - eval_time: 27m
+        alertname: KvdbPoolNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb, instance: a, pool: watches}
+            exp_annotations:
+              summary: "the pool watches of a is 80% full"
+              description: "kvdbctl status says what to do. kvdbctl top shows the clients that hold the most watches, and kvdbctl lease list the leases without keys."
+      - eval_time: 32m
+        alertname: KvdbRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb, instance: a, limit: watches}
+            exp_annotations:
+              summary: "a refuses requests or closes connections at the limit watches"
+              description: "The manual's page on limits describes this limit, and what clients get beyond it. kvdbctl top shows the busiest clients."
+      - {eval_time: 50m, alertname: KvdbRequestsRefused, exp_alerts: []}

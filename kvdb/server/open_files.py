@@ -108,6 +108,11 @@ class GuardedFactory:
         )
         return None
 
+    def logPrefix(self) -> str:
+        """The name by which Twisted's log messages refer to the wrapped factory."""
+        name: str = self.factory.logPrefix()
+        return name
+
     def doStart(self) -> None:
         self.factory.doStart()
 

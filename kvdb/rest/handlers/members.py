@@ -20,6 +20,7 @@ from kvdb.rest.context import Context
 from kvdb.rest.handlers.probes import compact_json
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.parsing import idempotency_key_of, member_id_of
+from kvdb.rest.pool_warnings import pool_warnings
 from kvdb.store.membership.peer_urls import url_problem
 
 MEMBERS_PREFIX: Final = b"/_/members/"
@@ -165,9 +166,9 @@ def status(context: Context, request: ApiRequest) -> Response:
     fields = asdict(status)
     if status.backup is None:
         del fields["backup"]
-    fields["pools"] = {
-        limit.label: asdict(use) for limit, use in context.pools().items()
-    }
+    pools = context.pools()
+    fields["pools"] = {limit.label: asdict(use) for limit, use in pools.items()}
+    fields["warnings"] = [*status.warnings, *pool_warnings(pools)]
     return json_response(200, fields, _leader_header(status.leader))
 
 
