@@ -245,7 +245,7 @@ HTTP: Final = (
     Path("PUT key with a lease", WRITE, f"PUT /a/1?lease={LEASE_ID}", "v",
          f"write:/a/ {USES_LEASE}", "Put"),
     Path("PUT key with a ttl", WRITE, "PUT /a/1?ttl=60", "v", "write:/a/",
-         "GrantLease Put"),
+         "Put"),
 
     *both_gets("list", LIST, "read:/a/", "read"),
     *both_gets("reversed list", f"{LIST}&reverse=true", "read:/a/", "open_range"),
