@@ -114,6 +114,26 @@ def test_files_are_rewritten_beside_a_view_if_little_is_left(engine, monkeypatch
         assert engine.held_bytes > 900_000
 
 
+@pytest.mark.parametrize("opens_view", [False, True])
+def test_a_view_that_is_opened_during_a_reclaim_ends_it(
+    engine, monkeypatch, opens_view
+):
+    for name in b"abc":
+        engine.write({bytes([name]): os.urandom(100_000)})
+        engine.flush()
+    work = engine._compactions
+    work._stopping.set()  # the test takes the place of the thread
+    work._thread.join()
+    work._stopping.clear()
+    monkeypatch.setattr(compactions, "STEP_BYTES", 1000)
+    with_free_space(monkeypatch, compactions.WRITING_BYTES // 2)
+    assert work._step_keys() == [b"b", b"c"]
+    views = [engine.open_view()] if opens_view else []
+    work._held_bytes()
+    work._compact_all()
+    assert work.is_requested == bool(views)
+
+
 def test_the_threads_that_writes_wait_for_have_the_usual_priority(engine):
     for _ in range(2):
         write(engine, 1)

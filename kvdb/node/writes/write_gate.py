@@ -75,6 +75,8 @@ class WriteGate:
     is_stalled: bool = False
     stalled_seconds: float = 0.0
     space_rate: float = field(default=math.inf, init=False)
+    _is_behind: bool = field(default=False, init=False)
+    _waits_for_space: bool = field(default=False, init=False)
     _waits_for_flush: bool = False
     _durable_index: int = 0  # as of the last tick
 
@@ -144,7 +146,12 @@ class WriteGate:
         A sentence that explains why writes are being slowed down, or empty if they are
         not.
         """
-        if self.allowance == math.inf and not self._waits_for_flush:
+        if self._waits_for_space:
+            return (
+                f"writes are slowed down: the store in {self._store.engines.directory}"
+                " needs the space of discarded history, which is being reclaimed"
+            )
+        if not (self._is_behind or self._waits_for_flush):
             return ""
         return (
             f"writes are slowed down: the store in {self._store.engines.directory} gets"
@@ -173,11 +180,14 @@ class WriteGate:
         is_waiting = self.is_stalled or self._waits_for_flush
         self.stalled_seconds = self.stalled_seconds + seconds if is_waiting else 0
         rate = self.space_rate
-        if backlog >= SLOW_BACKLOG:
+        self._is_behind = backlog >= SLOW_BACKLOG
+        is_used_up = rate < math.inf and self.allowance <= 0
+        self._waits_for_space = is_used_up and not (self._is_behind or is_waiting)
+        if self._is_behind:
             part = max(0.0, FULL_BACKLOG - backlog) / (FULL_BACKLOG - SLOW_BACKLOG)
             rate = min(rate, SLOW_BYTES_PER_SECOND * part**2)
         self.allowance = min(self.allowance, 0) + rate * seconds
-        if backlog >= SLOW_BACKLOG:
+        if self._is_behind:
             self._warnings.warn("backlog", self.why_slow)
 
 

@@ -23,6 +23,8 @@ import shutil
 import time
 from collections import Counter
 from contextlib import suppress
+from itertools import pairwise
+from operator import itemgetter
 from threading import Event, Thread
 from typing import Any, Final
 from weakref import ref
@@ -246,4 +248,28 @@ class Compactions:
         # A file that overlaps no other is moved to the last level with its tombstones.
         last_level = BottommostLevelCompaction.force_optimized()
         options.set_bottommost_level_compaction(last_level)
-        self._db.compact_range(None, None, options)
+        # In steps, because a view that is opened meanwhile holds all the rest.
+        for low, high in pairwise([None, *self._step_keys(), None]):
+            if low is not None and self._must_break_off():
+                self.is_requested = True
+                return
+            self._db.compact_range(low, high, options)
+
+    def _step_keys(self) -> list[bytes]:
+        """Keys that divide the files into parts of about `STEP_BYTES`."""
+        keys, size = [], 0
+        for file in sorted(self._db.live_files(), key=itemgetter("start_key")):
+            if size >= STEP_BYTES:
+                keys.append(file["start_key"])
+                size = 0
+            size += file["size"]
+        return keys
+
+    def _must_break_off(self) -> bool:
+        """Whether the next step of compacting all files could spend the reserve."""
+        held = self._held_bytes()
+        free_bytes = self._pause_if_short_of_space(held)
+        if self._stopping.is_set():
+            return True
+        is_short = held > 0 and self.is_paused
+        return is_short and not self._fits_beside_views(free_bytes, held)

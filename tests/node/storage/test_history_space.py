@@ -111,6 +111,10 @@ def test_writes_are_slowed_until_the_space_comes_back(monkeypatch):
     assert engine.is_reclaiming
     assert node.pump.gate.space_rate == MIN_BYTES_PER_SECOND
     assert node.store.history_bytes() > 6 * MIB, "it is cut only once"
+    assert node.status().warnings == [SHORTENED]
+    node.pump.gate.allowance = -MIB
+    cluster.run(0.1)
+    assert "needs the space of discarded history" in node.pump.gate.why_slow
 
     engine.is_reclaim_deferred = True  # a backup holds the files
     run(cluster, 1)
