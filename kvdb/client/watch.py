@@ -7,6 +7,8 @@ Rules:
   on any member, so no event is lost or repeated;
 * a silent connection counts as lost: members send `progress` every ten seconds;
 * a watch that returns to its own member keeps its stream until it has the new one;
+* a watch that the program drops without closing it is closed when its next event or
+  `progress` arrives, or with its client;
 * unread events stay at the member; they are not buffered here;
 * reading and reconnecting belong to the watch, and go on when a caller's wait is
   cancelled.  Waiting consumes nothing: events are delivered after the wait, in the
@@ -284,6 +286,7 @@ class Watch:
 
     def _connected(self, endpoint: str, body: Body) -> None:
         self.endpoint, self._body = endpoint, body
+        body.belong_to(self)
         if self.connections:
             logger.info("a watch reconnected to %s", endpoint)
         self.connections += 1

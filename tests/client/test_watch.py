@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import random
 from typing import Any
@@ -354,6 +355,26 @@ def test_a_cancelled_wait_loses_nothing(cluster: FakeCluster, client: Client) ->
     cluster.run(client.put("/k", b""))
     assert cluster.run(take(watch, 1))[0].revision == 2
     assert watch.connections == 1
+
+
+@pytest.mark.parametrize("closes_client", [False, True])
+def test_a_forgotten_watch_frees_its_place_on_the_member(
+    cluster: FakeCluster, client: Client, closes_client: bool
+) -> None:
+    def count() -> int:
+        return sum(len(member.watches) for member in cluster.members.values())
+
+    kept = cluster.run(client.watch().__aenter__())
+    cluster.run(client.watch().__aenter__())
+    assert count() == 2
+    gc.collect()
+    if closes_client:
+        cluster.run(client.close())
+        cluster.advance(0.1)
+        assert count() == 0
+    else:
+        cluster.advance(15)  # until the next report of progress
+        assert count() == 1 and kept.is_connected
 
 
 def test_close_while_connecting(cluster: FakeCluster, client: Client) -> None:

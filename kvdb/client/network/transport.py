@@ -16,6 +16,7 @@ import io
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
+from weakref import WeakSet, ref
 
 from attrs import define, field, frozen
 from hyperlink import EncodedURL
@@ -87,8 +88,24 @@ class Body(Protocol):
         self._ended: Failure | None = None
         self._waiting: Deferred[None] | None = None
         self._silence = 0.0  # seconds of cancelled reads since the last data
+        self._owner: ref[object] | None = None
+
+    def belong_to(self, owner: object) -> None:
+        """
+        Close the body when data arrives after `owner` has been garbage collected.  A
+        finalizer could not close it, because it may run in any thread.
+        """
+        self._owner = ref(owner)
+
+    @property
+    def is_orphan(self) -> bool:
+        """Whether the owner is gone, so that nobody can read or close the body."""
+        return self._owner is not None and self._owner() is None
 
     def dataReceived(self, data: bytes) -> None:
+        if self.is_orphan:
+            self.close()
+            return
         self._chunks.append(data)
         self._held += len(data)
         if self._held > HIGH_BYTES and not self._paused:
@@ -242,6 +259,7 @@ class HTTPTransport(Transport):
     headers: dict[str, str] = field(repr=False)  # contains credentials
     _http: HTTPClient
     _close: Callable[[], Deferred[Any]]
+    _streams: WeakSet[Body] = field(factory=WeakSet, init=False, repr=False)
 
     @classmethod
     def for_client(
@@ -281,8 +299,13 @@ class HTTPTransport(Transport):
         return cls(reactor, headers, http, lambda: succeed(None))
 
     def close(self) -> Deferred[Any]:
-        """Close the idle connections; fires when they are closed, or after
-        `CLOSE_SECONDS`."""
+        """
+        Close the streams of forgotten watches, and the idle connections; fires when
+        those connections are closed, or after `CLOSE_SECONDS`.
+        """
+        for body in tuple(self._streams):
+            if body.is_orphan:
+                body.close()
         over: Deferred[None] = Deferred()
         waiting = self.reactor.callLater(CLOSE_SECONDS, over.callback, None)
 
@@ -363,6 +386,7 @@ class HTTPTransport(Transport):
         response.deliverBody(body)
         headers = _headers(response)
         if response.code == 200:
+            self._streams.add(body)
             return HTTPResponse(endpoint, 200, headers, b""), body
         data = await _whole(body)
         return HTTPResponse(endpoint, response.code, headers, data), None
