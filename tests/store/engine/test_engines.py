@@ -271,7 +271,7 @@ class TombstonesTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.options = rocks._options()
         self.options.enable_statistics()
-        self.patch(rocks, "_options", lambda is_bulk: self.options)
+        self.patch(rocks, "_options", lambda *_: self.options)
         self.engine = RocksEngine(self.mktemp())
         self.addCleanup(self.engine.close)
         keys = [b"m%08d" % number for number in range(self.count)]
