@@ -937,10 +937,10 @@ MUTANTS: Final = (
     Mutant(
         "a failed condition increments the revision",
         "store/store.py",
-        "            return failure\n        if command.lease",
+        "            return failure\n        if command.ttl",
         "            self._keys.revision += 1\n"
         "            return failure\n"
-        "        if command.lease",
+        "        if command.ttl",
         tests="tests/store",
     ),
     Mutant(
