@@ -6,6 +6,7 @@ Begin with `site`, and then read `connection`.  The routes are in `kvdb.rest`.
 
     site, port                   the server, and the port on which it listens
     connection                   one client's connection
+    connection_pool              decides which connections are served
     heads                        parses ordinary requests without twisted.web
     tasks                        runs handlers without Deferreds
     request, responses           what a handler receives and returns

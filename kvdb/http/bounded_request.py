@@ -46,6 +46,14 @@ _TOO_MANY_CONNECTIONS: Final = Problem(
     {b"retry-after": b"5"},
     limit=Limit.CONNECTIONS,
 )
+_NO_CONNECTION_TO_OCCUPY: Final = Problem(
+    503,
+    "too many connections are open on this member for one to wait for changes",
+    "Cancel unused watches (kvdbctl top shows who holds the most), use another member,"
+    " or raise the server's --max-connections.",
+    {b"retry-after": b"5", b"connection": b"close"},
+    limit=Limit.CONNECTIONS,
+)
 _NO_BODY_MEMORY: Final = Problem(
     503,
     "the memory for request bodies is exhausted; nothing was done",
@@ -236,6 +244,9 @@ class BoundedRequest(server.Request):
             channel.persistent = False
         if channel.refuses is not None and channel.refuses(self.uri):
             self._refuse(_TOO_MANY_CONNECTIONS)
+        elif channel.site.refuses_lasting(channel, self.uri):
+            channel.persistent = False
+            self._refuse(_NO_CONNECTION_TO_OCCUPY)
         elif self._is_body_dropped:
             self._refuse(_NO_BODY_MEMORY)
         elif max(self.received, self._content_length or 0) > self.max_body:

@@ -8,7 +8,7 @@ Rules, checked once per `SWEEP_SECONDS` for each connection:
 * A client must read its last response within `LINGER_SECONDS`, and others within
   `HTTP_UNREAD_SECONDS`.
 * When the number of connections nears its limit, idle ones are closed early.
-* Beyond that limit, a reserve serves the addresses that hold few connections.
+* Beyond that limit, a reserve serves further connections (`kvdb.http.connection_pool`).
 * Other connections beyond it are *spare*: they serve only probes and operators, and
   are closed afterwards.  A new spare connection displaces an old one if necessary.
 
@@ -32,7 +32,6 @@ from twisted.logger import Logger
 from twisted.web import server
 
 from kvdb.common.lanes import Lane
-from kvdb.common.shared_pool import Place, SharedPool
 from kvdb.http.body_quota import BodyQuota
 from kvdb.http.connection import (
     HTTP2,
@@ -41,6 +40,7 @@ from kvdb.http.connection import (
     FastPath,
     HTTPConnection,
 )
+from kvdb.http.connection_pool import ConnectionPool
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
 from kvdb.http.unsent import UnsentQuota
@@ -159,7 +159,9 @@ class Site(server.Site):
     @param is_for_probes: whether all of the server's requests are served in the lane of
         health checks.
     @param reserved_connections: the size of the reserve beyond `max_connections`
-        (`kvdb.common.shared_pool`).
+        (`kvdb.http.connection_pool`).
+    @param is_lasting: returns whether a request for a given URL may occupy an HTTP/1.1
+        connection indefinitely, as a watch does.
     @param stop_work: ends the work that outlives its requests, when the server stops.
     """
 
@@ -182,6 +184,7 @@ class Site(server.Site):
         stop_work: Callable[[], None] = lambda: None,
         pools: Pools = dict,
         reserved_connections: int = 0,
+        is_lasting: Callable[[bytes], bool] = lambda _: False,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -189,8 +192,8 @@ class Site(server.Site):
         self._label_of = label_of
         self._stop_work = stop_work
         self._streams = streams
-        self._pool = SharedPool(max_connections, reserved_connections)
-        self._places: dict[Any, Place] = {}  # by the transport's own protocol
+        self._pool = ConnectionPool(max_connections, reserved_connections)
+        self._is_lasting = is_lasting
         self._clock: IReactorTime = kwargs["reactor"]
         self._warnings = RateLimitedLog(self._clock, log)
         self._next_sweep: IDelayedCall | None = None
@@ -221,6 +224,13 @@ class Site(server.Site):
         requests.
         """
         return not self.is_urgent(target)
+
+    def refuses_lasting(self, channel: Any, target: bytes) -> bool:
+        """
+        Whether a request for the URL `target` would occupy `channel` indefinitely,
+        although that connection is among the last.  A stream of HTTP/2 never does.
+        """
+        return self._pool.is_restricted(channel) and self._is_lasting(target)
 
     def full_lane(self, target: bytes) -> Lane | None:
         """
@@ -255,11 +265,7 @@ class Site(server.Site):
         if self._next_sweep is None:
             self._next_sweep = self._clock.callLater(SWEEP_SECONDS, self._sweep)
         channel: Any = super().buildProtocol(addr)
-        # Nothing but its address tells whose a new connection is.
-        address = str(getattr(addr, "host", ""))
-        place = self._pool.take(address, address)
-        if place is not None:
-            self._places[channel] = place
+        if self._pool.admit(channel, str(getattr(addr, "host", ""))):
             channel.fast_path = self._fast_path
         else:
             channel.refuses = self.refuses
@@ -286,8 +292,7 @@ class Site(server.Site):
         def connection_lost(reason: Any) -> None:
             self.open.pop(connection, None)
             self._spare.pop(connection, None)
-            if (place := self._places.pop(channel, None)) is not None:
-                self._pool.release(place)
+            self._pool.release(channel)
             if not self.open and self._next_sweep is not None:
                 self._next_sweep.cancel()
                 self._next_sweep = None

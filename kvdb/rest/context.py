@@ -55,7 +55,7 @@ class RestSettings:
     @ivar max_connections: beyond this number, connections serve only health checks and
         operators' requests.
     @ivar reserved_connections: how many connections beyond `max_connections` are
-        served in full nevertheless, for addresses that hold few.
+        served nevertheless (`kvdb.http.connection_pool`).
     @ivar hosts: the host names that requests may use; None for all.
     @ivar origins: the foreign origins whose web pages may use the API (CORS).
     @ivar strict_version: whether `/version` has only the fields of etcd.

@@ -253,5 +253,8 @@ URGENT_CALLS: Final = (
 )
 """Path prefixes of the gRPC methods that are served even beyond `--max-connections`."""
 
+LASTING_CALLS: Final = frozenset({"Watch", "Lock", "Campaign", "Observe"})
+"""The methods of etcd's API that may wait for changes indefinitely."""
+
 
 keep_former_names(__name__)

@@ -16,9 +16,10 @@ from kvdb.database import Database
 from kvdb.etcd.actions import CallActions
 from kvdb.etcd.server import make_services
 from kvdb.etcd.transports.framing import max_message_bytes
-from kvdb.etcd.transports.gateway import Gateway
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES, Gateway, method_at
 from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.bounded_request import BoundedRequest
+from kvdb.http.responses import Problem
 from kvdb.http.site import Site
 from kvdb.http.turns import Turns
 from kvdb.http2.connection import HTTP2Connection
@@ -30,10 +31,11 @@ from kvdb.queries.range_query import SortMemory
 from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
-from kvdb.rest.endpoints import STREAMS, URGENT, URGENT_CALLS
+from kvdb.rest.endpoints import LASTING_CALLS, STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import SAMPLED_ROUTE, KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.over_twisted import API, RawPathResource
+from kvdb.rest.parsing import target_path
 from kvdb.rest.pools import MemberPools
 from kvdb.rest.routes import label_of, routed_path
 from kvdb.rights.accounts import EnforcedAccounts
@@ -164,6 +166,7 @@ def make_site(
         timeout=settings.idle_seconds,
         reactor=clock,
         is_urgent=partial(_is_urgent, settings.has_probes),
+        is_lasting=_is_lasting,
         calls=calls,
         make_http2=make_http2,
         stop_work=deletions.stop,
@@ -172,6 +175,17 @@ def make_site(
     )
     site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample
     return site
+
+
+def _is_lasting(target: bytes) -> bool:
+    try:
+        path = target_path(target)
+    except Problem:
+        return False
+    if not path.startswith(ETCD_PREFIXES):
+        return label_of(target) == "watch"
+    method = method_at(path)
+    return method is not None and method.name.rpartition("/")[2] in LASTING_CALLS
 
 
 def _is_urgent(has_probes: bool, target: bytes) -> bool:

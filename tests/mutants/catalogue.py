@@ -1376,8 +1376,8 @@ MUTANTS: Final = (
     Mutant(
         "the number of connections is not bounded",
         "http/site.py",
-        "SharedPool(max_connections, reserved_connections)",
-        "SharedPool(max_connections * 2, reserved_connections)",
+        "ConnectionPool(max_connections, reserved_connections)",
+        "ConnectionPool(max_connections * 2, reserved_connections)",
         tests="tests/http/test_abuse.py",
     ),
     # Backups.

@@ -58,12 +58,18 @@ def begin(client, method, path, kind, body):
     client.exchange()
 
 
-def get(server, path, peer=None):
-    """Send a request on a new HTTP/1.1 connection, which stays open."""
-    talk = Conversation(server.site, Wire(peerAddress=peer))
-    talk.say(f"GET {path} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
+def send(server, method, path, body=b"", peer=None, talk=None):
+    """Send a request on `talk` or on a new HTTP/1.1 connection, which stays open."""
+    talk = talk or Conversation(server.site, Wire(peerAddress=peer))
+    talk.transport.clear()
+    head = f"{method} {path} HTTP/1.1\r\nHost: n\r\nContent-Length: {len(body)}\r\n\r\n"
+    talk.say(head.encode() + body)
     server.clock.pump([0.001] * 5)
     return talk
+
+
+def get(server, path, peer=None):
+    return send(server, "GET", path, peer=peer)
 
 
 def status_of(talk):
@@ -116,8 +122,67 @@ def test_a_leak_of_connections_leaves_some_for_another_address():
     server = Server(None, RestSettings(max_connections=SIZE, reserved_connections=1))
     leaked = [get(server, "/_/watch?key=/a", host(1)) for _ in range(SIZE + 2)]
     assert [status_of(talk) for talk in leaked] == [200] * SIZE + [503] * 2
+    for refused in leaked[SIZE:]:
+        refused.hang_up()
     careful = get(server, "/_/watch?key=/a", host(2))
     assert status_of(careful) == 200
     assert status_of(get(server, "/_/watch?key=/a", host(3))) == 503
     careful.hang_up()
     assert status_of(get(server, "/_/watch?key=/a", host(3))) == 200
+
+
+def leak(server, count, peer):
+    """Try to open `count` watches over HTTP/1.1, and return those that are served."""
+    served = []
+    for _ in range(count):
+        talk = get(server, "/_/watch?key=/a", peer)
+        if status_of(talk) == 200:
+            served.append(talk)
+        else:
+            assert talk.transport.disconnecting
+            assert b"--max-connections" in talk.transport.value()
+            talk.hang_up()
+    return served
+
+
+@pytest.mark.parametrize("peer", [host(1), UNIXAddress(None)], ids=["tcp", "unix"])
+@pytest.mark.parametrize(
+    ("reserve", "watches", "others"), [(8, 16, 2), (0, 14, 2)], ids=["room", "no-room"]
+)
+def test_a_leak_of_watches_leaves_connections_for_its_own_address(
+    peer, reserve, watches, others
+):
+    settings = RestSettings(max_connections=16, reserved_connections=reserve)
+    server = Server(None, settings)
+    leaked = leak(server, 30, peer)
+    assert len(leaked) == watches
+    careful = [send(server, "PUT", "/b", b"v", peer) for _ in range(others + 1)]
+    assert [status_of(talk) for talk in careful] == [204] * others + [503]
+    leaked[0].hang_up()
+    assert status_of(send(server, "GET", "/_/watch?key=/a", talk=careful[0])) == 200
+
+
+@pytest.mark.parametrize(
+    ("path", "status"),
+    [
+        ("/v3/watch", 503),
+        ("/v3beta/lock/lock", 503),
+        ("/v3/election/campaign", 503),
+        ("/v3/election/observe", 503),
+        ("/v3/lease/leases", 200),
+        ("/v3/nothing", 404),
+    ],
+)
+def test_the_last_connections_refuse_only_calls_that_wait(path, status):
+    server = Server(None, RestSettings(max_connections=SIZE, reserved_connections=4))
+    leak(server, SIZE, host(1))
+    assert status_of(send(server, "POST", path, b"{}", host(1))) == status
+
+
+def test_the_last_connections_serve_watches_over_http2():
+    server = Server(None, RestSettings(max_connections=SIZE, reserved_connections=4))
+    leak(server, SIZE, None)
+    careful = Client(server).exchange()
+    begin(careful, *WATCHES["events"])
+    begin(careful, *WATCHES["grpc"])
+    assert len(server.database.watches) == SIZE + 2
