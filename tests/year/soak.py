@@ -342,7 +342,9 @@ def run(options: argparse.Namespace) -> int:
             running.addCallback(lambda _: reactor.stop())
 
         reactor.callWhenRunning(start)
-        reactor.run()  # A signal stops it too.
+        # Twisted stops the reactor on SIGINT only if it finds the default handler.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        reactor.run()
         _interrupt_on_signals()
         if not outcomes:
             raise KeyboardInterrupt
