@@ -25,7 +25,7 @@ from random import Random
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from attrs import define, field
+from attrs import define, evolve, field
 from twisted.internet.task import deferLater
 
 from kvdb.etcd.errors import Code
@@ -252,13 +252,17 @@ class EtcdWork:
         """Disconnect while a watch, a read, a write and a wait for a lock are open."""
         name, first, second = self._new_name(), await self._grant(), await self._grant()
         await self._call("Lock/Lock", name=name, lease=first)
-        await self._open("Lock/Lock", name=name, lease=second)
-        await self._open("Watch/Watch", create_request={"key": name})
-        await self._open("Election/Observe", name=self._new_name())
-        await self._open("KV/RangeStream", **self._all_keys())
-        await self._open("KV/Put", key=self._key(), value=bytes(40))
-        await self._sleep(self.random.choice((0.001, 0.004, 0.05)))
-        self.disconnect()
+        # The client's own connections stay, so that what piles up on them shows.
+        other = evolve(self, channels={})
+        try:
+            await other._open("Lock/Lock", name=name, lease=second)
+            await other._open("Watch/Watch", create_request={"key": name})
+            await other._open("Election/Observe", name=self._new_name())
+            await other._open("KV/RangeStream", **self._all_keys())
+            await other._open("KV/Put", key=self._key(), value=bytes(40))
+            await self._sleep(self.random.choice((0.001, 0.004, 0.05)))
+        finally:
+            other.disconnect()
 
     async def maintain(self) -> None:
         """Compact, hash, defragment, and download a snapshot whole and in part."""

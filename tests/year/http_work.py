@@ -127,11 +127,11 @@ async def retry_a_write(lane: Lane) -> None:
 @operation()
 async def use_every_path_of_a_key(lane: Lane) -> None:
     key = lane.key("paths")
-    path = lane.random.choice(("", "/_/kv/", "/_/key/")) + key
-    await lane.request("PUT", path, lane.value(), status=204)
-    await lane.request("GET", path, status=200)
-    await lane.request("HEAD", path, status=200)
-    await lane.request("DELETE", path, status=204)
+    for path in (key, f"/_/kv/{key}", f"/_/key/{key}"):
+        await lane.request("PUT", path, lane.value(), status=204)
+        await lane.request("GET", path, status=200)
+        await lane.request("HEAD", path, status=200)
+        await lane.request("DELETE", path, status=204)
 
 
 @operation(2)
@@ -336,14 +336,12 @@ async def add_and_remove_a_learner(lane: Lane) -> None:
         return
     first_url, second_url = lane.workload.spare_peer_urls
     member = lane.random.randrange(1 << 20, 1 << 30)
+    await lane.client.add_member(member, first_url)
+    await lane.client.update_member(member, second_url)
+    await lane.client.remove_member(member)
     # Each of the two changes also has a path that earlier releases offered.
-    if lane.random.random() < 0.5:
-        await lane.client.add_member(member, first_url)
-        await lane.client.update_member(member, second_url)
-        await lane.client.remove_member(member)
-    else:
-        await lane.request("POST", f"/{member}", first_url.encode(), status=204)
-        await lane.request("DELETE", f"/{member}", status=204)
+    await lane.request("POST", f"/{member + 1}", first_url.encode(), status=204)
+    await lane.request("DELETE", f"/{member + 1}", status=204)
 
 
 # Careless programs.

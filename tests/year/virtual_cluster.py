@@ -6,6 +6,8 @@ from collections.abc import Coroutine
 from random import Random
 from typing import Any, Final, TypeVar
 
+import treq
+from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -14,6 +16,8 @@ from kvdb.simulation.backup_storage import SimulatedStorage
 from kvdb.simulation.machine import CLIENT_PORT, Machine, address
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
 from kvdb.simulation.timeline import Timeline
+from kvdb.store.engine.memory import MemoryEngine, MemoryEngines, MemoryView
+from tests.year.etcd_calls import tcp_agent
 
 MEMBERS: Final = (1, 2, 3)
 
@@ -23,18 +27,54 @@ MAX_RUN_SECONDS: Final = 100_000.0
 T = TypeVar("T")
 
 
+@define(slots=True, eq=False)
+class _CountedView(MemoryView):
+    _open_views: set[object] = field(kw_only=True)
+
+    def close(self) -> None:
+        self._open_views.discard(self)
+
+
+@define(slots=True, eq=False)
+class _CountingEngine(MemoryEngine):
+    _open_views: set[object] = field(kw_only=True)
+
+    def open_view(self) -> MemoryView:
+        view = _CountedView(self._pairs.copy(), open_views=self._open_views)
+        self._open_views.add(view)
+        return view
+
+
+@define(slots=True, eq=False)
+class CountingEngines(MemoryEngines):
+    """
+    Engines in memory that know their open views, each of which would keep RocksDB from
+    deleting files.
+    """
+
+    open_views: set[object] = field(factory=set)
+
+    def __attrs_post_init__(self) -> None:
+        self.current = self.stage()
+
+    def stage(self) -> MemoryEngine:
+        return _CountingEngine(open_views=self.open_views)
+
+
 class VirtualCluster:
     """
     The simulator's machines without its checks, which remember every operation.
 
-    @ivar addresses: the address and the client port of each member.
+    @ivar endpoints: the client URL of each member.
     """
 
     def __init__(self, seed: int, settings: NodeSettings) -> None:
         self.timeline = Timeline()
         self.network = SimulatedNetwork(self.timeline, Random(f"{seed} network"))
         self.backups = SimulatedStorage(Random(f"{seed} backups"))
-        self.addresses = [(address(number), CLIENT_PORT) for number in MEMBERS]
+        self.endpoints = [
+            f"http://{address(number)}:{CLIENT_PORT}" for number in MEMBERS
+        ]
         self.machines = [
             Machine(
                 node_id=number,
@@ -46,6 +86,7 @@ class VirtualCluster:
                 random=Random(f"{seed} machine {number}"),
                 observe=lambda machine: None,
                 ended=_fail,
+                memory=CountingEngines(),
                 backup_storage=self.backups,
             )
             for number in MEMBERS
@@ -61,6 +102,16 @@ class VirtualCluster:
         )
         reactor.power_on()
         return reactor
+
+    async def scrape(self) -> list[str]:
+        """Fetch the page of metrics of each member."""
+        agent = tcp_agent(self.new_reactor("10.9.0.1"))
+        pages = []
+        for url in self.endpoints:
+            response = await agent.request(b"GET", f"{url}/metrics".encode())
+            assert response.code == 200
+            pages.append((await treq.content(response)).decode())
+        return pages
 
     def wait(self, seconds: float) -> None:
         """Let `seconds` of virtual time pass."""
