@@ -40,6 +40,9 @@ TOLERATED_FACTOR: Final = 1.25
 TOLERATED_COUNT: Final = 3
 """A count has grown if it exceeds the earlier one times the factor, plus this."""
 
+TOLERATED_LENGTH: Final = 1024
+"""Replaces `TOLERATED_COUNT` for buffers, which hold whatever message came last."""
+
 _CONTAINERS: Final = (dict, list, set, frozenset, tuple, deque)
 _BUFFERS: Final = (bytes, bytearray, str, array)
 _IGNORED: Final = (int, float, type(None), type, ModuleType, CodeType)
@@ -99,9 +102,13 @@ def growing(censuses: Sequence[Census]) -> list[str]:
         name
         for name in sorted(censuses[-1])
         if min(one[name] for one in last)
-        > max(one[name] for one in first) * TOLERATED_FACTOR + TOLERATED_COUNT
+        > max(one[name] for one in first) * TOLERATED_FACTOR + _tolerated(name)
         and len({one[name] for one in last}) > 1
     ]
+
+
+def _tolerated(name: str) -> int:
+    return TOLERATED_LENGTH if ": length of " in name else TOLERATED_COUNT
 
 
 def table(censuses: Sequence[Census], names: Iterable[str]) -> str:
