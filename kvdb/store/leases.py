@@ -327,7 +327,7 @@ class LeaseTable:
             beginning.
         """
         for name, _ in engine.scan(after, b"b"):
-            if _U64.unpack_from(name, 1)[0] not in self.by_id:
+            if lease_of(name) not in self.by_id:
                 yield name
 
 
@@ -337,3 +337,8 @@ def attachment(lease_id: int, key: bytes = b"") -> bytes:
     to the lease `lease_id`.
     """
     return b"a" + _U64.pack(lease_id) + key
+
+
+def lease_of(name: bytes) -> int:
+    """The id of the lease in `name`, a key that `attachment` has returned."""
+    return int.from_bytes(name[1:9], "big")

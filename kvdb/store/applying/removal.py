@@ -19,7 +19,7 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import EVENT, JOINS, RECORD
 from kvdb.store.engine.base import LongWrite, Pair
 from kvdb.store.history import deletion_records
-from kvdb.store.leases import Lease, abandonment_record, attachment
+from kvdb.store.leases import Lease, abandonment_record, attachment, lease_of
 from kvdb.store.ranges.key_index import RECENT_CHANGES, bounds_of
 
 PREPARED_FROM_KEYS: Final = 512
@@ -30,6 +30,9 @@ deleted in one turn of the reactor, which takes a few milliseconds.
 
 KEYS_AT_ONCE: Final = 64
 """The keys whose deletion is prepared between two checks of the time."""
+
+_LEASE_BUCKETS: Final = 256
+"""Leases are sorted in one bucket for each first byte of an id, to allow pauses."""
 
 _JOINING_DELETE: Final = int(CommandType.DELETE) | JOINS
 
@@ -84,26 +87,62 @@ def prepare_removal(
     is_marked = whole is not None and len(found) >= PREPARED_FROM_KEYS
     if whole is not None and is_marked:
         write.remove_range(*bounds_of(whole))
+    attached: list[list[bytes]] = [[] for _ in range(_LEASE_BUCKETS)]
     found.reverse()
     while found:
         some = found[: -KEYS_AT_ONCE - 1 : -1]
         del found[-KEYS_AT_ONCE:]
-        _add(removal, some, leases, revision, time_ms)
+        _add(removal, some, attached, revision, time_ms)
         if not is_marked:
             write.add([(b"k" + key, None) for key, _ in some])
         if pace.is_over():
             yield
+    yield from _detach(removal, attached, leases, revision, pace)
     return removal
+
+
+def _detach(
+    removal: Removal,
+    attached: list[list[bytes]],
+    leases: Mapping[int, Lease],
+    revision: int,
+    pace: Pace,
+) -> Work[None]:
+    """
+    Add to `removal` what changes for the leases of its keys, in the order of their
+    ids.  Those are random, and the final write takes a third less time in order.
+
+    @param attached: the names of the records that attach the keys, in buckets.
+    """
+    for bucket in attached:
+        bucket.sort()
+        for first in range(0, len(bucket), KEYS_AT_ONCE):
+            names = bucket[first : first + KEYS_AT_ONCE]
+            removal.write.add([(name, None) for name in names])
+            for name in names:
+                left = leases.get(lease_of(name))
+                if left is not None and left.is_unclaimed:
+                    removal.abandoned.append(left)
+            if pace.is_over():
+                yield
+    for first in range(0, len(removal.abandoned), KEYS_AT_ONCE):
+        some = removal.abandoned[first : first + KEYS_AT_ONCE]
+        removal.write.add([abandonment_record(one, revision) for one in some])
+        if pace.is_over():
+            yield
 
 
 def _add(
     removal: Removal,
     some: list[Pair],
-    leases: Mapping[int, Lease],
+    attached: list[list[bytes]],
     revision: int,
     time_ms: int,
 ) -> None:
-    """Add to `removal` what deleting `some` keys changes besides their records."""
+    """
+    Add to `removal` the history and the events of deleting `some` keys, and to
+    `attached` the names of the records that attach them to leases.
+    """
     changes: list[tuple[bytes, bytes | None]] = []
     add_event, pack_event = removal.events.append, EVENT.pack
     for key, record in some:
@@ -111,11 +150,7 @@ def _add(
         changes += deletion_records(key, revision, previous, record)
         add_event(pack_event(len(key), _JOINING_DELETE, previous, time_ms) + key)
         if lease:
-            changes.append((attachment(lease, key), None))
-            left = leases.get(lease)
-            if left is not None and left.is_unclaimed:
-                changes.append(abandonment_record(left, revision))
-                removal.abandoned.append(left)
+            attached[lease >> 56].append(attachment(lease, key))
     removal.write.add(changes)
     keys = [key for key, _ in some]
     removal.keys += keys
