@@ -48,7 +48,7 @@ MAX_HISTORY: Final = 1000
 PRELOADED: Final = (
     "kvdb.cli.runtime.command_client",
     "kvdb.cli.runtime.reactor_run",
-    "kvdb.client.network.transport",
+    "kvdb.client.network.on_reactor",
 )
 """
 Modules that the shell imports before it forks, so that no command imports them again.

@@ -3,11 +3,11 @@ What the asyncio client and the blocking client share for their plain calls.
 
 Each of them runs the coroutines of `kvdb.client.client.Client`, in two instances::
 
-    plain calls              a transport over sockets, in the caller's thread or task
-    watches, kept leases,    Twisted's transport on an event loop, imported and created
-    recipes, backups         when it is first needed
+    plain calls, backups     wait in the caller's thread or task
+    watches, kept leases,    wait on a reactor, for their timers and Deferreds; imported
+    recipes                  and created when it is first needed
 
-Both instances share what is known about the endpoints.
+Both instances share their connections, and what is known about the endpoints.
 """
 
 from __future__ import annotations
@@ -115,8 +115,14 @@ class Settings:
 
     def _make(self, reactor: Any) -> Client:
         """Create the client on `reactor` for everything but plain calls."""
+        from kvdb.client.network.on_reactor import ReactorTransport
+
         plain = self._idle._calls
-        wiring = Wiring(reactor, None, lambda *given: plain.over(*given[:2]))
+        shared = plain.transport
+        assert isinstance(shared, SocketTransport), "a fake cluster has one client"
+        transport = ReactorTransport(reactor, shared.headers, None, shared.connections)
+        calls = plain.over(reactor, transport)
+        wiring = Wiring(reactor, lambda *_: transport, lambda *_: calls)
         return self._create(wiring, spread=False)  # it shares the spread endpoints
 
     @property

@@ -7,8 +7,8 @@ Rules:
   on any member, so no event is lost or repeated;
 * a silent connection counts as lost: members send `progress` every ten seconds;
 * a watch that returns to its own member keeps its stream until it has the new one;
-* a watch that the program drops without closing it is closed when its next event or
-  `progress` arrives, or with its client;
+* a watch that the program drops without closing it is closed at the latest when its
+  next event or `progress` arrives, or with its client;
 * unread events stay at the member; they are not buffered here;
 * reading and reconnecting belong to the watch, and go on when a caller's wait is
   cancelled.  Waiting consumes nothing: events are delivered after the wait, in the
@@ -41,8 +41,7 @@ from kvdb.client.network.events import (
     EventTooLong,
     ServerSentEvent,
 )
-from kvdb.client.network.exchange import HTTPRequest, NoResponse
-from kvdb.client.network.transport import Body
+from kvdb.client.network.exchange import HTTPRequest, NoResponse, Stream
 
 SILENT_SECONDS: Final = 25.0
 """
@@ -54,13 +53,13 @@ member's periodic `progress` events are missing.
 class Streams(Protocol):
     """The interface through which a watch opens its streams.  `Calls` implements it."""
 
-    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Body]:
+    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Stream]:
         """
         Open a stream at any endpoint, with retries, and return the endpoint and the
         body.
         """
 
-    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
+    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Stream | None:
         """Open a stream at this endpoint; None if that fails."""
 
     def return_from(self, endpoint: str) -> str | None:
@@ -136,7 +135,7 @@ class Watch:
         self._complete: deque[Event] = deque()  # events of complete revisions
         self._reader = EventReader(MAX_EVENT_BYTES)
         self.endpoint = ""
-        self._body: Body | None = None
+        self._body: Stream | None = None
         self._receiving: Deferred[None] | None = None
         self._failure: Failure | None = None  # of `_receive`, until a caller gets it
         self._waiting: dict[Deferred[None], None] = {}
@@ -284,7 +283,7 @@ class Watch:
         target = "/_/watch" + query({**self._parameters, "since": self.revision})
         return HTTPRequest("GET", target, b"", {"Accept": "text/event-stream"})
 
-    def _connected(self, endpoint: str, body: Body) -> None:
+    def _connected(self, endpoint: str, body: Stream) -> None:
         self.endpoint, self._body = endpoint, body
         body.belong_to(self)
         if self.connections:

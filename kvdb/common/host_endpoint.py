@@ -8,8 +8,9 @@ programs that run the client on an asyncio event loop.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from attrs import define, field, frozen
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -31,6 +32,16 @@ ADDRESS_DELAY: Final = 0.1
 """Seconds before the next address of a host is tried in parallel (RFC 8305)."""
 
 
+class Preference(Protocol):
+    """Chooses the order in which the addresses of a host are tried."""
+
+    def arrange(self, addresses: Sequence[str]) -> list[str]:
+        """Return `addresses` in the order in which to try them."""
+
+    def connected(self, address: str) -> None:
+        """Record the address that has accepted a connection."""
+
+
 @implementer(IStreamClientEndpoint)
 @frozen(slots=True)
 class HostEndpoint:
@@ -39,12 +50,14 @@ class HostEndpoint:
     accepts the connection.
 
     @ivar timeout: the timeout of each attempt to connect, in seconds.
+    @ivar preference: orders the addresses; None to keep the resolver's order.
     """
 
     _reactor: Any
     _host: str
     _port: int
     timeout: float
+    preference: Preference | None = None
 
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
         return Deferred.fromCoroutine(self._connect(factory))
@@ -52,22 +65,25 @@ class HostEndpoint:
     async def _connect(self, factory: IProtocolFactory) -> Any:
         error: BaseException
         try:
+            addresses = await self._addresses()
+            if self.preference is not None:
+                addresses = self.preference.arrange(addresses)
             attempts = [
                 deferLater(
                     self._reactor, position * ADDRESS_DELAY, endpoint.connect, factory
                 )
-                for position, endpoint in enumerate(
-                    map(self._endpoint_for, await self._addresses())
-                )
+                for position, endpoint in enumerate(map(self._endpoint_for, addresses))
             ]
             if not attempts:
                 raise DNSLookupError(self._host)
-            _, protocol = await race(attempts)
+            winner, protocol = await race(attempts)
         except FailureGroup as group:
             error = group.failures[0].value or group
         except CancelledError as cancelled:
             error = cancelled
         else:
+            if self.preference is not None:
+                self.preference.connected(addresses[winner])
             return protocol
         if isinstance(error, CancelledError):  # means that nothing was sent
             address = HostnameAddress(self._host.encode(), self._port)

@@ -38,9 +38,9 @@ from kvdb.client.network.exchange import (
     HTTPResponse,
     NoResponse,
     TooLong,
+    Transport,
 )
 from kvdb.client.network.gateway import gateway_content, gateway_request
-from kvdb.client.network.transport import HTTPTransport
 from kvdb.common.key_range import with_prefix
 from kvdb.transfer.key_source import SourceKey, SourcePage
 
@@ -84,7 +84,7 @@ class EtcdSource:
 
     reactor: Any
     endpoint: str
-    transport: HTTPTransport
+    transport: Transport
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     timeout: float = math.inf

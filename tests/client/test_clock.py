@@ -4,6 +4,7 @@ import asyncio
 import time
 
 import pytest
+from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.task import Clock
 
 from kvdb.client import Client, clock
@@ -11,11 +12,16 @@ from kvdb.client.network.loop_reactor import LoopReactor
 from tests.support.processes import PATIENCE
 
 
+class ReactorWithoutWaker(AsyncioSelectorReactor):
+    def installWaker(self):
+        """Open no pipe, which would outlive the test."""
+
+
 @pytest.mark.parametrize("step", [-3600, 3600])
 def test_timers_ignore_the_time_of_day(step):
     async def story():
         shift = 0
-        reactor = LoopReactor(asyncio.get_running_loop())
+        reactor = ReactorWithoutWaker(asyncio.get_running_loop())
         reactor.seconds = lambda: time.time() + shift  # as in a program's own reactor
         steady = Client(reactor, "http://127.0.0.1:1")._reactor
         fired, begun = asyncio.Event(), steady.seconds()

@@ -148,14 +148,14 @@ def test_event_loops_in_a_row_leave_no_connections_behind(server):
     client = aio.Client(server.url, **PATIENT)
     assert len({asyncio.run(client.get("/k")).revision for _ in range(3)}) == 1
 
-    async def over_twisted():
+    async def recipe():
         return await client.counter("/n").get()
 
     server.values["/n"] = b"5"
-    assert asyncio.run(over_twisted()) == 5
-    assert server.closed.acquire(timeout=PATIENCE)
+    assert asyncio.run(recipe()) == 5
     asyncio.run(client.close())
     assert server.closed.acquire(timeout=PATIENCE)
+    assert not server.closed.acquire(blocking=False), "all calls had one connection"
 
 
 def test_a_task_with_a_short_limit_leaves_a_hung_member(server, hung):

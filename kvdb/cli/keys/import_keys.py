@@ -31,7 +31,7 @@ from kvdb.cli.runtime.options import (
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.source_options import hash_option
 from kvdb.client.network.addresses import endpoint_url
-from kvdb.client.network.transport import HTTPTransport
+from kvdb.client.network.on_reactor import ReactorTransport
 from kvdb.client.tls import TLS
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
@@ -217,19 +217,19 @@ def import_keys(
             f"--format {format_name} requires a file or standard input, not a server"
         )
     password = None
-    policy = None
+    tls = None
     try:
         if source_password_file is not None:
             password = read_secret("source-password-file", source_password_file)
         if source_cacert or source_cert or source_key:
-            policy = TLS.from_files(source_cacert, source_cert, source_key).policy()
-        url = endpoint_url(source, policy is not None)
+            tls = TLS.from_files(source_cacert, source_cert, source_key)
+        url = endpoint_url(source, tls is not None)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     timeout = click.get_current_context().ensure_object(dict).get("timeout", math.inf)
 
     async def job(session: Session) -> int:
-        transport = HTTPTransport.over_sockets(session.reactor, {}, policy)
+        transport = ReactorTransport(session.reactor, {}, tls)
         server = EtcdSource(
             session.reactor, url, transport, source_user, password, timeout
         )

@@ -9,7 +9,8 @@ any endpoint has not refused, the command keeps retrying, and so outlasts restar
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kvdb.client import lazy_model as model
@@ -17,7 +18,7 @@ from kvdb.client.client import Client
 from kvdb.client.errors import Unavailable
 from kvdb.client.network.blocking import BlockingTransport
 from kvdb.client.network.calls import Attempts, Calls, Wiring
-from kvdb.client.network.exchange import REASONS, HTTPRequest, HTTPResponse
+from kvdb.client.network.exchange import REASONS, HTTPRequest, HTTPResponse, Transport
 from kvdb.client.settings import Clock
 
 COMMAND_SECONDS: Final = 8.0
@@ -102,7 +103,7 @@ class CommandClient(Client):
         Create the client of a command.
 
         @param reactor: a reactor, or a `Clock` for a client whose calls block.  That
-            client has no watches, kept leases or backups.
+            client has no watches or kept leases.
         @param timeout: the value of `--timeout`, in seconds; None if it was not given.
         """
 
@@ -115,7 +116,13 @@ class CommandClient(Client):
                 calls.attempt_timeout = min(calls.attempt_timeout, most)
             return calls
 
-        transport = BlockingTransport if isinstance(reactor, Clock) else None
+        transport: Callable[..., Transport] | None = None  # over the caller's agent
+        if isinstance(reactor, Clock):
+            transport = BlockingTransport
+        elif "agent" not in more:
+            from kvdb.client.network.on_reactor import ReactorTransport  # and Twisted
+
+            transport = partial(ReactorTransport, reactor)
         more["timeout"] = COMMAND_SECONDS if timeout is None else timeout
         super().__init__(Wiring(reactor, transport, make_calls), *given, **more)
 

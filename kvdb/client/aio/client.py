@@ -1,8 +1,8 @@
 """
 The client of a cluster for asyncio.
 
-This client runs the coroutines of the Twisted client on the caller's event loop, over
-two transports; see `kvdb.client.settings`.
+This client runs the coroutines of the Twisted client on the caller's event loop; see
+`kvdb.client.settings`.
 
 Rules:
 
@@ -15,13 +15,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import (
-    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
     Coroutine,
 )
-from contextlib import suppress
 from functools import cache, wraps
 from typing import (
     TYPE_CHECKING,
@@ -64,13 +62,10 @@ LeaderFunction = Callable[["wrappers.Leadership"], Awaitable[object]]
 
 def _call(
     method: Callable[Concatenate[twisted.Client, P], Coroutine[Any, Any, T]],
-    is_plain: bool = True,
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     @wraps(method)
     async def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        if is_plain:
-            return await self._run(method(self._plain(), *args, **kwargs))
-        return await wrappers.run(method(self._client(), *args, **kwargs))
+        return await self._run(method(self._plain(), *args, **kwargs))
 
     return call
 
@@ -107,21 +102,6 @@ def _block(
         return kind()(method(self._client(), *args, **kwargs))
 
     return block
-
-
-async def _close_with_loop(client: twisted.Client) -> AsyncGenerator[None]:
-    """
-    Close the idle connections of Twisted's transport before their event loop ends.
-    `asyncio.run` closes unfinished asynchronous generators, and has no other such hook.
-    """
-
-    async def close() -> None:
-        await client._calls.transport.close()
-
-    try:
-        yield
-    finally:
-        await wrappers.run(close())
 
 
 def _reopening(
@@ -196,7 +176,7 @@ class Client(Settings):
 
     def _client(self) -> twisted.Client:
         """
-        The client over Twisted's transport for the running event loop.
+        The client for the watches and recipes of the running event loop.
 
         @raise RuntimeError: no event loop is running, or another loop uses this client.
         """
@@ -205,9 +185,6 @@ class Client(Settings):
             from kvdb.client.network.loop_reactor import LoopReactor
 
             self._bound = self._make(LoopReactor(asyncio.get_running_loop()))
-            self._closer = _close_with_loop(self._bound)
-            with suppress(StopIteration):
-                self._closer.asend(None).send(None)
         return self._bound
 
     async def close(self) -> None:
@@ -346,7 +323,7 @@ class Client(Settings):
     status = _call(twisted.Client.status)
     top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
-    snapshot = _call(twisted.Client.snapshot, is_plain=False)
+    snapshot = _call(twisted.Client.snapshot)
 
 
 keep_former_names(__name__)

@@ -6,12 +6,15 @@ with `calls`.
 
     calls, spreading, silences    retries and failover, and the choice of an endpoint
     exchange                      the interface of a transport
-    sockets, http1, stdlib_tls    requests over plain sockets, which wait in
-    blocking, on_loop             the caller's thread, or on asyncio's event loop
-    transport, connecting         requests and streams over Twisted, with twisted_tls
+    sockets, http1                requests and streams over plain sockets, which wait
+    blocking, on_loop,            in the caller's thread, on asyncio's event loop,
+    on_reactor                    or on a reactor
+    connections, stdlib_tls       the connections of those transports
+    transport, connecting         the Twisted client's transport: treq, twisted_tls
     trust                         what the two implementations of TLS share
-    lookups, resolver             host names
+    lookups, resolver,            host names, and the choice among their addresses
+    address_order
     addresses, events, gateway    URLs, Server-Sent Events, and etcd's JSON API
-    loop_reactor                  Twisted on an asyncio event loop
+    loop_reactor                  a reactor's timers on an asyncio event loop
     memory_connection             the connections of fake clusters
 """

@@ -10,13 +10,18 @@ from __future__ import annotations
 import select
 import threading
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+from weakref import ref
 
 from kvdb.client.clock import LONGEST_SLEEP, now
 from kvdb.client.network.sockets import SocketExchange, SocketTransport
 
 T = TypeVar("T")
+
+SLOT_POLL_SECONDS: Final = 0.1
+"""How often a waiting call looks for a slot that was freed without a release."""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -30,29 +35,45 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class _Slots:
-    """`kvdb.client.network.exchange.Slots` for threads."""
+    """
+    `kvdb.client.network.exchange.Slots` for threads.
+
+    `KeyboardInterrupt` may end a call at any line, also in `release`.  So a slot is a
+    weak reference to its holder, and is free at the latest when the holder is gone.
+    """
 
     def __init__(self, count: int) -> None:
-        # Unlike `threading.Semaphore`, this queue is reentrant and written in C.
-        self._free: SimpleQueue[None] = SimpleQueue()
-        for _ in range(count):
-            self.release()
+        self._count = count
+        self._taken: set[ref[object]] = set()
+        # Unlike `threading.Condition`, this queue is reentrant and written in C.
+        self._releases: SimpleQueue[None] = SimpleQueue()
 
-    async def acquire(self, seconds: float) -> bool:
-        try:
-            self._free.get(timeout=min(seconds, threading.TIMEOUT_MAX / 2))
-        except Empty:
-            return False
-        return True
+    async def acquire(self, holder: object, seconds: float) -> bool:
+        slot, end = ref(holder, self._taken.discard), None
+        while True:
+            if len(self._taken) < self._count:
+                self._taken.add(slot)
+                if len(self._taken) <= self._count:
+                    return True
+                self._taken.discard(slot)  # another thread took it at the same time
+            end = end or now() + seconds
+            if (left := end - now()) <= 0:
+                return False
+            with suppress(Empty):
+                self._releases.get(timeout=min(left, SLOT_POLL_SECONDS))
 
-    def release(self) -> None:
-        self._free.put(None)
+    def release(self, holder: object) -> None:
+        self._taken.discard(ref(holder))
+        if self._releases.qsize() < self._count:
+            self._releases.put(None)
 
 
 class BlockingTransport(SocketTransport):
     """A transport that any number of threads can use at the same time."""
 
-    async def wait(self, exchanges: Sequence[SocketExchange], seconds: float) -> bool:
+    async def wait(
+        self, exchanges: Sequence[SocketExchange[Any]], seconds: float
+    ) -> bool:
         end = now() + seconds
         while True:
             poll, pause = select.poll(), min(seconds, LONGEST_SLEEP)

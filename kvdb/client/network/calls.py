@@ -7,6 +7,8 @@ Rules:
   done and another member may succeed (`kvdb.client.errors.Fate`); then this call and
   later ones use the next.  After a round over all endpoints without success, a call
   pauses; it fails at its deadline, or when no endpoint has disk space;
+* one endpoint may stand for several members.  So after no response, or a status of 500
+  or above, its idle connections are closed, and the next attempt opens a new one;
 * a slow attempt is not cut off.  After `attempt_timeout` the next endpoint is tried as
   well, and the first response counts.  So a hung member costs little time, and a slow
   cluster still serves.  A request that cannot be repeated waits for its one attempt;
@@ -46,12 +48,12 @@ from kvdb.client.network.exchange import (
     HTTPRequest,
     HTTPResponse,
     NoResponse,
+    Stream,
     Transport,
 )
 from kvdb.client.network.silences import Silences
 
 if TYPE_CHECKING:
-    from kvdb.client.network.transport import Body
     from kvdb.client.tls import TLS
 
 T = TypeVar("T")
@@ -74,6 +76,12 @@ MAX_OVERLAP: Final = 3
 """
 The maximum number of attempts that one call has in flight.  A further one replaces the
 latest, because the earlier ones are closer to their responses if the cluster is slow.
+"""
+
+NO_SPACE_ATTEMPTS: Final = 6
+"""
+The attempts that are refused for lack of disk space before a call gives up.  Each has a
+new connection, which a load balancer may lead to a member that has space.
 """
 
 _NEVER: Final = float("inf")
@@ -179,6 +187,7 @@ class Attempts:
     @ivar untrusted: whether the last attempt failed because of a certificate.
     @ivar remedy: what to do about that certificate, if trusting a CA would not help.
     @ivar full: the endpoints whose last response was that the disk is full.
+    @ivar times_full: how many responses have said that.
     @ivar last: the last error of each endpoint.
     """
 
@@ -186,6 +195,7 @@ class Attempts:
     hopeless = False
     untrusted = False
     remedy = ""
+    times_full = 0
 
     def __init__(self, request: HTTPRequest, repeatable: bool = True) -> None:
         self.request = request
@@ -197,6 +207,11 @@ class Attempts:
     def changes(self) -> bool:
         """Whether the request is a write."""
         return self.request.method not in ("GET", "HEAD")
+
+    @property
+    def may_find_space(self) -> bool:
+        """Whether a disk was full, and a new connection may still reach another one."""
+        return bool(self.full) and self.times_full < NO_SPACE_ATTEMPTS
 
     def no_response_from(self, endpoint: str, error: NoResponse) -> None:
         """
@@ -221,6 +236,7 @@ class Attempts:
         self.hopeless, self.untrusted = isinstance(why, NoSpace), False
         if self.hopeless:
             self.full.add(response.endpoint)
+            self.times_full += 1
         else:
             self.full.discard(response.endpoint)
         if response.status in UNKNOWN_STATUSES and self.changes:
@@ -424,7 +440,7 @@ class Calls:
         try:
             while result is None and (left := deadline - self.reactor.seconds()) > 0:
                 if not (is_stream or has_slot):
-                    has_slot = await self._slots.acquire(left)
+                    has_slot = await self._slots.acquire(attempts, left)
                     if not has_slot:
                         break
                 hopeless = True
@@ -434,11 +450,13 @@ class Calls:
                         break
                     hopeless = hopeless and attempts.hopeless
                 else:
+                    if hopeless and attempts.may_find_space:
+                        hopeless, rounds = False, 0  # after the shortest pause
                     if not flight and (hopeless or self.gives_up_early(attempts)):
                         break
                     if has_slot and not flight:
                         has_slot = False
-                        self._slots.release()
+                        self._slots.release(attempts)
                     pause = self._pause_seconds(rounds, deadline)
                     if await self.transport.wait([a.exchange for a in flight], pause):
                         result = self._collect(flight, attempts)
@@ -446,8 +464,7 @@ class Calls:
             while flight:
                 self._abort(flight.pop(), attempts)
         finally:
-            if has_slot:
-                self._slots.release()
+            self._slots.release(attempts)
             for attempt in flight:  # the caller has cancelled the call
                 if attempt.exchange.outcome is None:
                     waited = self.reactor.seconds() - flight[0].begun
@@ -492,7 +509,7 @@ class Calls:
                 continue
             if not attempt.is_overdue:
                 attempt.is_overdue, attempts.hopeless = True, False
-                self.endpoints.failed(endpoint)
+                self._leave(endpoint, begun)
             if attempts.repeatable or due == deadline:
                 break
             due = deadline
@@ -511,7 +528,7 @@ class Calls:
                 continue
             flight.remove(attempt)
             if isinstance(outcome, NoResponse):
-                self.endpoints.failed(endpoint)
+                self._leave(endpoint, attempt.begun)
                 self.silences.no_response(endpoint, outcome)
                 attempts.no_response_from(endpoint, outcome)
                 continue
@@ -522,9 +539,16 @@ class Calls:
                 if attempt.is_overdue:
                     self.endpoints.recovered(endpoint)
                 return response, body
+            if response.status >= 500:
+                self.transport.leave(endpoint, attempt.begun)
             self.endpoints.failed(endpoint)
             attempts.not_done(response)
         return None
+
+    def _leave(self, endpoint: str, begun: float) -> None:
+        """Turn away from `endpoint`, where a request that began at `begun` is lost."""
+        self.transport.leave(endpoint, begun)
+        self.endpoints.failed(endpoint)
 
     def _abort(self, attempt: _Attempt, attempts: Attempts) -> None:
         """Give up an attempt, which may still be applied if it was sent."""
@@ -547,11 +571,15 @@ class Calls:
         )
 
     async def _finish(self, endpoint: str, exchange: Exchange[T], seconds: float) -> T:
+        begun = self.reactor.seconds()
         try:
             result = await self.transport.finish(exchange, seconds)
         except NoResponse as error:
+            self.transport.leave(endpoint, begun)
             self.silences.no_response(endpoint, error)
             raise
+        if isinstance(result, HTTPResponse) and result.status >= 500:
+            self.transport.leave(endpoint, begun)
         self.silences.responded(endpoint)
         return result
 
@@ -576,7 +604,7 @@ class Calls:
             )
         return response
 
-    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Body]:
+    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Stream]:
         """
         Send a request for a streamed response, with retries over the endpoints.
 
@@ -598,10 +626,9 @@ class Calls:
         """
         return self.endpoints.return_from(endpoint, self.reactor.seconds())
 
-    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Body | None:
+    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Stream | None:
         """Open a stream at one endpoint only, without retries; None if that fails."""
         exchange = self.transport.start_stream(endpoint, request)
-        body: Body | None
         try:
             _, body = await self._finish(endpoint, exchange, self.attempt_timeout)
         except NoResponse:
@@ -613,7 +640,8 @@ class Calls:
         """
         Record that a stream from `endpoint` was lost, so that another one is used next.
         """
-        self.endpoints.failed(endpoint)
+        # The stream may be older than the newest connection, and at another address.
+        self._leave(endpoint, -_NEVER)
 
     async def pause(self, rounds: int, deadline: float | None = None) -> None:
         """

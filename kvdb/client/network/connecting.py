@@ -20,6 +20,7 @@ from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
+from kvdb.client.network.address_order import AddressOrder
 from kvdb.client.network.exchange import CONNECT_SECONDS
 from kvdb.common.host_endpoint import HostEndpoint
 
@@ -31,10 +32,11 @@ class EndpointFactory:
 
     _reactor: Any
     _policy: IPolicyForHTTPS
+    _order: AddressOrder | None = None
 
     def endpointForURI(self, uri: URI) -> Any:
         host = uri.host.decode("ascii").strip("[]")
-        way = HostEndpoint(self._reactor, host, uri.port, CONNECT_SECONDS)
+        way = HostEndpoint(self._reactor, host, uri.port, CONNECT_SECONDS, self._order)
         if uri.scheme != b"https":
             return way
         creator = self._policy.creatorForNetloc(uri.host, uri.port)

@@ -2,13 +2,14 @@
 The client's HTTP requests and responses, the error for a missing response, and the
 `Transport` interface that sends requests.
 
-Rule: the calls of a client wait only through their `Transport`, and those that need no
-stream do not import Twisted.  So the same calls run in a blocking thread, on asyncio
+Rule: the calls of a client wait only through their `Transport`, and a plain call does
+not import Twisted.  So the same calls run in a blocking thread, on asyncio
 and on a reactor, and a short program does not spend most of its time on imports.
 """
 
 from __future__ import annotations
 
+import errno
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -85,6 +86,16 @@ def why_tls_failed(reason: str) -> str:
     return f"TLS failed: {reason}"
 
 
+def raise_if_from_handler(error: OSError) -> None:
+    """
+    Raise `error` again unless it comes from the system.  A signal handler that limits
+    the time of a call may raise `TimeoutError`, which is an `OSError`, at any line.
+    """
+    is_timeout = isinstance(error, TimeoutError)
+    if error.errno is None or (is_timeout and error.errno != errno.ETIMEDOUT):
+        raise error
+
+
 class TooLong(NoResponse):
     """A response is larger than `MAX_RECEIVED_BYTES`."""
 
@@ -118,13 +129,38 @@ class HTTPResponse(NamedTuple):
 class Slots(Protocol):
     """A semaphore that limits how many requests a client has in flight."""
 
-    async def acquire(self, seconds: float) -> bool:
+    async def acquire(self, holder: object, seconds: float) -> bool:
         """
-        Wait up to `seconds` for a free request slot, and return whether one was taken.
+        Wait up to `seconds` for a free request slot, and return whether `holder`, which
+        stands for one call, has taken one.
         """
 
-    def release(self) -> None:
-        """Free a request slot that `acquire` has taken."""
+    def release(self, holder: object) -> None:
+        """Free the request slot of `holder`, if it has one."""
+
+
+class Stream(Protocol):
+    """The unread body of a streamed response, which its reader must close."""
+
+    async def read(self, seconds: float | None = None) -> bytes:
+        """
+        Wait for data, and return what was received; empty at the end of the body.
+
+        @param seconds: the timeout; none by default.  The timeout keeps running after a
+            cancelled read, so that it also expires for a caller that polls with shorter
+            waits.
+        @raise NoResponse: the connection was lost, or no data was received in time.
+        """
+
+    def belong_to(self, owner: object) -> None:
+        """Have the body closed after `owner`, its only reader, is garbage collected."""
+
+    def close(self) -> None:
+        """Stop receiving the body of the response."""
+
+
+Opened = tuple[HTTPResponse, Stream | None]
+"""A response and, if it is streamed and has the status 200, its unread body."""
 
 
 class Exchange(ABC, Generic[T]):
@@ -149,12 +185,19 @@ class Transport(ABC):
     def start(self, endpoint: str, request: HTTPRequest) -> Exchange[HTTPResponse]:
         """Begin to send a request and to read its whole response."""
 
-    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Any]:
+    @abstractmethod
+    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Opened]:
+        """Begin to send a request whose response has a streamed body."""
+
+    @abstractmethod
+    def leave(self, endpoint: str, begun: float) -> None:
         """
-        Begin a request whose outcome is a response and, with status 200, its unread
-        `kvdb.client.network.transport.Body`.  Only Twisted's transport has streams.
+        Leave the member behind `endpoint` at which a request has failed: close the idle
+        connections, and prefer another address of the host for the next one.  Through a
+        load balancer, a new connection may reach another member.
+
+        @param begun: when the request was started, by the client's clock.
         """
-        raise NotImplementedError("streams need a reactor")
 
     @abstractmethod
     async def wait(self, exchanges: Sequence[Any], seconds: float) -> bool:

@@ -7,7 +7,8 @@ HTTP/1.1 as bytes, without any I/O (RFC 9112), for the transports over plain soc
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Mapping
+import sys
+from collections.abc import Callable, Generator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -39,11 +40,14 @@ def encoded(request: HTTPRequest, host: str, headers: Mapping[str, str]) -> byte
     return head.encode() + request.body
 
 
-def parse(endpoint: str, unread: bytearray) -> Generator[HTTPResponse | None]:
+def parse(
+    endpoint: str, unread: bytearray, is_stream: bool = False
+) -> Generator[HTTPResponse | None]:
     """
     Take one response out of `unread`, and yield it.  Until the response is complete,
     yield None whenever the caller must append more bytes to `unread`.
 
+    @param is_stream: whether to leave the body of a response 200 to `pieces`.
     @raise NoResponse: the response is invalid or too long.
     """
     status = 100
@@ -57,10 +61,16 @@ def parse(endpoint: str, unread: bytearray) -> Generator[HTTPResponse | None]:
         headers = yield from _fields(unread)
     if version != "HTTP/1.1":
         headers["connection"] = "close"
-    if status in (204, 304):
+    if status in (204, 304) or (is_stream and status == 200):
         body = b""
     elif headers.get("transfer-encoding", "").lower() == "chunked":
-        body = yield from _chunks(unread)
+        chunks = bytearray()
+        for piece in _chunks(unread, _bounded):
+            if piece is None:
+                yield None
+            else:
+                chunks += piece
+        body = bytes(chunks)
     elif "content-length" in headers:
         body = yield from _take(
             unread, _bounded(_length(headers["content-length"], 10))
@@ -71,6 +81,25 @@ def parse(endpoint: str, unread: bytearray) -> Generator[HTTPResponse | None]:
     if body and headers.get("content-encoding") == "gzip":
         body = _inflated(body)
     yield HTTPResponse(endpoint, status, headers, body)
+
+
+def pieces(headers: Mapping[str, str], unread: bytearray) -> Generator[bytes | None]:
+    """
+    Take the body of a streamed response with these `headers` out of `unread`, and yield
+    it piece by piece.  Yield None whenever the caller must append more bytes.
+
+    @raise NoResponse: the response is invalid.
+    """
+    if headers.get("content-encoding", "identity") != "identity":
+        raise _invalid()  # the request has ruled it out
+    if headers.get("transfer-encoding", "").lower() == "chunked":
+        yield from _chunks(unread, int)
+    else:
+        # Without a length, the body goes on until the connection is lost.
+        length = headers.get("content-length")
+        yield from _pieces(
+            unread, sys.maxsize if length is None else _length(length, 10)
+        )
 
 
 def _line(unread: bytearray) -> str | None:
@@ -105,19 +134,28 @@ def _take(unread: bytearray, size: int) -> Generator[None, None, bytes]:
     return data
 
 
-def _chunks(unread: bytearray) -> Generator[None, None, bytes]:
-    body = bytearray()
+def _pieces(unread: bytearray, size: int) -> Generator[bytes | None]:
+    while size:
+        piece = bytes(unread[:size])
+        del unread[:size]
+        size -= len(piece)
+        yield piece or None
+
+
+def _chunks(unread: bytearray, check: Callable[[int], int]) -> Generator[bytes | None]:
+    """Yield a chunked body in pieces, and `check` its size before each chunk."""
+    total = 0
     while True:
         while (line := _line(unread)) is None:
-            yield
+            yield None
         size = _length(line.split(";")[0], 16)
         if size == 0:
             yield from _fields(unread)
-            return bytes(body)
-        _bounded(len(body) + size)
-        body += yield from _take(unread, size)
+            return
+        total = check(total + size)
+        yield from _pieces(unread, size)
         while (line := _line(unread)) is None:
-            yield
+            yield None
         if line:
             raise _invalid()
 

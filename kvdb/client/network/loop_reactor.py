@@ -1,52 +1,84 @@
 """
-A Twisted reactor on an asyncio event loop that somebody else runs.
+The part of a Twisted reactor that the client needs, on an asyncio event loop that
+somebody else runs: a clock, timers, and waiting for sockets.
 
-It gives the client its clock, timers and sockets in programs that have no reactor.
+It cannot open connections.  So a blocking or asyncio client has only those of
+`kvdb.client.network.connections`, and imports neither treq nor pyOpenSSL.
 
-Rules:
-
-* it is never installed as `twisted.internet.reactor`, and never started: it installs no
-  signal handlers, thread pools or wakers, and needs no clean-up;
-* nothing in the client may import the global reactor, since that would install one.
+Rule: nothing in the client may import the global reactor, since that would install one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-
-from twisted.internet.asyncioreactor import AsyncioSelectorReactor
+from typing import Any
 
 from kvdb.client import clock
-from kvdb.client.network.resolver import Resolver
 
 
-class LoopReactor(AsyncioSelectorReactor):
-    """
-    A Twisted reactor on one asyncio event loop, to be used only in that loop's thread.
-    """
+class _Timer:
+    """A call that `LoopReactor.callLater` has scheduled."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, due: float, work: Callable[[], object]
+    ) -> None:
+        self._loop = loop
+        self._due = due
+        self._work = work
+        self._handle: asyncio.TimerHandle | None = self._schedule()
+
+    def getTime(self) -> float:
+        return self._due
+
+    def active(self) -> bool:
+        return self._handle is not None
+
+    def cancel(self) -> None:
+        handle, self._handle = self._handle, None
+        if handle is not None:
+            handle.cancel()
+
+    def _schedule(self) -> asyncio.TimerHandle:
+        # The loop's own clock stands still while the machine is suspended.
+        seconds = min(self._due - clock.now(), clock.LONGEST_SLEEP)
+        return self._loop.call_later(seconds, self._run)
+
+    def _run(self) -> None:
+        if clock.now() < self._due:
+            self._handle = self._schedule()
+        else:
+            self._handle = None
+            self._work()
+
+
+class LoopReactor:
+    """A reactor on one asyncio event loop, to be used only in that loop's thread."""
 
     seconds = staticmethod(clock.now)
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(loop)
-        # The loop's own `getaddrinfo` would use the program's default executor, which
-        # the program needs for other work, and waits for at exit.
-        self.installNameResolver(Resolver(partial(_call_in_loop, loop)))
+        self._loop = loop
 
-    def timeout(self) -> float | None:
-        """Return the seconds until the event loop must look at the timers again."""
-        seconds = super().timeout()
-        return None if seconds is None else min(seconds, clock.LONGEST_SLEEP)
+    def callLater(
+        self, delay: float, work: Callable[..., object], *args: Any, **kwargs: Any
+    ) -> _Timer:
+        """Call `work` after `delay` seconds."""
+        return _Timer(self._loop, clock.now() + delay, partial(work, *args, **kwargs))
 
-    def installWaker(self) -> None:
-        """Install no waker, because the asyncio event loop has its own."""
+    def addReader(self, reader: Any) -> None:
+        """Call the method `doRead` of `reader` whenever its descriptor is readable."""
+        self._loop.add_reader(reader.fileno(), reader.doRead)
 
+    def addWriter(self, writer: Any) -> None:
+        """Call the method `doWrite` of `writer` whenever its descriptor is writable."""
+        self._loop.add_writer(writer.fileno(), writer.doWrite)
 
-def _call_in_loop(
-    loop: asyncio.AbstractEventLoop, work: Callable[..., object], *arguments: object
-) -> None:
-    with suppress(RuntimeError):  # the loop was closed during the lookup
-        loop.call_soon_threadsafe(work, *arguments)
+    def removeReader(self, reader: Any) -> None:
+        """Undo `addReader`."""
+        self._loop.remove_reader(reader.fileno())
+
+    def removeWriter(self, writer: Any) -> None:
+        """Undo `addWriter`."""
+        self._loop.remove_writer(writer.fileno())

@@ -31,11 +31,17 @@ class _Slots:
     def __init__(self, count: int) -> None:
         self._free = count
         self._waiting: dict[asyncio.Future[None], None] = {}
+        self._holders: set[object] = set()
 
-    async def acquire(self, seconds: float) -> bool:
+    async def acquire(self, holder: object, seconds: float) -> bool:
         if self._free:
             self._free -= 1
-            return True
+        elif not await self._wait(seconds):
+            return False
+        self._holders.add(holder)
+        return True
+
+    async def _wait(self, seconds: float) -> bool:
         loop = asyncio.get_running_loop()
         waiter = loop.create_future()
         self._waiting[waiter] = None
@@ -44,7 +50,7 @@ class _Slots:
             await waiter
         except BaseException:
             if waiter not in self._waiting:  # it was given a slot at the same time
-                self.release()
+                self._pass_on()
             raise
         else:
             return waiter not in self._waiting
@@ -52,7 +58,12 @@ class _Slots:
             timer.cancel()
             self._waiting.pop(waiter, None)
 
-    def release(self) -> None:
+    def release(self, holder: object) -> None:
+        if holder in self._holders:
+            self._holders.remove(holder)
+            self._pass_on()
+
+    def _pass_on(self) -> None:
         for waiter in self._waiting:
             if not waiter.done() and not waiter.get_loop().is_closed():
                 del self._waiting[waiter]
@@ -64,7 +75,9 @@ class _Slots:
 class LoopTransport(SocketTransport):
     """A transport for the tasks of one event loop at a time."""
 
-    async def wait(self, exchanges: Sequence[SocketExchange], seconds: float) -> bool:
+    async def wait(
+        self, exchanges: Sequence[SocketExchange[Any]], seconds: float
+    ) -> bool:
         loop = asyncio.get_running_loop()
         end = now() + seconds
         while True:

@@ -1,5 +1,5 @@
 """
-HTTP requests to a single endpoint, over treq.
+HTTP requests to a single endpoint over treq, for the Twisted client.
 
 Rules:
 
@@ -25,8 +25,8 @@ from treq.client import HTTPClient
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
-    DeferredSemaphore,
     TimeoutError,
+    gatherResults,
     succeed,
 )
 from twisted.internet.error import (
@@ -50,6 +50,7 @@ from twisted.web.iweb import (
 )
 from zope.interface import implementer
 
+from kvdb.client.network.address_order import AddressOrder
 from kvdb.client.network.connecting import EndpointFactory
 from kvdb.client.network.exchange import (
     IDLE_CONNECTIONS,
@@ -60,10 +61,12 @@ from kvdb.client.network.exchange import (
     HTTPRequest,
     HTTPResponse,
     NoResponse,
+    Opened,
     TooLong,
     Transport,
     why_tls_failed,
 )
+from kvdb.client.network.on_reactor import ReactorSlots, run_in_background
 from kvdb.client.network.trust import Untrusted
 from kvdb.client.tls import TLS
 from kvdb.former_names import keep_former_names
@@ -76,7 +79,7 @@ HIGH_BYTES: Final = 256 << 10
 
 
 class Body(Protocol):
-    """The body of a streamed response, with flow control."""
+    """A `kvdb.client.network.exchange.Stream` over treq, with flow control."""
 
     transport: Any
 
@@ -126,14 +129,7 @@ class Body(Protocol):
         self._waiting = None
 
     async def read(self, seconds: float | None = None) -> bytes:
-        """
-        Wait for data, and return all that was received; empty at the end of the body.
-
-        @param seconds: the timeout; none by default.  The timeout keeps running after a
-            cancelled read, so that it also expires for a caller that polls with shorter
-            waits.
-        @raise NoResponse: the connection was lost, or no data was received in time.
-        """
+        """See `kvdb.client.network.exchange.Stream.read`."""
         if not self._chunks and self._ended is None:
             waiting: Deferred[None] = Deferred(self._forget)
             self._waiting = waiting
@@ -197,24 +193,6 @@ class _Encoded(EncodedURL):
         return self
 
 
-@frozen(slots=True)
-class _Slots:
-    """A semaphore on a reactor that limits how many requests a client has in flight."""
-
-    _reactor: Any
-    _free: DeferredSemaphore
-
-    async def acquire(self, seconds: float) -> bool:
-        try:
-            await self._free.acquire().addTimeout(seconds, self._reactor)
-        except TimeoutError:
-            return False
-        return True
-
-    def release(self) -> None:
-        self._free.release()
-
-
 class _Exchange(Exchange[Any]):
     """
     A request in flight on a reactor.
@@ -247,18 +225,31 @@ class _Exchange(Exchange[Any]):
         return True
 
 
+@frozen(slots=True)
+class _Route:
+    """
+    The way to one endpoint.
+
+    @ivar close_idle: closes the idle connections, unless they are the caller's.
+    """
+
+    http: HTTPClient
+    close_idle: Callable[[], Deferred[Any]] = lambda: succeed(None)
+    order: AddressOrder = field(factory=AddressOrder)
+
+
 @define(slots=True, eq=False)
 class HTTPTransport(Transport):
     """
-    A `kvdb.client.network.exchange.Transport` on a reactor, which also opens streams.
+    A `kvdb.client.network.exchange.Transport` over treq and Twisted's connections.
 
     @ivar headers: sent with each request.
     """
 
     reactor: Any
     headers: dict[str, str] = field(repr=False)  # contains credentials
-    _http: HTTPClient
-    _close: Callable[[], Deferred[Any]]
+    _new_route: Callable[[], _Route]
+    _routes: dict[str, _Route] = field(factory=dict, init=False)
     _streams: WeakSet[Body] = field(factory=WeakSet, init=False, repr=False)
 
     @classmethod
@@ -281,14 +272,19 @@ class HTTPTransport(Transport):
         cls, reactor: Any, headers: dict[str, str], policy: IPolicyForHTTPS | None
     ) -> HTTPTransport:
         """Create a transport that opens and pools its own connections."""
-        pool = HTTPConnectionPool(reactor)
-        pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
-        pool.maxPersistentPerHost = IDLE_CONNECTIONS
-        pool.retryAutomatically = False
-        endpoints = EndpointFactory(reactor, policy or TLS().policy())
-        agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
-        http = HTTPClient(agent, data_to_body_producer=_Bytes)
-        return cls(reactor, headers, http, pool.closeCachedConnections)
+        chosen = policy or TLS().policy()
+
+        def new_route() -> _Route:
+            pool, order = HTTPConnectionPool(reactor), AddressOrder()
+            pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
+            pool.maxPersistentPerHost = IDLE_CONNECTIONS
+            pool.retryAutomatically = False
+            endpoints = EndpointFactory(reactor, chosen, order)
+            agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
+            http = HTTPClient(agent, data_to_body_producer=_Bytes)
+            return _Route(http, pool.closeCachedConnections, order)
+
+        return cls(reactor, headers, new_route)
 
     @classmethod
     def over_agent(
@@ -296,7 +292,12 @@ class HTTPTransport(Transport):
     ) -> HTTPTransport:
         """A transport over the caller's agent, whose connections the caller closes."""
         http = HTTPClient(agent, data_to_body_producer=_Bytes)
-        return cls(reactor, headers, http, lambda: succeed(None))
+        return cls(reactor, headers, lambda: _Route(http))
+
+    def leave(self, endpoint: str, begun: float) -> None:
+        if (route := self._routes.get(endpoint)) is not None:
+            route.order.failed(begun, self.reactor.seconds())
+            route.close_idle()
 
     def close(self) -> Deferred[Any]:
         """
@@ -314,16 +315,17 @@ class HTTPTransport(Transport):
                 waiting.cancel()
                 over.callback(None)
 
-        self._close().addCallback(closed)
+        closing = [route.close_idle() for route in self._routes.values()]
+        gatherResults(closing).addCallback(closed)
         return over
 
-    def slots(self, count: int) -> _Slots:
-        return _Slots(self.reactor, DeferredSemaphore(count))
+    def slots(self, count: int) -> ReactorSlots:
+        return ReactorSlots(self.reactor, count)
 
     def start(self, endpoint: str, request: HTTPRequest) -> Exchange[HTTPResponse]:
         return _Exchange(self._ask(endpoint, request))
 
-    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Any]:
+    def start_stream(self, endpoint: str, request: HTTPRequest) -> Exchange[Opened]:
         return _Exchange(self._open(endpoint, request))
 
     async def wait(self, exchanges: Sequence[_Exchange], seconds: float) -> bool:
@@ -342,12 +344,9 @@ class HTTPTransport(Transport):
                 exchange.on_outcome = None
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        working = Deferred.fromCoroutine(work)
-        return working.addErrback(lambda failure: failure.trap(CancelledError)).cancel
+        return run_in_background(work)
 
-    async def open(
-        self, endpoint: str, request: HTTPRequest, seconds: float
-    ) -> tuple[HTTPResponse, Body | None]:
+    async def open(self, endpoint: str, request: HTTPRequest, seconds: float) -> Opened:
         """
         Send a request; with status 200, leave the body to be read by the caller.
 
@@ -355,14 +354,13 @@ class HTTPTransport(Transport):
         @return: the response, and its body if the status is 200.
         @raise NoResponse: no response began within `seconds`.
         """
-        opened: tuple[HTTPResponse, Body | None] = await self.finish(
-            self.start_stream(endpoint, request), seconds
-        )
-        return opened
+        return await self.finish(self.start_stream(endpoint, request), seconds)
 
     async def _send(self, endpoint: str, request: HTTPRequest) -> Any:
+        if endpoint not in self._routes:
+            self._routes[endpoint] = self._new_route()
         try:
-            return await self._http.request(
+            return await self._routes[endpoint].http.request(
                 request.method,
                 _Encoded.from_text(endpoint + request.target),
                 headers=Headers(

@@ -2,7 +2,7 @@
 The client of a cluster for code that blocks.
 
 This client runs the coroutines of the Twisted client in the caller's thread.  Only
-watches, kept leases, recipes and backups run in `kvdb.client.sync.loop_thread`; see
+watches, kept leases and recipes run in `kvdb.client.sync.loop_thread`; see
 `kvdb.client.settings`.
 
 Rule: all threads may use a client at the same time, but each watch or listing belongs
@@ -84,15 +84,11 @@ def _describe(wrapper: Any, method: Callable[..., Any]) -> None:
 
 def _call(
     method: Callable[Concatenate[twisted.Client, P], Coroutine[Any, Any, T]],
-    is_plain: bool = True,
 ) -> Callable[Concatenate[Client, P], T]:
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        if is_plain:
-            client, finish = self._plain()
-            result: T = finish(method(client, *args, **kwargs))
-            return result
-        client, runner = self._use()
-        return runner.run(method(client, *args, **kwargs))
+        client, finish = self._plain()
+        result: T = finish(method(client, *args, **kwargs))
+        return result
 
     _describe(call, method)
     return call
@@ -204,7 +200,7 @@ class Client(Settings):
 
     def _session(self) -> _Session:
         """
-        Return this process's client over Twisted's transport, and its `Runner`.
+        Return this process's client for watches and recipes, and its `Runner`.
         """
         self._own()
         if self._bound is None:
@@ -362,7 +358,7 @@ class Client(Settings):
     status = _call(twisted.Client.status)
     top = _call(twisted.Client.top)
     health = _call(twisted.Client.health)
-    snapshot = _call(twisted.Client.snapshot, is_plain=False)
+    snapshot = _call(twisted.Client.snapshot)
 
 
 keep_former_names(__name__)

@@ -1,5 +1,5 @@
 """
-The thread that runs the watches, kept leases, recipes and backups of blocking clients.
+The thread that runs the watches, kept leases and recipes of blocking clients.
 
 Rules:
 

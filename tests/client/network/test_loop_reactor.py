@@ -1,4 +1,4 @@
-"""The reactor on an event loop leaves the choice of a global reactor to the program."""
+"""The reactor on an event loop installs no global reactor, and opens no connection."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ import asyncio, ssl, sys
 from kvdb.client import TLS, Unavailable, aio, sync
 
 cacert, cert, key = sys.argv[1:]
-ANSWER = b"HTTP/1.1 200 OK\\r\\nETag: \\"7\\"\\r\\nContent-Length: 1\\r\\n\\r\\nv"
+ANSWER = b"HTTP/1.1 200 OK\\r\\nETag: \\"7\\"\\r\\nContent-Length: 1\\r\\n\\r\\n1"
 
 async def serve(reader, writer):
     while await reader.readuntil(b"\\r\\n\\r\\n"):
@@ -33,8 +33,10 @@ async def main():
     url, tls = f"https://localhost:{port}", TLS.from_files(cacert)
     async with aio.Client(url, tls=tls) as client:
         assert (await client.get("/k")).revision == 7
+        assert await client.counter("/n").get() == 1
     with sync.Client(url, tls=tls) as client:
         assert (await asyncio.to_thread(client.get, "/k")).revision == 7
+        assert await asyncio.to_thread(client.counter("/n").get) == 1
     async with aio.Client("http://name.invalid:1", timeout=1) as client:
         try:
             await client.get("/k")
@@ -42,6 +44,7 @@ async def main():
             assert "host not found" in str(error), error
 
 asyncio.run(main())
+assert not {"treq", "OpenSSL"} & set(sys.modules)
 from twisted.internet import selectreactor
 selectreactor.install()  # fails if there is one
 """

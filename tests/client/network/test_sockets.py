@@ -1,4 +1,4 @@
-"""The transports over plain sockets have the results of the one with a reactor."""
+"""The transports over plain sockets have the results of the one over treq."""
 
 import asyncio
 import gzip
@@ -9,12 +9,14 @@ from contextlib import contextmanager, suppress
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvdb.client.network.blocking import BlockingTransport, run
 from kvdb.client.network.exchange import HTTPRequest, NoResponse
 from kvdb.client.network.http1 import parse
 from kvdb.client.network.on_loop import LoopTransport
+from kvdb.client.network.on_reactor import ReactorTransport
 from kvdb.client.network.transport import HTTPTransport
 from tests.support.processes import PATIENCE, free_ports
 
@@ -72,6 +74,7 @@ async def result(transport, url, request=GET, seconds=PATIENCE):
 async def assert_alike(url):
     expected = await result(HTTPTransport.over_sockets(reactor, {}, None), url)
     await deferLater(reactor, 0)  # in which the socket is closed
+    assert await result(ReactorTransport(reactor, {}), url) == expected
     assert run(result(BlockingTransport({}), url)) == expected
     assert asyncio.run(result(LoopTransport({}), url)) == expected
 
@@ -79,13 +82,82 @@ async def assert_alike(url):
 @pytest.mark.parametrize("name", RESPONSES)
 @pytest_twisted.ensureDeferred
 async def test_responses(name):
-    with server(*[[RESPONSES[name]]] * 3) as url:
+    with server(*[[RESPONSES[name]]] * 4) as url:
         await assert_alike(url)
 
 
 @pytest_twisted.ensureDeferred
 async def test_closed_port():
     await assert_alike(f"http://127.0.0.1:{free_ports(1)[0]}")
+
+
+STREAMS = {
+    "chunks": (RESPONSES["chunks"], b"a0123456789", True),
+    "length": (VALUE, b"ab", True),
+    "cut in a chunk": (CHUNKED + b"5\r\nab", b"ab", False),
+    "cut between chunks": (CHUNKED + b"1\r\na\r\n", b"a", False),
+    "no length": (OK + b"\r\nab", b"ab", False),
+    "long": (
+        CHUNKED + b"100000\r\n%s\r\n0\r\n\r\n" % bytes(1 << 20),
+        bytes(1 << 20),
+        True,
+    ),
+}
+
+
+async def streamed(transport, url):
+    """The body of a stream, and whether it was whole."""
+    _, stream = await transport.finish(transport.start_stream(url, GET), PATIENCE)
+    body = b""
+    try:
+        while data := await stream.read(PATIENCE):
+            body += data
+    except NoResponse:
+        return body, False
+    finally:
+        stream.close()
+        await transport.close()
+    return body, True
+
+
+@pytest.mark.parametrize("name", STREAMS)
+@pytest_twisted.ensureDeferred
+async def test_streams(name):
+    response, *expected = STREAMS[name]
+    with server(*[[response]] * 4) as url:
+        found = [await streamed(HTTPTransport.over_sockets(reactor, {}, None), url)]
+        await deferLater(reactor, 0)  # in which the socket is closed
+        found += [
+            await streamed(ReactorTransport(reactor, {}), url),
+            run(streamed(BlockingTransport({}), url)),
+            asyncio.run(streamed(LoopTransport({}), url)),
+        ]
+    assert found == [tuple(expected)] * 4
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_stream_outlasts_a_cancelled_read_and_ends_a_read_when_it_is_closed():
+    transport = ReactorTransport(reactor, {})
+    readers = set(reactor.getReaders())
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        opening = transport.start_stream(url, GET)
+        with listener.accept()[0] as member:
+            member.sendall(CHUNKED + b"2\r")
+            _, stream = await transport.finish(opening, PATIENCE)
+            reading = Deferred.fromCoroutine(stream.read(PATIENCE))
+            reading.cancel()
+            with pytest.raises(CancelledError):
+                await reading
+            with pytest.raises(NoResponse, match=r"no data received for 0\.01 s"):
+                await stream.read(0.01)
+            member.sendall(b"\nab\r\n")
+            assert await stream.read(PATIENCE) == b"ab"
+            reading = Deferred.fromCoroutine(stream.read())
+            stream.close()
+            with pytest.raises(NoResponse):
+                await reading
+    assert set(reactor.getReaders()) == readers
 
 
 def test_silence():

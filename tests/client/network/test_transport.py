@@ -288,7 +288,8 @@ async def test_connections_are_reused() -> None:
     async with serving(None) as port, patient(f"127.0.0.1:{port}") as client:
         for _ in range(3):
             await client.get("/k")
-        agent = client._calls.transport._http._agent
+        [route] = client._calls.transport._routes.values()
+        agent = route.http._agent
         assert len(agent._pool._connections) == 1  # type: ignore[attr-defined]
 
 

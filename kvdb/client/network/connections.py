@@ -1,0 +1,340 @@
+"""
+The connections of a client over non-blocking sockets: name lookups, connecting, the
+standard library's TLS, and the pool.  Whatever may wait is a generator that yields what
+it waits for.
+
+Rules:
+
+* a generator may be resumed at any time, also when nothing that it waits for is ready;
+* a connection belongs to one request or to the pool, and to no thread or event loop.
+  The pool takes no lock, so signal handlers and finalizers can use it too;
+* a connection is never reused in a forked child.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from select import POLLOUT
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import urlsplit
+
+from kvdb.client.clock import now
+from kvdb.client.network.address_order import AddressOrder
+from kvdb.client.network.exchange import (
+    CONNECT_SECONDS,
+    IDLE_CONNECTIONS,
+    IDLE_SECONDS,
+    REASONS,
+    NoResponse,
+    raise_if_from_handler,
+    why_tls_failed,
+)
+from kvdb.client.network.lookups import Lookups, Outcome, TooManyLookups
+
+if TYPE_CHECKING:
+    from kvdb.client.network.stdlib_tls import Contexts
+    from kvdb.client.tls import TLS
+
+SOCKET_READ_BYTES: Final = 64 << 10
+"""Bytes to read at once.  A larger buffer would be mapped anew for every response."""
+
+ADDRESS_SECONDS: Final = 0.1
+"""Seconds before the next address of a host is tried in parallel (RFC 8305)."""
+
+FIRST_LOOKUP_PAUSE: Final = 0.001
+LONGEST_LOOKUP_PAUSE: Final = 0.05
+"""The longest time in seconds between two checks whether a name lookup has ended."""
+
+NEVER: Final = float("inf")
+
+Wanted = tuple[Sequence[tuple[int, int]], float]
+"""
+What a request waits for: any of the pairs of a file descriptor and its `poll` events,
+but at most for a number of seconds.
+"""
+
+
+class _Origin(NamedTuple):
+    """The parts of an endpoint's URL; `authority` is the value of the header Host."""
+
+    host: str
+    port: int
+    authority: str
+    is_secure: bool
+
+
+def _origin(endpoint: str) -> _Origin:
+    try:
+        url = urlsplit(endpoint)
+        is_secure = url.scheme == "https"
+        usual = 443 if is_secure else 80
+        port = url.port or usual
+    except ValueError:  # a member has reported this URL
+        raise NoResponse("the URL is invalid", False) from None
+    authority = url.netloc.removesuffix(f":{usual}")
+    return _Origin(url.hostname or "", port, authority, is_secure)
+
+
+class Connection:
+    """
+    A connected socket.
+
+    @ivar not_ready: the errors with which the socket says that it would block.
+    @ivar used: when its last response was complete.
+    """
+
+    def __init__(self, connected: socket.socket) -> None:
+        self.socket = connected
+        self.not_ready: tuple[type[OSError], ...] = (BlockingIOError,)
+        self.used = 0.0
+
+    def __del__(self) -> None:
+        with suppress(AttributeError):  # `__init__` may have been interrupted
+            self.socket.close()  # a program need not close its client
+
+    def is_usable(self) -> bool:
+        """Whether this idle connection is recent, and the member has not closed it."""
+        if now() - self.used > IDLE_SECONDS:
+            return False
+        try:
+            self.socket.recv(1)
+        except OSError as error:
+            raise_if_from_handler(error)
+            return isinstance(error, self.not_ready)
+        return False
+
+    def receive(self, unread: bytearray) -> None:
+        """Append what has arrived to `unread`."""
+        try:
+            # This is more than a record of TLS, so OpenSSL holds back nothing that
+            # `poll` would not see.
+            data = self.socket.recv(SOCKET_READ_BYTES)
+        except self.not_ready:
+            return
+        if not data:
+            raise NoResponse(REASONS["ConnectionDone"], True)
+        unread += data
+
+
+class Route:
+    """The idle connections to one endpoint, and the order of its addresses."""
+
+    def __init__(self, endpoint: str) -> None:
+        """@raise NoResponse: the URL `endpoint` is invalid."""
+        self.origin = _origin(endpoint)
+        self.order = AddressOrder()
+        self.is_closed = False
+        self._idle: list[Connection] = []
+
+    def take(self) -> Connection | None:
+        """Take the newest usable connection out of the pool, if there is one."""
+        while (connection := self._pop()) is not None and not connection.is_usable():
+            connection.socket.close()
+        return connection
+
+    def keep(self, connection: Connection) -> None:
+        """Put a connection whose response is complete into the pool, or close it."""
+        if self.is_closed or len(self._idle) >= IDLE_CONNECTIONS:
+            connection.socket.close()
+        else:
+            connection.used = now()
+            self._idle.append(connection)
+
+    def close_idle(self) -> None:
+        """Close the connections that are in the pool."""
+        while (connection := self._pop()) is not None:
+            connection.socket.close()
+
+    def _pop(self) -> Connection | None:
+        try:
+            return self._idle.pop()  # a check beforehand would race with other threads
+        except IndexError:
+            return None
+
+
+class Connections:
+    """Opens and keeps the connections of one client, for all of its transports."""
+
+    def __init__(self, tls: TLS | None) -> None:
+        """@raise ValueError: a certificate or the key in `tls` is invalid."""
+        self._contexts: Contexts | None = None if tls is None else tls.contexts()
+        self._routes: dict[str, Route] = {}
+        self._lookups = Lookups()
+        self._process = os.getpid()
+
+    def route(self, endpoint: str) -> Route:
+        """
+        Return the `Route` to `endpoint`.
+
+        @raise NoResponse: the URL is invalid.
+        """
+        if self._process != os.getpid():
+            # The parent goes on using the connections, and has the lookups' threads.
+            self._routes, self._lookups, self._process = {}, Lookups(), os.getpid()
+        known = self._routes.get(endpoint)
+        return known or self._routes.setdefault(endpoint, Route(endpoint))
+
+    def leave(self, endpoint: str, begun: float) -> None:
+        """See `kvdb.client.network.exchange.Transport.leave`."""
+        if (route := self._routes.get(endpoint)) is not None:
+            route.order.failed(begun, now())
+            route.close_idle()
+
+    def close(self) -> None:
+        """Close the idle connections, and those in use when their requests end."""
+        routes, self._routes = self._routes, {}
+        for route in tuple(routes.values()):
+            route.is_closed = True
+            route.close_idle()
+
+    def open(self, route: Route) -> Generator[Wanted, None, Connection]:
+        """
+        Open a new connection, and secure it if the endpoint's URL asks for that.
+
+        @raise NoResponse: that has failed.
+        """
+        connection = Connection((yield from self._connect(route)))
+        try:
+            if route.origin.is_secure:
+                yield from self._secure(connection, route.origin.host)
+        except BaseException as error:
+            connection.socket.close()
+            if isinstance(error, OSError):
+                raise lost(error, is_sent=False) from None
+            raise
+        return connection
+
+    def _connect(self, route: Route) -> Generator[Wanted, None, socket.socket]:
+        """Connect to the first of the host's addresses that accepts."""
+        untried = route.order.arrange((yield from self._addresses(route.origin)))
+        trying: dict[socket.socket, float] = {}  # with the time at which each began
+        addresses: dict[socket.socket, tuple[int, Any]] = {}
+        errors: list[OSError] = []
+        try:
+            while untried or trying:
+                next_try = max(trying.values(), default=-NEVER) + ADDRESS_SECONDS
+                try:
+                    if untried and now() >= next_try:
+                        address = untried.pop(0)
+                        made = _begin_connecting(*address)
+                        trying[made], addresses[made] = now(), address
+                        continue
+                    if (connected := _take_connected(trying)) is not None:
+                        route.order.connected(addresses[connected])
+                        return connected
+                except OSError as error:
+                    raise_if_from_handler(error)
+                    errors.append(error)
+                    continue
+                due = min(trying.values()) + CONNECT_SECONDS
+                seconds = min(due, next_try if untried else NEVER) - now()
+                yield [(one.fileno(), POLLOUT) for one in trying], seconds
+        finally:
+            for one in trying:
+                one.close()
+        why = _why_not_connected(errors[0]) if errors else REASONS["DNSLookupError"]
+        raise NoResponse(why, False)
+
+    def _addresses(
+        self, origin: _Origin
+    ) -> Generator[Wanted, None, list[tuple[int, Any]]]:
+        """Return the family and the socket address of each address of the host."""
+        for family in (socket.AF_INET, socket.AF_INET6):
+            try:
+                socket.inet_pton(family, origin.host)
+            except TimeoutError:
+                raise  # from a signal handler
+            except (OSError, ValueError):
+                continue
+            return [(family, (origin.host, origin.port))]
+        outcomes: list[Outcome] = []
+        try:
+            host = origin.host.encode()
+            cancel = self._lookups.start(host, origin.port, outcomes.append)
+        except TooManyLookups as error:
+            raise NoResponse(str(error), False) from None
+        try:
+            # A pipe from the lookup's thread could be closed, and its number reused,
+            # just as that thread writes to it.
+            pause = FIRST_LOOKUP_PAUSE
+            while not outcomes:
+                yield (), pause
+                pause = min(pause * 1.5, LONGEST_LOOKUP_PAUSE)
+        finally:
+            cancel()
+        [found] = outcomes
+        if isinstance(found, Exception):
+            return []
+        return [(family, address) for family, *_, address in found]
+
+    def _secure(self, connection: Connection, host: str) -> Generator[Wanted]:
+        from kvdb.client.network import stdlib_tls  # `ssl` is slow to import
+
+        if self._contexts is None:
+            self._contexts = stdlib_tls.system_contexts()
+        secured = stdlib_tls.wrap(self._contexts.current(), connection.socket, host)
+        connection.socket, connection.not_ready = secured, stdlib_tls.NOT_READY
+        while events := stdlib_tls.shake_hands(secured, host):
+            yield ((secured.fileno(), events),), NEVER
+
+
+def _begin_connecting(family: int, address: Any) -> socket.socket:
+    made = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        made.setblocking(False)
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with suppress(BlockingIOError):
+            made.connect(address)
+    except BaseException:
+        made.close()
+        raise
+    return made
+
+
+def _take_connected(trying: dict[socket.socket, float]) -> socket.socket | None:
+    """
+    Take a socket that has connected out of `trying`, if there is one.
+
+    @raise OSError: a socket has failed to connect, and was taken out and closed.
+    """
+    for one, begun in tuple(trying.items()):
+        try:
+            one.getpeername()
+        except OSError as error:
+            raise_if_from_handler(error)
+        else:
+            del trying[one]
+            return one
+        code = one.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if not code and now() >= begun + CONNECT_SECONDS:
+            code = errno.ETIMEDOUT
+        if code:
+            del trying[one]
+            one.close()
+            raise OSError(code, os.strerror(code))
+    return None
+
+
+def _why_not_connected(error: OSError) -> str:
+    """Describe why a connection attempt failed, in the words of the Twisted client."""
+    name = "NoRouteError" if error.errno == errno.ENETUNREACH else type(error).__name__
+    why = f"{error.errno}: {os.strerror(error.errno or 0)}"
+    return REASONS.get(name, f"An error occurred while connecting: {why}.")
+
+
+def lost(error: OSError, is_sent: bool) -> NoResponse:
+    """
+    Return the outcome of a request whose connection has ended with `error`, in the
+    words of the Twisted client.
+
+    @raise OSError: `error` comes from a signal handler.
+    """
+    raise_if_from_handler(error)
+    reason = getattr(error, "reason", None)  # only errors of TLS have one
+    if not reason or "EOF" in reason:
+        return NoResponse(REASONS["ConnectionLost"], is_sent)
+    return NoResponse(why_tls_failed(reason.lower().replace("_", " ")), is_sent)

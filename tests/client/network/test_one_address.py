@@ -1,0 +1,140 @@
+"""Every client leaves a bad member that shares its endpoint with good ones."""
+
+import asyncio
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.threads import deferToThread
+
+from kvdb.client import Client, NoSpace, aio, sync
+from kvdb.client.network.address_order import AddressOrder
+from kvdb.client.network.calls import NO_SPACE_ATTEMPTS
+from tests.support.processes import PATIENCE
+
+KINDS = ["twisted", "blocking", "asyncio"]
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Responds with the status that the server chooses for this connection."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_PUT(self):
+        self.send_response(self.server.status(self.number))
+        self.send_header("ETag", '"7"')
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def handle(self):
+        self.number = len(self.server.connections)
+        self.server.connections.append(self.number)
+        with suppress(OSError):
+            super().handle()
+
+    def log_message(self, *_):
+        pass
+
+
+@contextmanager
+def serving(status):
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.status, server.connections = status, []
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+async def put(kind, url, times=1, **more):
+    """Put a key so many times with one client of a `kind`; return the revisions."""
+    more = {"timeout": PATIENCE, "attempt_timeout": PATIENCE, **more}
+
+    async def awaiting(client):
+        async with client:
+            return [await client.put("/k", "") for _ in range(times)]
+
+    def blocking():
+        with sync.Client(url, **more) as client:
+            return [client.put("/k", "") for _ in range(times)]
+
+    if kind == "twisted":
+        return await awaiting(Client(reactor, url, **more))
+    if kind == "blocking":
+        return await deferToThread(blocking)
+    return await deferToThread(asyncio.run, awaiting(aio.Client(url, **more)))
+
+
+@pytest.mark.parametrize("status", [503, 507])
+@pytest.mark.parametrize("kind", KINDS)
+@pytest_twisted.ensureDeferred
+async def test_a_connection_that_has_refused_is_not_used_again(kind, status):
+    with serving(lambda number: status if number < 2 else 204) as server:
+        assert await put(kind, f"127.0.0.1:{server.server_port}", 3) == [7, 7, 7]
+    assert len(server.connections) == 3
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest_twisted.ensureDeferred
+async def test_no_space_is_raised_after_a_few_connections(kind):
+    with serving(lambda _: 507) as server, pytest.raises(NoSpace):
+        await put(kind, f"127.0.0.1:{server.server_port}")
+    assert len(server.connections) == NO_SPACE_ATTEMPTS
+
+
+def test_one_refusal_closes_all_idle_connections():
+    together, refusals = threading.Barrier(4), []
+
+    def status(number):
+        if not together.broken:
+            together.wait(PATIENCE)
+        elif number < 4:
+            refusals.append(number)
+            return 503
+        return 204
+
+    with (
+        serving(status) as server,
+        sync.Client(f"127.0.0.1:{server.server_port}", attempt_timeout=PATIENCE) as one,
+        ThreadPoolExecutor(4) as threads,
+    ):
+        assert list(threads.map(lambda _: one.put("/k", ""), range(4))) == [7] * 4
+        together.abort()
+        assert one.put("/k", "") == 7
+    assert len(refusals) == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest_twisted.ensureDeferred
+async def test_an_address_that_hangs_is_left(kind, monkeypatch):
+    def addresses(_, port, *__, **___):
+        hosts = ("127.0.0.2", "127.0.0.1")
+        return [
+            (socket.AF_INET, socket.SOCK_STREAM, 0, "", (one, port)) for one in hosts
+        ]
+
+    with ExitStack() as stack:
+        port = stack.enter_context(serving(lambda _: 204)).server_port
+        stack.enter_context(socket.create_server(("127.0.0.2", port)))
+        monkeypatch.setattr(socket, "getaddrinfo", addresses)
+        monkeypatch.setattr(reactor.nameResolver, "_getaddrinfo", addresses)
+        url = f"members.test:{port}"
+        assert await put(kind, url, 2, attempt_timeout=0.2) == [7, 7]
+
+
+def test_requests_that_fail_together_leave_only_their_address():
+    order = AddressOrder()
+    order.connected("a")
+    order.failed(begun=1, now=4)
+    assert order.arrange("abc") == ["b", "c", "a"]
+    order.connected("b")
+    order.failed(begun=2, now=5)
+    assert order.arrange("abc") == ["b", "c", "a"]
+    order.failed(begun=6, now=7)
+    assert order.arrange("abc") == ["c", "a", "b"]
