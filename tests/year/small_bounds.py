@@ -41,6 +41,7 @@ CONSTANTS: Final = {
     "store.history.MARK_BYTES": 16 << 10,
     "store.idempotency.MAX_IDEMPOTENCY_KEYS": 20,
     "store.leases.MAX_ABANDONED_LEASES": 10,
+    "store.ranges.block_cache.MAX_HOT_BYTES": 8 << 10,
     "store.ranges.block_cache.MAX_WARM_BLOCKS": 4,
     "store.ranges.key_blocks.BLOCK_KEYS": 16,
     "store.ranges.key_index.RECENT_CHANGES": 32,
