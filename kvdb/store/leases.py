@@ -28,7 +28,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from attrs import Factory, define, evolve, field
@@ -61,6 +61,12 @@ MAX_CLOCK_STEP_MS: Final = 3000
 The most milliseconds by which one command advances the lease clock, the replicated
 count of elapsed time from which a restarted member learns the age of leases.  The limit
 must be equal on all members, so changing it requires a new store format.
+"""
+
+SCANNED_KEYS: Final = 4
+"""
+A search for the leases that have keys steps over this many keys of one lease, and then
+seeks the next lease, which costs as much as several steps.
 """
 
 CLOCK_KEY: Final = b"mt"
@@ -317,6 +323,29 @@ class LeaseTable:
         assert high is not None, "the prefix begins with a letter"
         for name, _ in batch.scan(low + after, high):
             yield name[len(low) :]
+
+    def with_keys(self, batch: WriteBatch, lease_ids: Sequence[int]) -> set[int]:
+        """Those of `lease_ids`, which are in ascending order, that have a key."""
+        found: set[int] = set()
+        position = 0
+        while position < len(lease_ids):
+            low = attachment(lease_ids[position])
+            high = with_prefix(attachment(lease_ids[-1])).high
+            assert high is not None, "the prefix begins with a letter"
+            steps = 0
+            for name, _ in batch.scan(low, high):
+                lease_id = _U64.unpack_from(name, 1)[0]
+                position = bisect_left(lease_ids, lease_id, position)
+                if lease_ids[position] == lease_id and lease_id not in found:
+                    found.add(lease_id)
+                    steps = 0
+                elif (steps := steps + 1) >= SCANNED_KEYS:
+                    if lease_ids[position] == lease_id:
+                        position += 1
+                    break
+            else:
+                break
+        return found
 
     def stray(self, engine: Engine, after: bytes) -> Iterator[bytes]:
         """

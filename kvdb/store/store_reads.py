@@ -262,6 +262,10 @@ class StoreReads:
         """
         return list(islice(self.leases.keys_of(self._batch, lease_id, after), limit))
 
+    def leases_with_keys(self, lease_ids: Sequence[int]) -> set[int]:
+        """Those of `lease_ids`, which are in ascending order, that have a key."""
+        return self.leases.with_keys(self._batch, lease_ids)
+
     def range(self, keys: KeyRange, limit: int) -> Iterator[tuple[bytes, Record]]:
         """
         Yield up to `limit` keys of a range with their current records, in order.  The

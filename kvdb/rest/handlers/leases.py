@@ -104,14 +104,17 @@ def list_all(context: Context, request: ApiRequest) -> Steps[Response]:
     found = context.database.store.leases.page(start, limit + 1)
     following = format_lease_id(found[limit].id) if len(found) > limit else None
     leases = []
-    for count, lease in enumerate(found[:limit]):
-        if count and count % LIST_SLICE == 0:
+    ids = [lease.id for lease in found[:limit]]
+    for first in range(0, len(ids), LIST_SLICE):
+        if first:
             yield from context.wait(request, context.turns.turn())
-        store = context.database.store
-        # A lease that has ended meanwhile must not appear as one without keys.
-        if (current := store.leases.by_id.get(lease.id)) is not None:
-            has_keys = bool(store.keys_of_lease(lease.id, b"", 1))
-            leases.append(_fields(context, current) | {"has_keys": has_keys})
+        store, part = context.database.store, ids[first : first + LIST_SLICE]
+        with_keys = store.leases_with_keys(part)
+        for lease_id in part:
+            # A lease that has ended meanwhile must not appear as one without keys.
+            if (lease := store.leases.by_id.get(lease_id)) is not None:
+                has_keys = lease_id in with_keys
+                leases.append(_fields(context, lease) | {"has_keys": has_keys})
     return json_response(200, {"leases": leases, "next": following})
 
 

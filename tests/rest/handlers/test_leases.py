@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import random
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.access.rules import parse_access
 from kvdb.store.commands import EndLease, GrantLease, Put
+from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.leases import Lease, LeaseTable
 from tests.support.access_files import Guarded, cheap
 from tests.support.deletion_limits import limit_deletions
@@ -162,6 +164,25 @@ class LeaseTests(SynchronousTestCase):
         rest = self.ask("GET", "/_/leases?start=" + page["next"])
         self.assertEqual([int(one["id"], 16) for one in rest["leases"]], [7, 2**64 - 1])
         self.assertIsNone(rest["next"])
+
+    def test_the_list_finds_the_leases_with_keys_in_few_scans(self) -> None:
+        choose = random.Random(1).choice
+        counts = {n: choose([0, 0, 1, 1, 2]) for n in range(1, 250)}
+        counts |= {7: 30, 100: 9, 2**64 - 1: 9}
+        for number, count in counts.items():
+            self.database.write(GrantLease(number, 60))
+            for key in range(count):
+                self.database.write(Put(b"/%d/%d" % (number, key), b"", lease=number))
+        scan, scans = WriteBatch.scan, []
+        self.patch(WriteBatch, "scan", lambda *given: scans.append(1) or scan(*given))
+        page = self.ask("GET", "/_/leases?limit=1000")["leases"]
+        self.assertEqual(
+            {int(one["id"], 16): one["has_keys"] for one in page},
+            {number: count > 0 for number, count in counts.items()},
+        )
+        self.assertLess(len(scans), 6)
+        # The keys of leases that are not asked for lie in between.
+        self.assertEqual(self.database.store.leases_with_keys([0, 100, 300]), {100})
 
     def test_the_list_follows_grants_renewals_and_ends(self) -> None:
         for number in (9, 4, 6, 4):
