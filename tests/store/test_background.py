@@ -1,6 +1,7 @@
 """What RocksDB does beside the writes: flushes, compactions, its own log."""
 
 import os
+from collections import deque
 from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -99,6 +100,42 @@ def test_no_files_are_rewritten_into_the_reserve_while_a_view_holds_them(
         del view
     until(lambda: not engine.is_reclaiming, "the request is served")
     assert size_of(engine) < 850_000
+
+
+def test_short_views_that_overlap_do_not_postpone_a_reclaim_for_ever(
+    engine, monkeypatch
+):
+    write(engine, 9)
+    engine.flush()
+    with_free_space(monkeypatch, compactions.WRITING_BYTES + (3 << 19))
+    work = engine._compactions
+    work._stopping.set()  # the test takes the place of the thread
+    work._thread.join()
+    work._stopping.clear()
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr(
+        compactions, "time", SimpleNamespace(monotonic=lambda: clock.now)
+    )
+    views = deque(maxlen=3)
+
+    def is_served_within(seconds):
+        engine.reclaim()
+        for _ in range(seconds):
+            clock.now += 1
+            views.append(engine.open_view())
+            work._held_bytes()
+            held = work._held_bytes()
+            work._serve_request(work._pause_if_short_of_space(held), held)
+            if not engine.is_reclaiming:
+                return True
+        return False
+
+    with closing(engine.open_view()):
+        assert not is_served_within(30), "a long view still postpones it"
+    assert is_served_within(1)
+    assert not is_served_within(8)
+    assert is_served_within(4)
+    views.clear()
 
 
 def test_files_are_rewritten_beside_a_view_if_little_is_left(engine, monkeypatch):

@@ -12,12 +12,14 @@ Rules:
 * all files are compacted on request, even during such a pause if the live records fit;
 * an open view keeps the files that a compaction replaces, so the new files are a loss
   of space until it is closed.  Both kinds of compaction wait if the reserve, or the
-  space for writes, would pay for that;
+  space for writes, would pay for that.  Short views that overlap cannot make a request
+  wait for ever;
 * requested compactions take at most half of the time, and run in a thread.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import time
@@ -50,6 +52,13 @@ DEFERRED_PAUSE: Final = 10
 """
 A compaction that waits for a view is considered again after this many times the time
 that it took to decide, which may have included reading all records.
+"""
+
+OVERDUE_SECONDS: Final = 10.0
+"""
+A compaction that has waited this many seconds for views goes on waiting only for those
+that have been open for half as long.  Short views may overlap without end, but each of
+them soon releases its files.
 """
 
 ENGINE_POLL_SECONDS: Final = 0.2
@@ -88,9 +97,11 @@ class FileHold:
 
     @ivar files: the names of the files that the view holds; None until the thread of
         `Compactions` has seen it, which spares short views the cost of finding out.
+    @ivar seen_at: when that thread first saw the view, by `time.monotonic`.
     """
 
     files: frozenset[str] | None = None
+    seen_at: float = 0.0
 
 
 @define(slots=True, eq=False)
@@ -110,6 +121,7 @@ class Compactions:
     is_requested: bool = False
     is_running: bool = field(default=False, init=False)
     is_deferred: bool = field(default=False, init=False)
+    _deferred_since: float = field(default=math.inf, init=False)
     _holds: set[ref[FileHold]] = field(factory=set, init=False)
     _stopping: Event = field(factory=Event, init=False)
     _thread: Thread = field(init=False)
@@ -139,10 +151,12 @@ class Compactions:
         sizes = {file["name"]: file["size"] for file in self._db.live_files()}
         names = frozenset(sizes)
         held: set[str] = set()
+        now = time.monotonic()
+        is_overdue = now - self._deferred_since >= OVERDUE_SECONDS
         for hold in holds:
             if hold.files is None:
-                hold.files = names
-            else:
+                hold.files, hold.seen_at = names, now
+            elif not is_overdue or now - hold.seen_at >= OVERDUE_SECONDS / 2:
                 held |= hold.files
         return sum(sizes[name] for name in held & names)
 
@@ -181,13 +195,14 @@ class Compactions:
         """
         self.is_deferred = held > 0 and not self._fits_beside_views(free_bytes, held)
         if self.is_deferred:
+            self._deferred_since = min(self._deferred_since, time.monotonic())
             return
         self.is_running, self.is_requested = True, False
         try:
             if not self.is_paused or self._live_records_fit(free_bytes):
                 self._compact_all()
         finally:
-            self.is_running = False
+            self.is_running, self._deferred_since = False, math.inf
 
     def _fits_beside_views(self, free_bytes: int, held: int) -> bool:
         """
