@@ -222,7 +222,7 @@ class Node(PumpObserver):
             self.settings.progress_seconds,
             pool=SharedPool(self.settings.max_watches),
         )
-        self.backups = Backups(store, self.clocks.now, self.pump.disk.room)
+        self.backups = Backups(store, self.clocks.now, self.pump.disk.scratch_room)
         self.reports = Reports(
             self.pump,
             lambda: list(network.connected()),

@@ -133,6 +133,16 @@ class DiskHealth:
             raise DiskFull(str(self.full))
         return room
 
+    def scratch_room(self) -> int:
+        """
+        Measure the free space, and return how many bytes temporary files beside the
+        store may take without spending a reserve.
+
+        @raise DiskFull: not even entries fit.
+        """
+        room = self.room()
+        return room if self.usable_bytes is None else self.usable_bytes
+
     def headroom(self) -> int | None:
         """
         The bytes by which the store can grow before writes are refused, if the Raft log

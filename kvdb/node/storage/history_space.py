@@ -17,6 +17,7 @@ Rules:
 
 * a minority or a learner never shortens the history, and a voter without a recent
   report counts as having space;
+* a disk that is suddenly full for a few seconds costs no history;
 * with `history_revisions` 0 and no `history_seconds`, nothing is discarded or slowed;
 * all figures are estimates from this member's disk, and none is replicated.
 """
@@ -36,6 +37,7 @@ from kvdb.node.pump import Pump
 from kvdb.node.storage.garbage import INHERITED_GARBAGE_BYTES
 from kvdb.peer.report import HistoryReport, MemberReport
 from kvdb.store.engine.base import Engine
+from kvdb.store.history import MARK_BYTES
 from kvdb.store.membership.member_rules import voters_of
 
 log = Logger(namespace="kvdb.node")
@@ -61,12 +63,36 @@ MIN_BYTES_PER_SECOND: Final = 8 << 20
 """The lowest rate to which writes are slowed down while they wait for the space of
 discarded history."""
 
+DIP_SECONDS: Final = 10.0
+"""For this many seconds, a disk that has become full still counts as having the space
+that it had before.  Another program may soon delete the file that has filled it, and
+discarded history never comes back."""
+
 SHORTENED: Final = (
     "less history is kept than was configured, because the disks have no space for"
     " more: free some space, or lower --history or --history-bytes"
 )
 
 _UNLIMITED: Final = sys.maxsize
+
+
+@define(slots=True, eq=False)
+class _Dip:
+    """Tells a disk that has only just become full from one that stays full."""
+
+    _pump: Pump
+    _began: tuple[float, int] | None = None  # the time, and `Store.deleted_bytes`
+
+    def may_pass(self, *, is_full: bool) -> bool:
+        """Whether the disk is full, but it is too early to discard history for that."""
+        if not is_full:
+            self._began = None
+            return False
+        now, deleted = self._pump.clock.seconds(), self._pump.store.deleted_bytes
+        self._began = self._began or (now, deleted)
+        since, deleted_before = self._began
+        # Clients that delete keys to free space gain none until the history is cut.
+        return now - since < DIP_SECONDS and deleted - deleted_before < MARK_BYTES
 
 
 @define(slots=True, eq=False)
@@ -94,6 +120,11 @@ class HistorySpace:
     # `Store.swept_bytes` at the start of the last reclaim, and of the last finished one
     _reclaiming_bytes: int = field(default=0, init=False)
     _reclaimed_bytes: int = field(default=0, init=False)
+    _own_dip: _Dip = field(init=False)
+    _earlier_dip: _Dip = field(init=False)  # of the voters that run an earlier release
+
+    def __attrs_post_init__(self) -> None:
+        self._own_dip, self._earlier_dip = _Dip(self._pump), _Dip(self._pump)
 
     def report(self) -> HistoryReport:
         """What this member tells the others about its space for history."""
@@ -113,12 +144,15 @@ class HistorySpace:
 
     def check(self) -> None:
         """Update the findings, and the rate of writes.  Called at every tick."""
+        before = self._own_limit
         self._own_limit, self._pump.gate.space_rate = _UNLIMITED, math.inf
         self.is_reclaim_due = self.is_short = False
         # A damaged store is neither swept nor rewritten.
         if not self._pump.store.engine.damage.reason:
             self._follow_engine()
             self._measure()
+        if self._own_dip.may_pass(is_full=self._pump.disk.full is not None):
+            self._own_limit = before
         self._ask_voters()
         self._update_warning()
 
@@ -160,18 +194,21 @@ class HistorySpace:
 
     def _ask_voters(self) -> None:
         """Set `limit` from the reports of the voters."""
-        limits = []
+        limits, earlier_full = [], 0
         for node in voters_of(self._pump.store.conf_state):
             if node == self._pump.node_id:
                 limits.append(self._own_limit)
             elif (found := self.report_of(node)) is None:
                 limits.append(_UNLIMITED)
-            elif (history := found[1].history) is None:
-                # An earlier release says only whether its disk is full.
-                limits.append(0 if found[1].is_full else _UNLIMITED)
-            else:
+            elif (history := found[1].history) is not None:
                 limits.append(history.limit)
                 self.note_cut(history.cut_revision)
+            elif found[1].is_full:  # an earlier release says no more than that
+                earlier_full += 1
+            else:
+                limits.append(_UNLIMITED)
+        may_pass = self._earlier_dip.may_pass(is_full=earlier_full > 0)
+        limits += [_UNLIMITED if may_pass else 0] * earlier_full
         limits.sort(reverse=True)
         self.limit = limits[len(limits) // 2] if limits else _UNLIMITED
 

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from kvdb.node.storage.history_space import MIN_BYTES_PER_SECOND, SHORTENED
+from kvdb.store.commands import Delete
 from kvdb.store.engine.memory import MemoryEngine
 from tests.node.cluster import Cluster, url
 
@@ -56,6 +57,40 @@ def test_the_oldest_history_gives_way_as_other_files_grow(settings):
     assert SHORTENED not in node.status().warnings
 
 
+def test_a_disk_that_is_full_for_a_moment_costs_no_history():
+    cluster = with_history(1)
+    node, disk = cluster.leader(), cluster.machines[1].disk
+    for _ in range(2):
+        set_disk(cluster, node, -140 * MIB)
+        run(cluster, 8)
+        assert node.pump.disk.full
+        disk.space = 100 << 30
+        run(cluster, 1)
+    assert node.store.compacted_revision == 0
+    set_disk(cluster, node, -140 * MIB)
+    run(cluster, 11)
+    assert node.store.history_bytes() == 0
+
+
+def test_deleted_values_leave_the_history_of_a_full_disk_at_once():
+    cluster = with_history(1)
+    node = cluster.leader()
+    cluster.put(node, b"large", bytes(2 * MIB))
+    set_disk(cluster, node, -140 * MIB)
+    run(cluster, 1)
+    cluster.result(node.write(Delete(b"large")))
+    run(cluster, 1)
+    assert node.store.history_bytes() == 0
+
+
+def test_temporary_files_of_a_snapshot_do_not_spend_the_reserve(monkeypatch):
+    cluster = Cluster(1)
+    node = cluster.leader()
+    monkeypatch.setattr(MemoryEngine, "compaction_bytes", 100 * MIB)
+    cluster.machines[1].disk.space = 160 * MIB
+    assert 0 < node.backups.room() < 60 * MIB
+
+
 def test_nothing_is_discarded_or_slowed_if_all_history_is_to_be_kept():
     cluster = with_history(1, history_revisions=0)
     node = cluster.leader()
@@ -94,7 +129,9 @@ def test_full_members_of_an_earlier_release_get_space():
     cluster = with_history(3)
     run(cluster, 2, lambda report: evolve(report, history=None))
     assert cluster.leader().store.compacted_revision == 0
-    run(cluster, 2, lambda report: evolve(report, history=None, is_full=True))
+    run(cluster, 8, lambda report: evolve(report, history=None, is_full=True))
+    assert cluster.leader().store.compacted_revision == 0
+    run(cluster, 4, lambda report: evolve(report, history=None, is_full=True))
     assert cluster.leader().store.history_bytes() == 0
 
 
