@@ -189,7 +189,7 @@ def test_a_lease_is_for_those_who_may_write_its_keys(member, name, fields, forei
 
 
 def test_an_idempotency_key_leads_to_no_lease_of_others(member):
-    for user, key, status in (("single", "/k", 204), ("both", "/x", 403)):
+    for user, key, status in (("single", "/k", 204), ("both", "/x", 422)):
         headers = {**basic(user), "Idempotency-Key": "the same"}
         reply = member.server.ask("PUT", f"{key}?ttl=60", b"", **headers)
         assert reply.status == status
