@@ -9,8 +9,9 @@ with the same signature.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvdb.client.leases import KeptLease
 from kvdb.client.locks import Lock
@@ -21,6 +22,25 @@ from kvdb.client.watch import Watch
 from kvdb.former_names import keep_former_names
 
 T = TypeVar("T")
+
+INHERITED: Final = "opened before the process was forked: open it again"
+"""The message for the use of a watch, lease or recipe of a parent process."""
+
+
+class ProcessBound:
+    """The base of the objects that work only in the process that created them."""
+
+    def __init__(self) -> None:
+        self._process = os.getpid()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._process != os.getpid()
+
+    def _check_process(self) -> None:
+        """@raise RuntimeError: a parent process created this object."""
+        if self._is_inherited:
+            raise RuntimeError(INHERITED)
 
 
 class Block(Protocol):
@@ -37,13 +57,14 @@ class Block(Protocol):
 B = TypeVar("B", bound=Block)
 
 
-class Wrapper(Generic[B]):
+class Wrapper(ProcessBound, Generic[B]):
     """
     The base of the adapters that wrap a watch, kept lease or lock of the Twisted client
     for use in a `with` or `async with` block.
     """
 
     def __init__(self, inner: B) -> None:
+        super().__init__()
         self._inner = inner
 
     async def _enter(self, results: list[bool]) -> None:
@@ -111,7 +132,7 @@ class LeaseState(Wrapper[KeptLease]):
     @property
     def is_lost(self) -> bool:
         """Whether the lease has ended, or could not be renewed in time."""
-        return self._inner.is_lost
+        return self._is_inherited or self._inner.is_lost
 
     def check(self) -> None:
         """
@@ -119,6 +140,7 @@ class LeaseState(Wrapper[KeptLease]):
 
         @raise LeaseLost: the lease is lost.
         """
+        self._check_process()
         self._inner.check()
 
 
@@ -142,7 +164,7 @@ class LockState(Wrapper[Lock]):
         """
         Whether the lock was acquired, and has been neither released nor lost since.
         """
-        return self._inner.is_held
+        return not self._is_inherited and self._inner.is_held
 
     @property
     def key(self) -> bytes:
@@ -165,12 +187,13 @@ class MappingState(Wrapper[WatchedMapping[T]], SnapshotReader[T]):
 
     def snapshot(self) -> Snapshot[T]:
         """Return the current contents, for reading several keys at one revision."""
+        self._check_process()  # in a child, nothing updates the mapping
         return self._inner.snapshot()
 
     @property
     def is_connected(self) -> bool:
         """Whether the mapping is connected to a member, and so receives changes."""
-        return self._inner.is_connected
+        return not self._is_inherited and self._inner.is_connected
 
     @property
     def staleness(self) -> float:
@@ -192,7 +215,7 @@ class RegistrationState(Wrapper[Registration]):
     @property
     def is_registered(self) -> bool:
         """Whether the key exists with this process's lease, as far as it can know."""
-        return self._inner.is_registered
+        return not self._is_inherited and self._inner.is_registered
 
 
 class JobState(Wrapper[Job]):
@@ -224,7 +247,7 @@ class JobState(Wrapper[Job]):
     @property
     def is_held(self) -> bool:
         """Whether the claim has been neither finished nor lost."""
-        return self._inner.is_held
+        return not self._is_inherited and self._inner.is_held
 
 
 async def keep_job(claim: Awaitable[Job | None], jobs: list[Job]) -> None:

@@ -113,6 +113,27 @@ class Settings:
         self._create = partial(make, endpoints=self._idle.endpoints)
         self._make_plain = partial(self._create, wiring, spread=spread)
 
+    def _own(self) -> Client:
+        """Return this process's client for plain calls."""
+        if self._process != os.getpid():
+            # Each worker of a server that forks chooses its own endpoint, and none
+            # inherits the request slots of its parent's threads.
+            plain = self._make_plain()
+            plain._calls.usage.is_closed = self._idle._calls.usage.is_closed
+            self._forked()
+            self._idle, self._process = plain, os.getpid()
+        return self._idle
+
+    def _forked(self) -> None:
+        """Forget what belongs to the parent process, at the first call in a child."""
+
+    def _with_own_slots(self) -> Client:
+        """Create a client for plain calls that shares all but the request slots."""
+        plain = self._own()._calls
+        calls = plain.over(Clock, plain.transport)
+        wiring = Wiring(Clock, lambda *_: plain.transport, lambda *_: calls)
+        return self._create(wiring, spread=False)  # it shares the spread endpoints
+
     def _make(self, reactor: Any) -> Client:
         """Create the client on `reactor` for everything but plain calls."""
         from kvdb.client.network.on_reactor import ReactorTransport

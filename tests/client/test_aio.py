@@ -167,7 +167,7 @@ def test_a_second_cancellation_ends_the_cleanup() -> None:
     assert story == ["cleaning up", "cancelled"]
 
 
-def test_a_client_belongs_to_one_event_loop_at_a_time() -> None:
+def test_a_client_serves_several_event_loops() -> None:
     client = aio.Client("http://localhost:1")
 
     async def use() -> str:
@@ -179,8 +179,7 @@ def test_a_client_belongs_to_one_event_loop_at_a_time() -> None:
     ):
         assert first.run(use()) == "connection refused"
         assert first.run(use()) == "connection refused"
-        with pytest.raises(RuntimeError, match="another event loop"):
-            second.run(use())
+        assert second.run(use()) == "connection refused"
         first.close()
         assert second.run(use()) == "connection refused"
 

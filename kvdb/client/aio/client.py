@@ -8,7 +8,8 @@ Rules:
 
 * a cancelled task cancels its call, and continues once the call has cleaned up: a lock
   that it waited for, for example, is then free for others;
-* a client belongs to the event loop that used it first, until that loop is closed.
+* several event loops may use a client at the same time.  They share its connections,
+  and each has its own request slots, watches and recipes.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from typing import (
 
 from kvdb.client import arguments
 from kvdb.client import client as twisted
+from kvdb.client.aio.per_loop import PerLoop
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
 from kvdb.client.listing import Listing
 from kvdb.client.listing_types import ListMethod, PagesMethod
@@ -143,6 +145,24 @@ class _Get(Protocol):
     ) -> Value | None: ...
 
 
+class _OnLoop:
+    """
+    A client's parts for one event loop.
+
+    @ivar plain: the client for plain calls.
+    @ivar bound: the client for watches and recipes, once one is needed.
+    """
+
+    def __init__(self, plain: twisted.Client) -> None:
+        self.plain = plain
+        self.bound: twisted.Client | None = None
+
+    async def close_recipes(self) -> None:
+        """Close the watches and recipes; to be called on their event loop."""
+        if self.bound is not None:
+            await wrappers.run(self.bound.close())
+
+
 class Client(Settings):
     """
     A client of a kvdb cluster, for asyncio::
@@ -154,21 +174,25 @@ class Client(Settings):
     """
 
     _transport = LoopTransport
-    _loop: asyncio.AbstractEventLoop | None = None
-    _bound: twisted.Client | None = None
+
+    @property
+    def _loops(self) -> PerLoop[_OnLoop]:
+        # `cached_property` would take a lock that a fork may leave held, or would race.
+        state = vars(self)
+        loops: PerLoop[_OnLoop]
+        loops = state.get("_per_loop") or state.setdefault("_per_loop", PerLoop())
+        return loops
+
+    def _here(self) -> _OnLoop:
+        return self._loops.here(lambda: _OnLoop(self._with_own_slots()))
 
     def _plain(self) -> twisted.Client:
         """
         The client for plain calls, whose coroutines go through `_run`.
 
-        @raise RuntimeError: no event loop is running, or another loop uses this client.
+        @raise RuntimeError: no event loop is running.
         """
-        loop = asyncio.get_running_loop()
-        if self._loop is not loop:
-            if self._loop is not None and not self._loop.is_closed():
-                raise RuntimeError("another event loop uses this client")
-            self._loop, self._bound = loop, None
-        return self._idle
+        return self._here().plain
 
     def _run(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
         """Make a plain call awaitable.  Only that of a fake cluster is not already."""
@@ -178,24 +202,39 @@ class Client(Settings):
         """
         The client for the watches and recipes of the running event loop.
 
-        @raise RuntimeError: no event loop is running, or another loop uses this client.
+        @raise RuntimeError: no event loop is running.
         """
-        self._plain()
-        if self._bound is None:
+        here = self._here()
+        if here.bound is None:
             from kvdb.client.network.loop_reactor import LoopReactor
 
-            self._bound = self._make(LoopReactor(asyncio.get_running_loop()))
-        return self._bound
+            here.bound = self._make(LoopReactor(asyncio.get_running_loop()))
+        return here.bound
 
     async def close(self) -> None:
         """
-        Close the client's connections, watches and recipes.  Using the client
-        afterwards reopens it with a warning.
+        Close the client's connections, and its watches and recipes on all running
+        event loops.  Using the client afterwards reopens it with a warning.
         """
         plain = self._plain()
+        own: _OnLoop | None = None
+        others: list[asyncio.Future[None]] = []
+        for loop, parts in self._loops.items():
+            if loop is asyncio.get_running_loop():
+                own = parts
+            elif parts.bound is not None and loop.is_running():
+                work = parts.close_recipes()
+                try:
+                    closing = asyncio.run_coroutine_threadsafe(work, loop)
+                except RuntimeError:  # the loop was closed meanwhile
+                    work.close()
+                else:
+                    others.append(asyncio.wrap_future(closing))
         try:
-            if self._bound is not None:
-                await wrappers.run(self._bound.close())
+            if own is not None:
+                await own.close_recipes()
+            if others:  # with a timeout, since another loop may stop at any time
+                await asyncio.wait(others, timeout=plain._calls.timeout)
         finally:
             await self._run(plain.close())
 

@@ -87,8 +87,6 @@ class _Client(Client):
         self._clients: dict[LoopTimers, twisted.Client] = {}
 
     def _client(self) -> twisted.Client:
-        # Unlike a real client, this one serves several event loops at a time, so that a
-        # test can share it with the application.
         timers = self._time.here()
         with self._time.lock:
             if timers not in self._clients:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any, Generic, Self, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -25,6 +26,7 @@ from kvdb.client.adapters import (
     Wrapper,
     keep_job,
 )
+from kvdb.client.aio.per_loop import PerLoop
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.model import Event
@@ -57,18 +59,24 @@ class _Block(Wrapper[B]):
     The base of the asyncio watch, kept lease and lock, which supports `async with`.
     """
 
+    async def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        if self._is_inherited:
+            work.close()
+        self._check_process()
+        return await run(work)
+
     async def __aenter__(self) -> Self:
         results: list[bool] = []
         try:
-            await run(self._enter(results))
+            await self._run(self._enter(results))
         except asyncio.CancelledError as error:
             if results:  # it succeeded just as the task was cancelled
-                await run(self._undo_enter(error))
+                await self._run(self._undo_enter(error))
             raise
         return self
 
     async def __aexit__(self, kind: Any, error: Any, traceback: Any) -> None:
-        await run(self._inner.__aexit__(kind, error, traceback))
+        await self._run(self._inner.__aexit__(kind, error, traceback))
 
 
 class Watch(_Block[watch.Watch], WatchState):
@@ -88,7 +96,7 @@ class Watch(_Block[watch.Watch], WatchState):
     async def _next(self, whole_revision: bool) -> Sequence[Event]:
         # The task may be cancelled after `run` has its result, so the events are taken
         # only once the task runs again.  Another task may have taken them by then.
-        while await run(self._inner._has_events()):
+        while await self._run(self._inner._has_events()):
             if events := self._inner._take(whole_revision):
                 return events
         return []
@@ -103,7 +111,7 @@ class Watch(_Block[watch.Watch], WatchState):
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
-        await run(self._inner.close())
+        await self._run(self._inner.close())
 
 
 class KeptLease(_Block[leases.KeptLease], LeaseState):
@@ -115,6 +123,7 @@ class KeptLease(_Block[leases.KeptLease], LeaseState):
         """
         Return a future that is done when the lease is lost.  The caller may cancel it.
         """
+        self._check_process()
         return self._inner.when_lost().asFuture(asyncio.get_running_loop())
 
 
@@ -142,7 +151,7 @@ class Lock(_Block[locks.Lock], LockState):
         """
         results: list[bool] = []
         try:
-            await run(self._acquire(timeout, results))
+            await self._run(self._acquire(timeout, results))
         except asyncio.CancelledError as error:
             if any(results):  # it succeeded just as the task was cancelled
                 await self.__aexit__(type(error), error, None)
@@ -156,7 +165,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock was lost while it was held.
         @raise RuntimeError: the lock was never acquired, or is released already.
         """
-        await run(self._inner.release())
+        await self._run(self._inner.release())
 
     async def proclaim(self, value: Bytes | str) -> None:
         """
@@ -165,7 +174,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock is not held any more.
         @raise RuntimeError: the lock was never acquired.
         """
-        await run(self._inner.proclaim(value))
+        await self._run(self._inner.proclaim(value))
 
 
 class _Service(_Block[S]):
@@ -177,7 +186,7 @@ class _Service(_Block[S]):
 
     async def close(self) -> None:
         """Stop the recipe's background work, and wait until it has cleaned up."""
-        await run(self._inner.close())
+        await self._run(self._inner.close())
 
 
 class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
@@ -213,7 +222,7 @@ class Job(_Block[queue.Job], JobState):
 
         @return: False if the claim was lost or released, so that the job may run again.
         """
-        return await run(self._inner.ack())
+        return await self._run(self._inner.ack())
 
     async def release(self, *, delay: float = 0) -> None:
         """
@@ -222,7 +231,7 @@ class Job(_Block[queue.Job], JobState):
         @param delay: seconds for which no worker gets the job.  This call does not wait
             for them, and the delay holds even if this process ends.
         """
-        await run(self._inner.release(delay=delay))
+        await self._run(self._inner.release(delay=delay))
 
 
 class _Reopening(Generic[T]):
@@ -233,16 +242,12 @@ class _Reopening(Generic[T]):
     """
 
     def __init__(self, inner: T, reopen: Callable[[], T] | None = None) -> None:
-        self._opened = inner
-        self._reopen = reopen
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._reopen = reopen or (lambda: inner)
+        self._opened: PerLoop[T] = PerLoop()
 
     @property
     def _inner(self) -> T:
-        loop = asyncio.get_running_loop()
-        if self._reopen and self._loop is not loop:
-            self._opened, self._loop = self._reopen(), loop
-        return self._opened
+        return self._opened.here(self._reopen)
 
 
 class WorkQueue(_Reopening[queue.WorkQueue]):
@@ -295,13 +300,19 @@ class WorkQueue(_Reopening[queue.WorkQueue]):
         that a worker has already stays claimed, so that the worker can finish it.
         """
         self._is_stopped = True
-        self._opened.stop()
+        for loop, inner in self._opened.items():
+            if loop is asyncio._get_running_loop():
+                inner.stop()
+            else:
+                with suppress(RuntimeError):  # the loop was closed meanwhile
+                    loop.call_soon_threadsafe(inner.stop)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Job:
-        job = None if self._is_stopped else await self._claim(self._inner.next_job())
+        inner = self._inner  # first, so that `stop` in another thread cannot miss it
+        job = None if self._is_stopped else await self._claim(inner.next_job())
         if job is None:
             raise StopAsyncIteration
         return job

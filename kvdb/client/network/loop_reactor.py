@@ -11,6 +11,7 @@ Rule: nothing in the client may import the global reactor, since that would inst
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -60,6 +61,9 @@ class LoopReactor:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        # A child shares the loop's epoll with its parent, and must leave it alone when
+        # it finalizes what it has inherited.
+        self._process = os.getpid()
 
     def callLater(
         self, delay: float, work: Callable[..., object], *args: Any, **kwargs: Any
@@ -69,16 +73,20 @@ class LoopReactor:
 
     def addReader(self, reader: Any) -> None:
         """Call the method `doRead` of `reader` whenever its descriptor is readable."""
-        self._loop.add_reader(reader.fileno(), reader.doRead)
+        if self._process == os.getpid():
+            self._loop.add_reader(reader.fileno(), reader.doRead)
 
     def addWriter(self, writer: Any) -> None:
         """Call the method `doWrite` of `writer` whenever its descriptor is writable."""
-        self._loop.add_writer(writer.fileno(), writer.doWrite)
+        if self._process == os.getpid():
+            self._loop.add_writer(writer.fileno(), writer.doWrite)
 
     def removeReader(self, reader: Any) -> None:
         """Undo `addReader`."""
-        self._loop.remove_reader(reader.fileno())
+        if self._process == os.getpid():
+            self._loop.remove_reader(reader.fileno())
 
     def removeWriter(self, writer: Any) -> None:
         """Undo `addWriter`."""
-        self._loop.remove_writer(writer.fileno())
+        if self._process == os.getpid():
+            self._loop.remove_writer(writer.fileno())

@@ -8,6 +8,7 @@ connection outlives a loop, and serves the next `asyncio.run` instead of leaking
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from select import POLLIN, POLLOUT
@@ -73,12 +74,13 @@ class _Slots:
 
 
 class LoopTransport(SocketTransport):
-    """A transport for the tasks of one event loop at a time."""
+    """A transport for the tasks of any event loops; each loop needs its own slots."""
 
     async def wait(
         self, exchanges: Sequence[SocketExchange[Any]], seconds: float
     ) -> bool:
         loop = asyncio.get_running_loop()
+        process = os.getpid()
         end = now() + seconds
         while True:
             pause = min(seconds, LONGEST_SLEEP)
@@ -102,6 +104,8 @@ class LoopTransport(SocketTransport):
                 await waiter
             finally:
                 timer.cancel()
+                if process != os.getpid():
+                    wanted.clear()  # a child that finalizes this has its parent's epoll
                 for descriptor, events in wanted:
                     if events & POLLIN:
                         loop.remove_reader(descriptor)
@@ -119,6 +123,9 @@ class LoopTransport(SocketTransport):
 
         def cancel() -> None:
             with suppress(RuntimeError):  # its event loop is closed
-                task.cancel()
+                if asyncio._get_running_loop() is task.get_loop():
+                    task.cancel()
+                    return
+                task.get_loop().call_soon_threadsafe(task.cancel)
 
         return cancel

@@ -32,5 +32,10 @@ def check_caller() -> None:
     """
     if sys.is_finalizing():
         raise Exiting
-    if threading.current_thread().name == LOOP_THREAD_NAME:
+    thread = threading.current_thread()
+    # After a fork in C, `threading` may take a new thread for one of the parent's.
+    if (
+        thread.name == LOOP_THREAD_NAME
+        and thread.native_id == threading.get_native_id()
+    ):
         raise RuntimeError("a function that the client calls cannot call the client")

@@ -11,7 +11,6 @@ to one thread at a time.
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import (
     AsyncIterator,
@@ -183,15 +182,8 @@ class Client(Settings):
     _transport = BlockingTransport
     _bound: _Session | None = None
 
-    def _own(self) -> twisted.Client:
-        """Return this process's client for plain calls."""
-        if self._process != os.getpid():
-            # Each worker of a server that forks chooses its own endpoint, and none
-            # inherits the request slots of its parent's threads.
-            plain = self._make_plain()
-            plain._calls.usage.is_closed = self._idle._calls.usage.is_closed
-            self._idle, self._bound, self._process = plain, None, os.getpid()
-        return self._idle
+    def _forked(self) -> None:
+        self._bound = None
 
     def _plain(self) -> tuple[twisted.Client, _Run]:
         """Return the client for a plain call, and the function that runs the call."""

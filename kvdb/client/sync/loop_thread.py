@@ -4,8 +4,8 @@ The thread that runs the watches, kept leases and recipes of blocking clients.
 Rules:
 
 * a process has one such thread, which starts when a client first needs it;
-* a child process (`os.fork`) starts its own, and uses nothing that it inherited: the
-  sockets and the selector are shared with its parent;
+* a forked child starts its own, and uses nothing that it inherited.  It is recognized
+  by its process id, because uWSGI forks without running Python's fork hooks;
 * a call whose caller is interrupted is cancelled, so that it cleans up;
 * what closes something works wherever Python destroys objects: in any thread, also this
   one, and while it is exiting, when this thread has been stopped.
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -24,6 +25,7 @@ from typing import Any, Final, Protocol, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from kvdb.client.adapters import INHERITED
 from kvdb.client.network.loop_reactor import LoopReactor
 from kvdb.client.sync.callers import LOOP_THREAD_NAME, Exiting
 
@@ -61,18 +63,28 @@ class LoopThread:
 
     @ivar reactor: for the clients; used in this thread only.
     @ivar lock: held while a client is created for this thread.
-    @ivar is_inherited: whether the thread belongs to a parent process.
     """
 
     def __init__(self) -> None:
-        self._loop = asyncio.SelectorEventLoop()
+        # Unlike epoll, poll has no state in the kernel that a child could change.
+        self._loop = asyncio.SelectorEventLoop(selectors.PollSelector())
         self.reactor = LoopReactor(self._loop)
         self.lock = threading.Lock()
-        self.is_inherited = False
+        self._process = os.getpid()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name=LOOP_THREAD_NAME, daemon=True
         )
+        # A child that is forked in C while this thread holds or wants the GIL waits
+        # for it forever.  So let the thread become idle before the caller goes on.
+        is_running = threading.Event()
+        self._loop.call_soon(is_running.set)
         self._thread.start()
+        is_running.wait()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the thread belongs to a parent process."""
+        return self._process != os.getpid()
 
     def run(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
         if sys.is_finalizing():
@@ -80,7 +92,7 @@ class LoopThread:
             raise Exiting
         if self.is_inherited:
             work.close()
-            raise RuntimeError("opened before the process was forked: open it again")
+            raise RuntimeError(INHERITED)
         if threading.get_ident() == self._thread.ident:
             work.close()
             raise RuntimeError(
@@ -112,7 +124,7 @@ class LoopThread:
     def end(self, work: Coroutine[Any, Any, object]) -> None:
         if sys.is_finalizing():
             work.close()  # the connections end with the process
-        elif threading.get_ident() == self._thread.ident:
+        elif threading.get_ident() == self._thread.ident and not self.is_inherited:
             leave(work)
         else:
             self.run(work)
@@ -159,32 +171,10 @@ def begun(
     return working
 
 
-class _Process:
-    """
-    The I/O thread of this process's blocking clients, and those left over by forks.
-
-    @ivar inherited: the `LoopThread` objects of ancestor processes.  They stay
-        referenced, because Python would otherwise close their event loops.
-    """
-
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
-        self.thread: LoopThread | None = None
-        self.inherited: list[LoopThread] = []
-
-    def forked(self) -> None:
-        """
-        Set the inherited I/O thread aside in a forked child, where it no longer runs.
-        """
-        self.lock = threading.Lock()
-        if self.thread is not None:
-            self.thread.is_inherited = True
-            self.inherited.append(self.thread)
-            self.thread = None
-
-
-_process: Final = _Process()
-os.register_at_fork(after_in_child=_process.forked)
+# Both are keyed by process id.  So a child takes no lock that was held at the fork, and
+# its ancestors' threads stay referenced, whose work Python would otherwise finalize.
+_threads: Final[dict[int, LoopThread]] = {}
+_starting: Final[dict[int, threading.Lock]] = {}
 
 
 def loop_thread() -> LoopThread:
@@ -193,10 +183,11 @@ def loop_thread() -> LoopThread:
 
     @raise Exiting: the thread would have to start while Python is exiting.
     """
-    thread = _process.thread
-    if thread is None:
+    process = os.getpid()
+    if process not in _threads:
         if sys.is_finalizing():
             raise Exiting
-        with _process.lock:
-            thread = _process.thread = _process.thread or LoopThread()
-    return thread
+        with _starting.setdefault(process, threading.Lock()):
+            if process not in _threads:
+                _threads[process] = LoopThread()
+    return _threads[process]

@@ -16,6 +16,7 @@ from kvdb.client.adapters import (
     LeaseState,
     LockState,
     MappingState,
+    ProcessBound,
     RegistrationState,
     WatchState,
     Wrapper,
@@ -28,9 +29,9 @@ from kvdb.client.logs import logger
 from kvdb.client.model import Event
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
-from kvdb.client.recipes.mapping import Snapshot
 from kvdb.client.recipes.service import Service
 from kvdb.client.sync.loop_thread import LoopThread, Runner, loop_thread
+from kvdb.client.sync.uwsgi import report_unsafe_forks
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Service)
@@ -183,6 +184,7 @@ class _Service(_Block[S]):
 
     def start(self) -> Self:
         """Start the recipe without a `with` block, and return it once it is usable."""
+        report_unsafe_forks()
         return self.__enter__()
 
     def close(self) -> None:
@@ -195,13 +197,6 @@ class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
     A local, read-only mapping of the keys with a prefix, which follows their changes
     during a `with` block.  Its keys are text, without the prefix.
     """
-
-    def snapshot(self) -> Snapshot[T]:
-        """Return the current contents, for reading several keys at one revision."""
-        # In a forked child nothing updates the mapping, which must not go unnoticed.
-        if isinstance(self._runner, LoopThread) and self._runner.is_inherited:
-            raise RuntimeError("opened before the process was forked: open it again")
-        return super().snapshot()
 
 
 class Registration(_Service[registration.Registration], RegistrationState):
@@ -372,7 +367,7 @@ class Counter(_Reopening[counter.Counter]):
         return self._runner.run(self._inner.add(amount, retry_of=retry_of))
 
 
-class Leadership:
+class Leadership(ProcessBound):
     """
     One period in which this process leads, as the function of `Client.lead` sees it.
 
@@ -382,6 +377,7 @@ class Leadership:
     """
 
     def __init__(self, inner: leadership.Leadership, runner: Runner) -> None:
+        super().__init__()
         self.key = inner.key
         self.revision = inner.revision
         self._inner = inner
@@ -390,7 +386,7 @@ class Leadership:
     @property
     def is_held(self) -> bool:
         """Whether this process still leads.  Once false, it stays false."""
-        return self._inner.is_held
+        return not self._is_inherited and self._inner.is_held
 
     def check(self) -> None:
         """
@@ -398,6 +394,7 @@ class Leadership:
 
         @raise LeaseLost: the leadership has ended.
         """
+        self._check_process()
         self._inner.check()
 
     def wait(self, timeout: float | None = None) -> bool:
