@@ -87,7 +87,7 @@ def member_of(pid):
 def test_django_under_gunicorn(tmp_path):
     pytest.importorskip("django")
     pytest.importorskip("gunicorn")
-    config, views = python_blocks(PAGE, "Django under gunicorn")
+    config, views, _ = python_blocks(PAGE, "Django under gunicorn")
     (tmp_path / "gunicorn.conf.py").write_text(config)
     (tmp_path / "views.py").write_text(views)
     (tmp_path / "wsgi.py").write_text(WSGI)
