@@ -649,7 +649,9 @@ class Client(LeaseCalls, ClusterCalls):
         """
         if not isinstance(document, Mapping):
             raise TypeError(f"document: requires a dict, not {type(document).__name__}")
-        body = json.dumps(dict(document)).encode()
+        # Escapes would triple the size of text.  Only lone surrogates still need them.
+        text = json.dumps(dict(document), ensure_ascii=False)
+        body = text.encode(errors="backslashreplace")
         kind = {"Content-Type": "application/json"}
         request = HTTPRequest("POST", "/_/txn", body, kind)
         response = await self._calls.write(request, idempotency_key)

@@ -16,6 +16,8 @@ Rule: arguments are validated when the transaction is sent, before anything is s
 
 from __future__ import annotations
 
+import json
+from base64 import b64encode
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -30,6 +32,8 @@ __all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "documen
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 """The values that the `relation` of a `Compare` can have."""
+
+_quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 @frozen(slots=True)
@@ -122,6 +126,19 @@ def _items(name: str, items: Any) -> list[Any]:
     return list(items)
 
 
+def _field(name: str, data: bytes) -> dict[str, str]:
+    """
+    Return the JSON field for a key or a value: text, unless Base64 is shorter.  The
+    limit on a body allows for Base64, but JSON takes six bytes for a control character.
+    """
+    field = text_field(name, data)
+    if (text := field.get(name)) is not None:
+        added_by_escapes = len(_quoted(text)) - len(text) - len('""')
+        if added_by_escapes > len(data) // 3 + len("_base64"):
+            return {f"{name}_base64": b64encode(data).decode("ascii")}
+    return field
+
+
 def _compare_fields(compare: Any) -> dict[str, Any]:
     if not isinstance(compare, Compare):
         raise TypeError(f"compares: requires a Compare, not {type(compare).__name__}")
@@ -132,7 +149,7 @@ def _compare_fields(compare: Any) -> dict[str, Any]:
         if number is not None:
             about[name] = arguments.number(name, number, 0)
     if compare.value is not None:
-        about |= text_field("value", value_bytes(compare.value))
+        about |= _field("value", value_bytes(compare.value))
     if compare.lease is not None:
         about["lease"] = arguments.lease_id("lease", compare.lease, or_none=True)
     if compare.exists is not None:
@@ -151,8 +168,8 @@ def _compare_fields(compare: Any) -> dict[str, Any]:
 def _operation_fields(operation: Any) -> dict[str, Any]:
     match operation:
         case Put():
-            fields = text_field("put", key_of("key", operation.key))
-            fields |= text_field("value", value_bytes(operation.value))
+            fields = _field("put", key_of("key", operation.key))
+            fields |= _field("value", value_bytes(operation.value))
             if operation.lease is not None:
                 fields["lease"] = arguments.lease_id("lease", operation.lease)
             return fields
@@ -160,7 +177,7 @@ def _operation_fields(operation: Any) -> dict[str, Any]:
             names = "delete", "delete_prefix"
             return _keys("Delete", operation.key, operation.prefix, *names)
         case Get():
-            return text_field("get", key_of("key", operation.key))
+            return _field("get", key_of("key", operation.key))
     raise TypeError(f"requires a Put, Delete or Get, not {type(operation).__name__}")
 
 
@@ -168,8 +185,8 @@ def _keys(
     what: str, key: Key | None, prefix: Key | None, of_key: str, of_prefix: str
 ) -> dict[str, Any]:
     if key is not None and prefix is None:
-        return text_field(of_key, key_of("key", key))
+        return _field(of_key, key_of("key", key))
     if key is None and prefix is not None:
         check = key_of if what == "Delete" else prefix_of
-        return text_field(of_prefix, check("prefix", prefix))
+        return _field(of_prefix, check("prefix", prefix))
     raise ValueError(f"{what}: requires either key or prefix")

@@ -640,6 +640,29 @@ def test_a_late_response_does_not_affect_another_key(node: Process, page: Any) -
     expect(page.get_by_role("button", name="Delete")).to_be_enabled()
 
 
+@pytest.mark.parametrize(
+    ("key", "path"),
+    [
+        ("/paths/a/b", "_/kv/paths/a/b"),
+        ("/paths/../b", "_/kv/paths%2F..%2Fb"),
+        ("paths//b", "_/key/paths%2F%2Fb"),
+        ("/..", "_/key/%2F.."),
+    ],
+)
+def test_slashes_are_encoded_only_where_a_proxy_would_change_them(
+    node: Process, page: Any, key: str, path: str
+) -> None:
+    visit(page, node, "/paths/")
+    page.get_by_role("button", name="New key").click()
+    page.get_by_label("Key", exact=True).fill(key)
+    page.get_by_label("Value", exact=True).fill("one")
+    with page.expect_request(lambda request: request.method == "PUT") as sent:
+        page.get_by_role("button", name="Create").click()
+    assert sent.value.url == f"{node.url}/{path}"
+    see(notification(page), f"Saved {key}")
+    assert ask("DELETE", f"{node.url}/{path}").status == 204
+
+
 def test_keys_without_a_leading_slash(node: Process, page: Any) -> None:
     """As programs for etcd write them."""
     for address in ("_/key/bare/a%20b", "_/key//bare/a%20b"):

@@ -43,12 +43,15 @@ port 12380 given as a host would mean 0.0.48.92.
 """
 
 _OWN_NAMES: Final = frozenset({b"/health", b"/metrics", b"/version", b"/_", b"/v3"})
-_ELSEWHERE: Final = (b"/_/", b"/v3/", b"/v3beta/", b"/v3alpha/", b"//")
+_ELSEWHERE: Final = (b"/_/", b"/v3/", b"/v3beta/", b"/v3alpha/")
 _PROBES: Final = (b"/livez", b"/readyz")
 """
 The prefixes of keys whose paths a member with `--etcd-probes` may treat as health
 probes.
 """
+
+_FRAGILE_SEGMENTS: Final = frozenset({b"", b".", b".."})
+"""The segments of a path that a proxy may remove or resolve."""
 
 
 def key_path(key: Key) -> str:
@@ -56,13 +59,22 @@ def key_path(key: Key) -> str:
     The URL path of a key.
 
     Most keys that begin with a slash are addressed at the root.  The explicit form
-    below `/_/kv` is used for kvdb's reserved names, for digits, which are member ids at
-    the root, and for a leading `//`, to which Twisted's client adds two slashes, as
-    does `urlunparse` from Python 3.12.6 on.  Other keys are below `/_/key/`.
+    below `/_/kv` is used for kvdb's reserved names, and for digits, which are member
+    ids at the root.  Other keys are below `/_/key/`.
+
+    If a key has an empty, `.` or `..` segment, its slashes are encoded, or a proxy that
+    cleans paths would address another key.  The slashes of other keys are not, because
+    some proxies refuse `%2F`.
 
     @raise TypeError, ValueError: the key is invalid.
     """
     raw = key_of("key", key)
+    rest = raw.removeprefix(b"/")
+    if rest and not _FRAGILE_SEGMENTS.isdisjoint(rest.split(b"/")):
+        # The keys `/.` and `/..` have no slash to encode but their first.
+        if rest == raw or rest in _FRAGILE_SEGMENTS:
+            return "/_/key/" + quote_from_bytes(raw, safe="")
+        return "/_/kv/" + quote_from_bytes(rest, safe="")
     path = quote_from_bytes(raw, safe="/")
     if not raw.startswith(b"/"):
         return "/_/key/" + path

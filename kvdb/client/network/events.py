@@ -10,9 +10,9 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-MAX_EVENT_BYTES: Final = 64 << 20
-"""The maximum size of an event: a value has at most 8 MiB, and each of its bytes takes
-up to six bytes in JSON."""
+MAX_EVENT_BYTES: Final = 100 << 20
+"""The maximum size of an event: a value and its previous value have at most 8 MiB each,
+and each of their bytes takes up to six bytes in JSON."""
 
 _LINE_END: Final = re.compile(rb"\r\n|\n|\r")
 

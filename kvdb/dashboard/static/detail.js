@@ -14,7 +14,13 @@ import { ValueEditor, viewOf } from "./value_editor.js";
 
 const FOLLOW_MS = 500; // the shortest interval between reads of a key that changes
 
-const pathOf = (key) => key.startsWith("/") ? "_/kv/" + percent(key.slice(1)) : "_/key/" + percent(key);
+function pathOf(key) {
+  const rest = key.replace(/^\//, "");
+  // Browsers and proxies resolve these segments, but some proxies refuse an encoded slash.
+  const isFragile = rest.split("/").some((segment) => ["", ".", ".."].includes(segment));
+  const encoded = (text) => (isFragile ? percent(text) : text.split("/").map(percent).join("/"));
+  return rest === key || rest === "." || rest === ".." ? "_/key/" + encoded(key) : "_/kv/" + encoded(rest);
+}
 const same = (a, b) => a.length === b.length && a.every((octet, at) => octet === b[at]);
 
 export class Detail {
@@ -220,7 +226,7 @@ export class Detail {
 
   /** Browsers remove "." and ".." from every URL, even if encoded. */
   #unaddressable(key = this.key) {
-    return /^\/?\.\.?$/.test(key);
+    return /^\.\.?$/.test(key);
   }
 
   #put(octets, revision) {
