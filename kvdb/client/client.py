@@ -26,7 +26,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
@@ -55,8 +55,10 @@ from kvdb.client.network.addresses import (
 )
 from kvdb.client.network.calls import Attempts, Calls, Endpoints, Wiring
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
+from kvdb.client.network.login import FileLogin
 from kvdb.client.value import Value
 from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.saved_text import FileSecret
 from kvdb.common.version import __version__
 
 if TYPE_CHECKING:
@@ -188,6 +190,8 @@ class Client(LeaseCalls, ClusterCalls):
             min(attempt_timeout, timeout),
             entropy,
         )
+        if self._calls.login is None:  # or else they are shared with another client
+            self._calls.login = _file_login(headers, token, user, password)
         if arguments.flag("spread", spread) and len(urls) > 1:
             self._calls.endpoints = _spreading()(self._calls)
 
@@ -1040,6 +1044,17 @@ def _authorization(
         raise ValueError("requires both user and password, and no colon in user")
     pair = base64.b64encode(f"{user}:{password}".encode()).decode()
     return {"Authorization": f"Basic {pair}"}
+
+
+def _file_login(
+    headers: dict[str, str], token: str | None, user: str | None, password: str | None
+) -> FileLogin | None:
+    """Return the login that keeps `headers` current, if the secret is from a file."""
+    if isinstance(token, FileSecret):
+        return FileLogin(headers, token.path, lambda t: _authorization(t, None, None))
+    if isinstance(password, FileSecret):
+        return FileLogin(headers, password.path, partial(_authorization, None, user))
+    return None
 
 
 def _conditions(if_revision: int | None, if_present: bool) -> dict[str, str]:

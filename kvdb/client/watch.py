@@ -53,6 +53,10 @@ member's periodic `progress` events are missing.
 class Streams(Protocol):
     """The interface through which a watch opens its streams.  `Calls` implements it."""
 
+    @property
+    def login(self) -> object:
+        """The client's credentials if its secret is in a file, and otherwise None."""
+
     async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Stream]:
         """
         Open a stream at any endpoint, with retries, and return the endpoint and the
@@ -363,6 +367,8 @@ class Watch:
             self._lost()
             return
         self._drop()  # the member is well
+        if status == 401 and self._streams.login is not None:
+            return  # the next connection reads the secret again, or raises the error
         number = status if type(status) is int else 500
         error: ClientError = error_of(number, {}, message.data, self.endpoint)
         raise error

@@ -40,7 +40,17 @@ def marked_encoding(data: bytes) -> str | None:
     return next((name for marks, name in _MARKS if data.startswith(marks)), None)
 
 
-def read_secret_file(path: str) -> str:
+class FileSecret(str):
+    """
+    A password or token that knows its file, so that a client can read it again.
+
+    @ivar path: the absolute path of the file.
+    """
+
+    path: str
+
+
+def read_secret_file(path: str) -> FileSecret:
     """
     Read a password or token, without the line ends around it.  The file may be a pipe.
 
@@ -54,7 +64,9 @@ def read_secret_file(path: str) -> str:
             f"it has more than {MAX_SECRET_FILE_BYTES} bytes, the limit for a password"
             " or token"
         )
-    return decode_text(data).strip("\n")
+    secret = FileSecret(decode_text(data).strip("\n"))
+    secret.path = os.path.abspath(path)
+    return secret
 
 
 def decode_text(data: bytes) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from twisted.internet import reactor
 
-from kvdb.client import TLS, Client, Forbidden, Unauthorized, Unavailable
+from kvdb.client import TLS, Client, Forbidden, Unauthorized, Unavailable, sync
 from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import PATIENCE
 from tests.support.secured import Secured, secured
@@ -82,3 +82,18 @@ def test_kvdbctl_credentials(
     done = kvdbctl("snapshot", "save", file, "--user=root", KVDB_PASSWORD="secret")
     assert done[0] == 0
     assert kvdbctl("snapshot", "save", file, *token)[0] == 5
+
+
+@pytest.mark.parametrize("is_first_call_a_watch", [False, True])
+def test_a_blocking_client_reads_its_token_file_again(
+    secured: Secured, tmp_path: Path, is_first_call_a_watch: bool
+) -> None:
+    (tmp_path / "token").write_text("ann.wrong\n")
+    (tmp_path / "profile.toml").write_text('token-file = "token"\n')
+    tls = TLS.from_files(cacert=secured.authority.path)
+    with sync.Client(urls(secured), tls=tls, profile=tmp_path, timeout=PATIENCE) as ann:
+        (tmp_path / "token").write_text("ann.apple\n")
+        if not is_first_call_a_watch:
+            ann.put("/app/k", b"")
+        with ann.watch(prefix="/app/") as watch:
+            assert ann.put("/app/k", b"") == next(watch).revision

@@ -125,6 +125,10 @@ class CommandClient(Client):
             transport = partial(ReactorTransport, reactor)
         more["timeout"] = COMMAND_SECONDS if timeout is None else timeout
         super().__init__(Wiring(reactor, transport, make_calls), *given, **more)
+        if isinstance(reactor, Clock):
+            # A short command has just read its secret.  And `user passwd` must not wait
+            # for a file that will get the password only when the command prints it.
+            self._calls.login = None
 
     async def members(self, *, of_leader: bool = False) -> Sequence[model.Member]:
         """

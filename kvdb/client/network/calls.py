@@ -17,6 +17,7 @@ Rules:
   `kvdb.client.network.spreading`;
 * a write that was sent and got no response has an unknown outcome, until a retry gets a
   response that only the replicated log can give;
+* a request that is refused with 401 is sent again if the secret's file has changed;
 * several threads may make calls at the same time.
 """
 
@@ -25,6 +26,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 
 from kvdb.client import arguments
@@ -51,6 +53,7 @@ from kvdb.client.network.exchange import (
     Stream,
     Transport,
 )
+from kvdb.client.network.login import SECRET_POLL_SECONDS, FileLogin
 from kvdb.client.network.silences import Silences
 
 if TYPE_CHECKING:
@@ -306,6 +309,7 @@ class Calls:
     @ivar stream_seconds: seconds after which a silent snapshot is lost, if not 30.
     @ivar entropy: returns the requested number of random bytes, for the jitter of
         pauses and for idempotency keys.
+    @ivar login: the client's credentials, if its secret is in a file.
     """
 
     stream_seconds: float | None = None
@@ -320,6 +324,7 @@ class Calls:
         entropy: Callable[[int], bytes],
         usage: Usage | None = None,
         silences: Silences | None = None,
+        login: FileLogin | None = None,
     ) -> None:
         self.reactor = reactor
         self.transport = transport
@@ -329,6 +334,7 @@ class Calls:
         self.entropy = entropy
         self.usage = usage or Usage()
         self.silences = silences or Silences()
+        self.login = login
         self._slots = transport.slots(MAX_REQUESTS)
 
     def over(self, reactor: Any, transport: Transport) -> Self:
@@ -345,6 +351,7 @@ class Calls:
             self.entropy,
             self.usage,
             self.silences,
+            self.login,
         )
 
     def within(self, timeout: float, attempt_timeout: float) -> Self:
@@ -433,6 +440,35 @@ class Calls:
         @return: that response, and the body of a stream that has opened, or else None.
         @raise ClientError: there was no such response in time.
         """
+        if (login := self.login) is None:
+            return await self._rounds(attempts, deadline, is_stream)
+        while True:
+            sent = login.header
+            response, body = await self._rounds(attempts, deadline, is_stream)
+            if not await self._has_new_secret(login, sent, response, deadline):
+                return response, body
+
+    async def _has_new_secret(
+        self, login: FileLogin, sent: str, response: HTTPResponse, deadline: float
+    ) -> bool:
+        """
+        Whether `response` has refused the header `sent`, and the secret's file gives
+        another one before `deadline`.
+        """
+        if response.status != 401:
+            login.accepted(sent)
+            return False
+        while not login.replace(sent):
+            now = self.reactor.seconds()
+            if not login.may_change(now) or now + SECRET_POLL_SECONDS >= deadline:
+                return False
+            await self.transport.sleep(SECRET_POLL_SECONDS)
+        return bool(self.reactor.seconds() < deadline)
+
+    async def _rounds(
+        self, attempts: Attempts, deadline: float, is_stream: bool
+    ) -> tuple[HTTPResponse, Any]:
+        """Do the work of `retry` with the present credentials."""
         self.usage.use()
         self.endpoints.check(self.reactor.seconds())
         flight: list[_Attempt] = []
@@ -566,9 +602,13 @@ class Calls:
 
         @raise NoResponse: no response arrived within `seconds`.
         """
-        return await self._finish(
-            endpoint, self.transport.start(endpoint, request), seconds
-        )
+        login = self.login
+        sent = "" if login is None else login.header
+        start = partial(self.transport.start, endpoint, request)
+        response = await self._finish(endpoint, start(), seconds)
+        if response.status == 401 and login is not None and login.replace(sent):
+            return await self._finish(endpoint, start(), seconds)
+        return response
 
     async def _finish(self, endpoint: str, exchange: Exchange[T], seconds: float) -> T:
         begun = self.reactor.seconds()
