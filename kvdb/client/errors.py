@@ -95,8 +95,8 @@ class NoSpace(Unavailable):
 
 
 class NotTrusted(Unavailable):
-    """The server's certificate is not trusted, or is for another host name; nothing was
-    done."""
+    """The server's certificate is not trusted or is for another host name, or the
+    server has refused the client's certificate; nothing was done."""
 
 
 class OutcomeUnknown(ClientError):

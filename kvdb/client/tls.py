@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from attrs import field, frozen
 
-from kvdb.client.network.trust import Reloader, read_pem
+from kvdb.client.network.trust import Reloader, is_regular_file, read_pem
 from kvdb.common.saved_text import typed_path
 from kvdb.former_names import keep_former_names
 
@@ -39,7 +39,8 @@ class TLS:
     The TLS settings of a client: the CAs that it trusts, and its own certificate.
 
     @ivar cacert: trusted CA certificates, PEM; None for those of the system.
-    @ivar cert: the client certificate, PEM, if the members require one.
+    @ivar cert: the client certificate and any intermediate CAs, PEM, if the members
+        require one.
     @ivar key: the private key of `cert`, PEM.
     """
 
@@ -110,7 +111,7 @@ def _rereadable(paths: Mapping[str, str | os.PathLike[str] | None]) -> dict[str,
         for name, path in paths.items()
         if path is not None
     }
-    return {name: path for name, path in named.items() if path.is_file()}
+    return {name: path for name, path in named.items() if is_regular_file(path)}
 
 
 keep_former_names(__name__)

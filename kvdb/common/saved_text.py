@@ -10,6 +10,7 @@ is written is never replaced by another.
 from __future__ import annotations
 
 import codecs
+import errno
 import os
 import re
 from typing import Final
@@ -180,6 +181,9 @@ def typed_path(text: str) -> str:
         os.lstat(text)
     except FileNotFoundError:
         return meant_path(text)
+    except TimeoutError as error:
+        if error.errno != errno.ETIMEDOUT:
+            raise  # from a signal handler that limits the time of a client's call
     except (OSError, ValueError):
         pass  # reported when it is opened
     return text

@@ -34,6 +34,7 @@ from kvdb.client.errors import (
     UnexpectedResponse,
 )
 from kvdb.client.network.exchange import (
+    CertificateRefused,
     HTTPRequest,
     HTTPResponse,
     NoResponse,
@@ -189,6 +190,8 @@ class EtcdSource:
                 why = str(error)
                 if error.hopeless:
                     hint = "Set --source-cacert to the CA that signed the certificate."
+                    if isinstance(error, CertificateRefused):
+                        hint = "Check --source-cert and --source-key."
                     raise NotTrusted(why, endpoint=self.endpoint, hint=hint) from error
                 continue
             code, why = _error_in(response)

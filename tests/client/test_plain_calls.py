@@ -1,78 +1,26 @@
 """The plain calls of the blocking and asyncio clients, over real sockets."""
 
 import asyncio
-import datetime
-import ipaddress
 import os
 import pickle
 import signal
 import socket
-import ssl
 import subprocess
 import sys
 import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import attrs
 import pytest
 import uvloop
-from cryptography import x509
 
-from kvdb.client import TLS, NotTrusted, Unavailable, Value, aio, sync
+from kvdb.client import Value, aio, sync
 from kvdb.client.network.calls import MAX_REQUESTS
-from tests.support.identities import LONG_AGO, identity
+from tests.client.network.web_server import serving
 from tests.support.processes import PATIENCE, until
 
 PATIENT = {"timeout": PATIENCE, "attempt_timeout": PATIENCE}
-
-
-class Handler(BaseHTTPRequestHandler):
-    """Serves the value that was last put, or else the key, at the port's revision."""
-
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
-
-    def do_GET(self):
-        value = self.server.values.get(self.path, self.path.encode())
-        self.send_response(200)
-        self.send_header("ETag", f'"{self.client_address[1]}"')
-        self.send_header("Content-Length", str(len(value)))
-        self.end_headers()
-        self.wfile.write(value)
-
-    def do_PUT(self):
-        size = int(self.headers["Content-Length"])
-        self.server.values[self.path] = self.rfile.read(size)
-        self.do_GET()
-
-    def handle(self):
-        with suppress(OSError):
-            super().handle()
-        self.server.closed.release()
-
-    def log_message(self, *_):
-        pass
-
-
-class Server(ThreadingHTTPServer):
-    request_queue_size = 128
-
-
-@contextmanager
-def serving(context=None):
-    with Server(("127.0.0.1", 0), Handler) as server:
-        server.values, server.closed = {}, threading.Semaphore(0)
-        server.url = f"127.0.0.1:{server.server_port}"
-        if context is not None:
-            server.socket = context.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
 
 
 @pytest.fixture
@@ -211,71 +159,3 @@ def test_a_value_behaves_like_the_other_results():
     assert {pickle.loads(pickle.dumps(value))} == {value}
     with pytest.raises(attrs.exceptions.FrozenInstanceError):
         value.revision = 3
-
-
-# TLS.
-
-LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
-
-
-@pytest.fixture(scope="module")
-def authority():
-    return identity("authority.test")
-
-
-def serving_tls(directory, own, trusted=None):
-    (directory / "own").write_bytes(own.cert + own.key)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(directory / "own")
-    if trusted is not None:
-        context.load_verify_locations(cadata=trusted.cert.decode())
-        context.verify_mode = ssl.CERT_REQUIRED
-    return serving(context)
-
-
-def test_large_values_with_a_client_certificate(authority, tmp_path):
-    mine, value = identity("me.test", authority), os.urandom(4 << 20)
-    own = identity("localhost", authority, LOOPBACK)
-    tls = TLS(cacert=authority.cert, cert=mine.cert, key=mine.key)
-    with serving_tls(tmp_path, own, authority) as server:
-        with sync.Client(server.url, tls=tls, **PATIENT) as client:
-            assert client.put("/k", value) == client.get("/k").revision
-        named = aio.Client(f"localhost:{server.server_port}", tls=tls, **PATIENT)
-        assert asyncio.run(named.get("/k")).value == value
-        without = sync.Client(server.url, tls=TLS(cacert=authority.cert), **PATIENT)
-        with pytest.raises(Unavailable, match=r"TLS failed|connection"):
-            without.status(server.url)
-
-
-@pytest.mark.parametrize(
-    ("more", "why"),
-    [
-        ({}, "is for another host name: elsewhere.test"),
-        ({"is_named": False}, "is for another host name: (none)"),
-        ({"ends": LONG_AGO + datetime.timedelta(1)}, "has expired"),
-    ],
-)
-def test_nothing_is_sent_to_an_untrusted_member(authority, tmp_path, more, why):
-    with serving_tls(tmp_path, identity("elsewhere.test", authority, **more)) as server:
-        url = f"https://{server.url}"
-        for cacert, said in (
-            (authority.cert, why),
-            (identity("another.test").cert, "is not signed by a trusted CA"),
-        ):
-            with pytest.raises(NotTrusted) as caught:
-                sync.Client(url, tls=TLS(cacert=cacert), **PATIENT).put("/k", "secret")
-            assert str(caught.value) == f"{url}: its certificate {said}"
-        assert not server.values
-
-
-def test_a_wildcard_and_a_changed_ca_file(authority, tmp_path, monkeypatch):
-    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", 0))]
-    (tmp_path / "ca").write_bytes(identity("old.test").cert)
-    tls = TLS.from_files(tmp_path / "ca")
-    with serving_tls(tmp_path, identity("*.db.kvdb.test", authority)) as server:
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-        client = sync.Client(f"a.db.kvdb.test:{server.server_port}", tls=tls, **PATIENT)
-        with pytest.raises(NotTrusted):
-            client.get("/k")
-        (tmp_path / "ca").write_bytes(authority.cert)
-        assert client.get("/k").value == b"/k"

@@ -17,7 +17,9 @@ import grpc
 import pytest
 from attrs import define
 
+from kvdb.client import TLS
 from kvdb.etcd.messages import PutRequest, WatchCreateRequest, WatchRequest
+from tests.client.network.transports import connect, over_all_transports
 from tests.dashboard.browser import chromium, open_page
 from tests.support import ROOT
 from tests.support.certificates import Authority
@@ -223,6 +225,16 @@ def test_a_watch_gets_each_event_at_once(proxy: Proxy) -> None:
             assert line, "the stream has ended"
         assert json.loads(line[6:])["value"] == str(number)
     connection.close()
+
+
+@over_all_transports
+def test_the_python_client(kind: str, proxy: Proxy) -> None:
+    tls, value = TLS.from_files(proxy.authority.path), bytes(range(256)) * 4096
+    with connect(kind, f"127.0.0.1:{proxy.port}", tls=tls) as client:
+        revision = client.put("/client", value)
+        found = client.get("/client")
+        assert (found.value, found.revision) == (value, revision)
+        assert client.stream(), "the client has checked that the backup is whole"
 
 
 def test_grpc(proxy: Proxy) -> None:

@@ -46,6 +46,7 @@ from kvdb.client.errors import (
     error_of_read,
 )
 from kvdb.client.network.exchange import (
+    CertificateRefused,
     Exchange,
     HTTPRequest,
     HTTPResponse,
@@ -185,6 +186,7 @@ class Attempts:
     The results of the attempts of one call.
 
     @ivar repeatable: whether the request can safely be sent again.
+    @ivar is_patient: whether the call resumes a stream, and so has no timeout.
     @ivar unknown: whether an attempt may have been applied.
     @ivar hopeless: whether an immediate retry of the last attempt would fail too.
     @ivar untrusted: whether the last attempt failed because of a certificate.
@@ -194,6 +196,7 @@ class Attempts:
     @ivar last: the last error of each endpoint.
     """
 
+    is_patient = False
     unknown = False
     hopeless = False
     untrusted = False
@@ -225,6 +228,8 @@ class Attempts:
         if not (error.late and endpoint in self.last):
             self.last[endpoint] = str(error)  # a timeout hides no earlier error
         self.hopeless = self.untrusted = error.hopeless
+        if self.is_patient and isinstance(error, CertificateRefused):
+            self.hopeless = False  # a running watch waits for a renewed certificate
         self.remedy = error.remedy
         self.full.discard(endpoint)
         if error.sent and self.changes:
@@ -653,7 +658,9 @@ class Calls:
         @raise ClientError: the stream could not be opened.
         """
         deadline = _NEVER if patient else self.reactor.seconds() + self.timeout
-        response, body = await self.retry(Attempts(request), deadline, is_stream=True)
+        attempts = Attempts(request)
+        attempts.is_patient = patient
+        response, body = await self.retry(attempts, deadline, is_stream=True)
         if body is None:
             raise error_of(
                 response.status, response.headers, response.body, response.endpoint

@@ -8,14 +8,17 @@ imports the global one, and thereby installs it; see `kvdb.common.host_endpoint`
 from __future__ import annotations
 
 from typing import Any
+from weakref import proxy
 
 from attrs import frozen
+from twisted.internet import tcp
 from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import (
     IProtocolFactory,
     IStreamClientEndpoint,
 )
-from twisted.protocols.tls import TLSMemoryBIOFactory
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.web.client import URI
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
@@ -57,4 +60,30 @@ class TLSEndpoint:
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
         secured = TLSMemoryBIOFactory(self._creator, True, factory, self._reactor)
         connecting = self._way.connect(secured)
-        return connecting.addCallback(lambda protocol: protocol.wrappedProtocol)
+        return connecting.addCallback(_connected)
+
+
+def _connected(protocol: TLSMemoryBIOProtocol) -> Any:
+    """Return the application's protocol of a new TLS connection."""
+    if isinstance(protocol.transport, tcp.Connection):
+        _read_after_failed_writes(protocol.transport)
+    return protocol.wrappedProtocol
+
+
+def _read_after_failed_writes(transport: Any) -> None:
+    """
+    Make a TCP transport deliver what has arrived before it reports a failed write.
+
+    A server that refuses a client's certificate sends an alert and closes, while a
+    client of TLS 1.3 is already sending its request.  Twisted would drop that alert
+    unread, and the request would seem to have been lost with an unknown outcome.
+    """
+    # A strong reference would keep the transport's buffer until a garbage collection.
+    write, own = type(transport).writeSomeData, proxy(transport)
+
+    def write_some_data(data: bytes) -> Any:
+        if isinstance(result := write(own, data), ConnectionLost):
+            own.doRead()
+        return result
+
+    transport.writeSomeData = write_some_data

@@ -31,7 +31,6 @@ from kvdb.client.network.exchange import (
     REASONS,
     NoResponse,
     raise_if_from_handler,
-    why_tls_failed,
 )
 from kvdb.client.network.lookups import Lookups, Outcome, TooManyLookups
 
@@ -337,4 +336,6 @@ def lost(error: OSError, is_sent: bool) -> NoResponse:
     reason = getattr(error, "reason", None)  # only errors of TLS have one
     if not reason or "EOF" in reason:
         return NoResponse(REASONS["ConnectionLost"], is_sent)
-    return NoResponse(why_tls_failed(reason.lower().replace("_", " ")), is_sent)
+    from kvdb.client.network.trust import tls_failure  # only TLS needs that module
+
+    return tls_failure(reason.lower().replace("_", " "), is_sent)

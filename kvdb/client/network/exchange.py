@@ -53,7 +53,7 @@ class NoResponse(Exception):
     An endpoint did not respond.
 
     @ivar sent: whether the request may have reached it.
-    @ivar hopeless: whether a retry would fail too: its certificate is not trusted.
+    @ivar hopeless: whether a retry would fail too: a certificate is not trusted.
     @ivar late: whether the attempt timed out.
     @ivar remedy: what to do about a certificate, if trusting a CA would not help.
     """
@@ -94,6 +94,10 @@ def raise_if_from_handler(error: OSError) -> None:
     is_timeout = isinstance(error, TimeoutError)
     if error.errno is None or (is_timeout and error.errno != errno.ETIMEDOUT):
         raise error
+
+
+class CertificateRefused(NoResponse):
+    """A member has refused the client's certificate, or the lack of one."""
 
 
 class TooLong(NoResponse):

@@ -9,7 +9,6 @@ have passed.
 from __future__ import annotations
 
 import os
-import re
 import socket
 import ssl
 from collections.abc import Iterator
@@ -18,25 +17,20 @@ from ipaddress import ip_address
 from select import POLLIN, POLLOUT
 from typing import Any, Final
 
+from kvdb.client.network.exchange import raise_if_from_handler
 from kvdb.client.network.trust import (
-    CERTIFICATE,
-    KEY_WITHOUT_CERT,
+    Material,
     Reloader,
     Untrusted,
     bad_cacert,
     bad_pair,
 )
-from kvdb.common.saved_text import plain_pem
 
 NOT_READY: Final = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 """The errors with which a TLS socket says that it would block."""
 
 Contexts = Reloader[ssl.SSLContext]
 """The source of the context for each new connection."""
-
-_KEY: Final = re.compile(
-    rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.+?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL
-)
 
 
 def system_contexts() -> Contexts:
@@ -55,29 +49,29 @@ def context_of(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # `shake_hands` does, and can say which names it saw
     context.verify_mode = ssl.CERT_REQUIRED
+    material = Material.read(cacert, cert, key)
     if cert is not None:
-        chain = b"\n".join(CERTIFICATE.findall(plain_pem(cert)))
-        # The key may be in the same data as the certificate.
-        keys = _KEY.findall(plain_pem(key or b"")) or _KEY.findall(plain_pem(cert))
+        chain = b"\n".join(material.chain)
         try:
-            with _as_file(chain) as certfile, _as_file(b"".join(keys[:1])) as keyfile:
+            with _as_file(chain) as certfile, _as_file(material.key) as keyfile:
                 # Without a password, OpenSSL would ask for one on the terminal.
                 context.load_cert_chain(certfile, keyfile, password=b"")
-        except OSError:
+        except OSError as error:
+            raise_if_from_handler(error)
             raise bad_pair(cert, key) from None
-    elif key is not None:
-        raise ValueError(KEY_WITHOUT_CERT)
-    if cacert is None:
-        context.load_default_certs()
-        return context
-    try:
-        trusted = b"\n".join(CERTIFICATE.findall(plain_pem(cacert)))
-        context.load_verify_locations(cadata=trusted.decode("ascii"))
-    except (OSError, ValueError):
-        raise bad_cacert(cacert) from None
-    # As in curl and Go, every given certificate is trusted, also one that is not
-    # self-signed.  An embedded member's client may know only the member's.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if cacert is not None:
+        try:
+            context.load_verify_locations(cadata=b"\n".join(material.cas).decode())
+        except (ssl.SSLError, TypeError, ValueError):  # the last two: it is not ASCII
+            raise bad_cacert(cacert) from None
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    for file in material.ca_files:
+        try:
+            context.load_verify_locations(cafile=file)
+        except OSError as error:  # OpenSSL too ignores a default that it cannot load
+            raise_if_from_handler(error)
+    for directory in material.ca_directories:
+        context.load_verify_locations(capath=directory)
     return context
 
 

@@ -64,10 +64,9 @@ from kvdb.client.network.exchange import (
     Opened,
     TooLong,
     Transport,
-    why_tls_failed,
 )
 from kvdb.client.network.on_reactor import ReactorSlots, run_in_background
-from kvdb.client.network.trust import Untrusted
+from kvdb.client.network.trust import Untrusted, tls_failure
 from kvdb.client.tls import TLS
 from kvdb.former_names import keep_former_names
 
@@ -444,6 +443,8 @@ def _no_response(error: object) -> NoResponse:
     if "certificate verify failed" in text:
         why = "its certificate is not signed by a trusted CA"
         return NoResponse(why, False, True)
+    if type(inner) is SSL.Error and inner.args:
+        return tls_failure(", ".join(reason for _, _, reason in inner.args[0]), True)
     return NoResponse(text, True)
 
 
@@ -451,8 +452,6 @@ def _words(error: object) -> str:
     known = REASONS.get(type(error).__name__)
     if known is not None:
         return known
-    if type(error) is SSL.Error and error.args:
-        return why_tls_failed(", ".join(reason for _, _, reason in error.args[0]))
     return " ".join((str(error) or type(error).__name__).split())
 
 

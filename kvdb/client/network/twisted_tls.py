@@ -5,17 +5,15 @@ TLS with pyOpenSSL, for the transport over Twisted.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from attrs import define, frozen
 from OpenSSL import SSL, crypto
-from twisted.internet.error import VerifyError
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.internet.ssl import (
     Certificate,
     CertificateOptions,
-    PrivateCertificate,
-    platformTrust,
     trustRootFromCertificates,
 )
 from twisted.python.failure import Failure
@@ -23,15 +21,13 @@ from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvdb.client.network.trust import (
-    CERTIFICATE,
-    KEY_WITHOUT_CERT,
+    Material,
     Reloader,
     Untrusted,
     bad_cacert,
     bad_pair,
 )
 from kvdb.common.certificates import server_name, shown_names, valid_for
-from kvdb.common.saved_text import plain_pem
 
 
 def context_of(
@@ -42,17 +38,34 @@ def context_of(
 
     @raise ValueError: a certificate or the key is invalid.
     """
-    own: dict[str, Any] = {}
-    if (mine := _own(cert, key)) is not None:
-        own["certificate"] = mine.original
-        own["privateKey"] = mine.privateKey.original
-    options = CertificateOptions(trustRoot=_trust(cacert), **own)
-    context: SSL.Context = options.getContext()
-    if cacert is not None and (store := context.get_cert_store()) is not None:
-        # As in curl and Go, every given certificate is trusted, also one that is
-        # not self-signed.  An embedded member's client may know only the member's.
+    material = Material.read(cacert, cert, key)
+    try:
+        trusted = trustRootFromCertificates(map(Certificate.loadPEM, material.cas))
+    except (SSL.Error, crypto.Error, ValueError):
+        raise bad_cacert(cacert or b"") from None
+    try:
+        options = CertificateOptions(trustRoot=trusted, **_own(material))
+        context: SSL.Context = options.getContext()
+    except (SSL.Error, crypto.Error, ValueError):
+        raise bad_pair(cert or b"", key) from None
+    if material.cas and (store := context.get_cert_store()) is not None:
         store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    for file in material.ca_files:
+        with suppress(SSL.Error):  # OpenSSL too ignores a default that it cannot load
+            context.load_verify_locations(file)
+    for directory in material.ca_directories:
+        context.load_verify_locations(None, directory)
     return context
+
+
+def _own(material: Material) -> dict[str, Any]:
+    """Return the arguments of `CertificateOptions` for the client's certificate."""
+    if not material.chain:
+        return {}
+    first, *others = (Certificate.loadPEM(pem).original for pem in material.chain)
+    # Without a password, OpenSSL would ask for one on the terminal.
+    key = crypto.load_privatekey(crypto.FILETYPE_PEM, material.key, b"")
+    return {"certificate": first, "extraCertChain": others, "privateKey": key}
 
 
 @implementer(IPolicyForHTTPS)
@@ -104,31 +117,3 @@ class _Verifying:
             connection.set_tlsext_host_name(name.encode("ascii"))
         connection.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify)
         return connection
-
-
-def _trust(cacert: bytes | None) -> Any:
-    if cacert is None:
-        return platformTrust()
-    try:
-        found = [
-            Certificate.loadPEM(pem) for pem in CERTIFICATE.findall(plain_pem(cacert))
-        ]
-    except (SSL.Error, crypto.Error, ValueError):
-        found = []
-    if not found:
-        raise bad_cacert(cacert)
-    return trustRootFromCertificates(found)
-
-
-def _own(cert: bytes | None, key: bytes | None) -> PrivateCertificate | None:
-    if cert is None:
-        if key is not None:
-            raise ValueError(KEY_WITHOUT_CERT)
-        return None
-    try:
-        made: PrivateCertificate = PrivateCertificate.loadPEM(
-            plain_pem(cert) + b"\n" + plain_pem(key or b"")
-        )
-    except (SSL.Error, crypto.Error, ValueError, VerifyError):
-        raise bad_pair(cert, key) from None
-    return made

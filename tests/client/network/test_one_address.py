@@ -1,6 +1,5 @@
 """Every client leaves a bad member that shares its endpoint with good ones."""
 
-import asyncio
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,16 +7,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-import pytest_twisted
 from twisted.internet import reactor
-from twisted.internet.threads import deferToThread
 
-from kvdb.client import Client, NoSpace, aio, sync
+from kvdb.client import NoSpace, sync
 from kvdb.client.network.address_order import AddressOrder
 from kvdb.client.network.calls import NO_SPACE_ATTEMPTS
+from tests.client.network.transports import connect, over_all_transports
 from tests.support.processes import PATIENCE
-
-KINDS = ["twisted", "blocking", "asyncio"]
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -52,39 +48,24 @@ def serving(status):
             server.shutdown()
 
 
-async def put(kind, url, times=1, **more):
+def put(kind, url, times=1, **more):
     """Put a key so many times with one client of a `kind`; return the revisions."""
-    more = {"timeout": PATIENCE, "attempt_timeout": PATIENCE, **more}
-
-    async def awaiting(client):
-        async with client:
-            return [await client.put("/k", "") for _ in range(times)]
-
-    def blocking():
-        with sync.Client(url, **more) as client:
-            return [client.put("/k", "") for _ in range(times)]
-
-    if kind == "twisted":
-        return await awaiting(Client(reactor, url, **more))
-    if kind == "blocking":
-        return await deferToThread(blocking)
-    return await deferToThread(asyncio.run, awaiting(aio.Client(url, **more)))
+    with connect(kind, url, **more) as client:
+        return [client.put("/k", "") for _ in range(times)]
 
 
 @pytest.mark.parametrize("status", [503, 507])
-@pytest.mark.parametrize("kind", KINDS)
-@pytest_twisted.ensureDeferred
-async def test_a_connection_that_has_refused_is_not_used_again(kind, status):
+@over_all_transports
+def test_a_connection_that_has_refused_is_not_used_again(kind, status):
     with serving(lambda number: status if number < 2 else 204) as server:
-        assert await put(kind, f"127.0.0.1:{server.server_port}", 3) == [7, 7, 7]
+        assert put(kind, f"127.0.0.1:{server.server_port}", 3) == [7, 7, 7]
     assert len(server.connections) == 3
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest_twisted.ensureDeferred
-async def test_no_space_is_raised_after_a_few_connections(kind):
+@over_all_transports
+def test_no_space_is_raised_after_a_few_connections(kind):
     with serving(lambda _: 507) as server, pytest.raises(NoSpace):
-        await put(kind, f"127.0.0.1:{server.server_port}")
+        put(kind, f"127.0.0.1:{server.server_port}")
     assert len(server.connections) == NO_SPACE_ATTEMPTS
 
 
@@ -110,22 +91,32 @@ def test_one_refusal_closes_all_idle_connections():
     assert len(refusals) == 1
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest_twisted.ensureDeferred
-async def test_an_address_that_hangs_is_left(kind, monkeypatch):
+def resolve_to_two_addresses(monkeypatch):
     def addresses(_, port, *__, **___):
         hosts = ("127.0.0.2", "127.0.0.1")
         return [
             (socket.AF_INET, socket.SOCK_STREAM, 0, "", (one, port)) for one in hosts
         ]
 
+    monkeypatch.setattr(socket, "getaddrinfo", addresses)
+    monkeypatch.setattr(reactor.nameResolver, "_getaddrinfo", addresses)
+
+
+@over_all_transports
+def test_an_address_that_hangs_is_left(kind, monkeypatch):
+    resolve_to_two_addresses(monkeypatch)
     with ExitStack() as stack:
         port = stack.enter_context(serving(lambda _: 204)).server_port
         stack.enter_context(socket.create_server(("127.0.0.2", port)))
-        monkeypatch.setattr(socket, "getaddrinfo", addresses)
-        monkeypatch.setattr(reactor.nameResolver, "_getaddrinfo", addresses)
         url = f"members.test:{port}"
-        assert await put(kind, url, 2, attempt_timeout=0.2) == [7, 7]
+        assert put(kind, url, 2, attempt_timeout=0.2) == [7, 7]
+
+
+@over_all_transports
+def test_an_address_that_refuses_is_passed_over(kind, monkeypatch):
+    resolve_to_two_addresses(monkeypatch)
+    with serving(lambda _: 204) as server:
+        assert put(kind, f"members.test:{server.server_port}") == [7]
 
 
 def test_requests_that_fail_together_leave_only_their_address():

@@ -1,46 +1,37 @@
-"""Real sockets: TLS, invalid names, servers that are not members."""
+"""Every transport over real sockets: TLS, names, failover, and what is no member."""
 
 from __future__ import annotations
 
 import datetime
 import ipaddress
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import socket
+import struct
 from pathlib import Path
+from ssl import SSLContext
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
 from twisted.internet import reactor, ssl
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import SSL4ServerEndpoint, TCP4ServerEndpoint
+from twisted.internet.endpoints import SSL4ServerEndpoint
 from twisted.internet.protocol import Factory, Protocol
-from twisted.internet.task import deferLater
-from twisted.web.resource import Resource
-from twisted.web.server import Site
 
 from kvdb.cli import main
 from kvdb.client import TLS, Client, NotTrusted, Unavailable, UnexpectedResponse
+from kvdb.client.network import trust
+from tests.client.network.transports import connect, over_all_transports
+from tests.client.network.web_server import BACKUP, Handler, serving, serving_tls
+from tests.support.certificates import Authority
 from tests.support.identities import LONG_AGO, Identity, identity
 from tests.support.processes import PATIENCE, free_ports
 from tests.support.timeouts import timed
 
-
-class Answering(Resource):
-    """Responds to a write like kvdb."""
-
-    isLeaf = True
-
-    def render(self, request: Any) -> bytes:
-        """See `Resource`."""
-        request.setHeader(b"etag", b'"1"')
-        return b"value"
-
-
-def patient(endpoint: str, **more: Any) -> Client:
-    """A client that waits for the server, however slow the machine."""
-    return Client(reactor, endpoint, timeout=PATIENCE, attempt_timeout=PATIENCE, **more)
+LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
+ADDRESS = x509.IPAddress(ipaddress.ip_address("192.0.2.1"))
+URL = x509.UniformResourceIdentifier("https://x.test/")
 
 
 @pytest.fixture(scope="module")
@@ -48,203 +39,267 @@ def authority() -> Identity:
     return identity("authority.test")
 
 
-class OpenSite(Site):
-    """Keeps track of its connections."""
-
-    def __init__(self) -> None:
-        super().__init__(Answering())
-        self.open: set[Any] = set()
-
-    def buildProtocol(self, addr: Any) -> Any:
-        channel: Any = super().buildProtocol(addr)
-        lost = channel.connectionLost
-
-        def connection_lost(reason: Any) -> None:
-            self.open.discard(channel)
-            lost(reason)
-
-        channel.connectionLost = connection_lost
-        self.open.add(channel)
-        return channel
+@pytest.fixture(autouse=True)
+def no_system_cas(monkeypatch):
+    """Keep the machine's CAs out of the tests, which are slow to load."""
+    monkeypatch.setenv("SSL_CERT_FILE", "")
+    monkeypatch.setenv("SSL_CERT_DIR", "")
 
 
-@asynccontextmanager
-async def serving(
-    own: Identity | None, trusted: Identity | None = None
-) -> AsyncIterator[int]:
-    """The port of a server, which waits for its clients to disconnect."""
-    endpoint: Any = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
-    if own is not None:
-        both = ssl.PrivateCertificate.loadPEM(own.cert + own.key)
-        roots = [] if trusted is None else [ssl.Certificate.loadPEM(trusted.cert)]
-        options = both.options(*roots)
-        endpoint = SSL4ServerEndpoint(reactor, 0, options, interface="127.0.0.1")
-    site = OpenSite()
-    port = await endpoint.listen(site)
-    try:
-        yield port.getHost().port
-    finally:
-        await port.stopListening()
-        while site.open:
-            await deferLater(reactor, 0.01, lambda: None)
+@pytest.fixture
+def secured(authority, tmp_path):
+    with serving_tls(tmp_path, identity("localhost", authority, LOOPBACK)) as server:
+        yield server
 
 
-@timed
-async def test_servers_are_verified_by_the_given_ca(
-    authority: Identity,
-) -> None:
-    async with serving(identity("localhost", authority)) as port:
-        tls = TLS(cacert=authority.cert)
-        async with patient(f"localhost:{port}", tls=tls) as client:
-            assert (await client.get("/k")).value == b"value"
-            assert client.endpoints == (f"https://localhost:{port}",)
+def assert_served(client):
+    assert client.get("/k").value == b"/k"
+    assert client.stream() == BACKUP
 
 
-@timed
-async def test_nothing_is_sent_to_untrusted_servers(
-    authority: Identity,
-) -> None:
-    async with serving(identity("localhost", authority)) as port:
-        other = TLS(cacert=identity("another.test").cert)
-        for tls in (other, None):
-            url = f"https://localhost:{port}"
-            async with patient(url, tls=tls) as client:
-                with pytest.raises(
-                    Unavailable, match="not signed by a trusted CA"
-                ) as caught:
-                    await client.put("/k", b"secret")
-                assert "cacert" in caught.value.hint
+def refusal(client):
+    """Return the error with which both a stream and a write fail."""
+    with pytest.raises(NotTrusted) as of_stream:
+        client.stream()
+    with pytest.raises(NotTrusted) as of_write:
+        client.put("/k", "secret")
+    assert str(of_stream.value) == str(of_write.value)
+    return of_write.value
 
 
-ADDRESS = x509.IPAddress(ipaddress.ip_address("192.0.2.1"))
-URL = x509.UniformResourceIdentifier("https://x.test/")
+@over_all_transports
+def test_servers_are_verified_by_the_given_ca(kind, authority, secured):
+    for host in ("localhost", "127.0.0.1"):
+        url = f"{host}:{secured.server_port}"
+        with connect(kind, url, tls=TLS(cacert=authority.cert)) as client:
+            assert_served(client)
+            # These go to one endpoint, and must use TLS although it has no scheme.
+            for ask in (client.health, client.status):
+                with pytest.raises(UnexpectedResponse, match="not valid JSON"):
+                    ask(url)
+
+
+@over_all_transports
+def test_nothing_is_sent_to_untrusted_servers(kind, secured):
+    for tls in (TLS(cacert=identity("another.test").cert), None):
+        with connect(kind, f"https://{secured.url}", tls=tls) as client:
+            error = refusal(client)
+        assert "not signed by a trusted CA" in str(error)
+        assert "cacert" in error.hint
+    assert not secured.values
 
 
 @pytest.mark.parametrize(
-    ("more", "why"),
+    ("others", "more", "why"),
     [
         (
-            {"others": [ADDRESS, URL]},
+            [ADDRESS, URL],
+            {},
             "is for another host name: elsewhere.test, not a host name, 192.0.2.1",
         ),
-        ({"is_named": False}, "is for another host name: (none)"),
-        ({"ends": LONG_AGO + datetime.timedelta(1)}, "has expired"),
+        ([], {"is_named": False}, "is for another host name: (none)"),
+        ([], {"ends": LONG_AGO + datetime.timedelta(1)}, "has expired"),
     ],
 )
-@timed
-async def test_invalid_certificates_are_refused_with_the_reason(
-    authority: Identity, more: dict[str, Any], why: str
-) -> None:
-    others = more.pop("others", [])
-    async with serving(identity("elsewhere.test", authority, *others, **more)) as port:
-        tls = TLS(cacert=authority.cert)
+@over_all_transports
+def test_invalid_certificates_are_refused_with_the_reason(
+    kind, authority, tmp_path, others, more, why
+):
+    own = identity("elsewhere.test", authority, *others, **more)
+    with serving_tls(tmp_path, own) as server:
         for host in ("localhost", "127.0.0.1"):
-            url = f"https://{host}:{port}"
-            async with patient(url, tls=tls) as client:
-                with pytest.raises(NotTrusted) as caught:
-                    await client.put("/k", b"secret")
-                assert str(caught.value) == f"{url}: its certificate {why}"
-                line = main.line_of(caught.value)
-                is_expired = why == "has expired"
-                assert ("Renew" in line) is is_expired
-                assert ("--cacert" in line) is not is_expired
+            url = f"https://{host}:{server.server_port}"
+            with connect(kind, url, tls=TLS(cacert=authority.cert)) as client:
+                error = refusal(client)
+            assert str(error) == f"{url}: its certificate {why}"
+            line, is_expired = main.line_of(error), why == "has expired"
+            assert ("Renew" in line) is is_expired
+            assert ("--cacert" in line) is not is_expired
+        assert not server.values
 
 
-@timed
-async def test_ip_addresses_in_certificates(authority: Identity) -> None:
-    address = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
-    async with serving(identity("elsewhere.test", authority, address)) as port:
-        tls = TLS(cacert=authority.cert)
-        async with patient(f"127.0.0.1:{port}", tls=tls) as client:
-            assert (await client.get("/k")).value == b"value"
+@over_all_transports
+def test_a_wildcard(kind, authority, tmp_path, monkeypatch):
+    def addresses(_, port, *__, **___):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
+
+    with serving_tls(tmp_path, identity("*.db.kvdb.test", authority)) as server:
+        monkeypatch.setattr(socket, "getaddrinfo", addresses)
+        monkeypatch.setattr(reactor.nameResolver, "_getaddrinfo", addresses)
+        url = f"a.db.kvdb.test:{server.server_port}"
+        with connect(kind, url, tls=TLS(cacert=authority.cert)) as client:
+            assert_served(client)
 
 
-@timed
-async def test_requests_to_one_endpoint_use_tls(authority: Identity) -> None:
-    """With an endpoint without a scheme: the request contains credentials."""
-    async with serving(identity("localhost", authority)) as port:
-        tls, url = TLS(cacert=authority.cert), f"localhost:{port}"
-        async with patient(url, tls=tls, token="secret") as client:
-            for ask in (client.health, client.status):
-                with pytest.raises(
-                    UnexpectedResponse, match="not valid JSON"
-                ):  # but "value"
-                    await ask(url)
+@pytest.mark.parametrize("place", ["bundle", "Python's own", "SSL_CERT_FILE"])
+@over_all_transports
+def test_the_cas_of_the_system_are_trusted_by_default(
+    kind, authority, secured, tmp_path, monkeypatch, place
+):
+    ca, absent = str(tmp_path / "ca"), str(tmp_path / "absent")
+    Path(ca).write_bytes(authority.cert)
+    monkeypatch.delenv("SSL_CERT_FILE")
+    monkeypatch.delenv("SSL_CERT_DIR")
+    own = ca if place == "Python's own" else __file__  # which has no certificate
+    monkeypatch.setattr(trust, "_openssl_defaults", lambda: (own, absent))
+    bundle = ca if place == "bundle" else absent
+    monkeypatch.setattr(trust, "SYSTEM_BUNDLES", (absent, bundle))
+    if place == "SSL_CERT_FILE":
+        monkeypatch.setenv(place, ca)
+    with connect(kind, f"https://{secured.url}") as client:
+        assert_served(client)
+    monkeypatch.setenv("SSL_CERT_FILE", absent)  # replaces all of them
+    with connect(kind, f"https://{secured.url}") as client:
+        refusal(client)
 
 
-@timed
-async def test_client_certificates(authority: Identity, tmp_path: Path) -> None:
-    async with serving(identity("localhost", authority), authority) as port:
-        mine = identity("me.test", authority)
-        for name, data in (
-            ("ca.pem", authority.cert),
-            ("cert.pem", mine.cert),
-            ("key.pem", mine.key),
-            ("both.pem", mine.cert + mine.key),
-        ):
-            (tmp_path / name).write_bytes(data)
-        cacert = str(tmp_path / "ca.pem")
-        cert, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
-        for tls in (
-            TLS.from_files(cacert, cert, key),
-            TLS.from_files(cacert, str(tmp_path / "both.pem")),
-        ):
-            async with patient(f"localhost:{port}", tls=tls) as client:
-                assert (await client.get("/k")).value == b"value"
-        reader, writer = os.pipe()  # as the shell's <(cat cert.pem key.pem)
-        os.write(writer, mine.cert + mine.key)
-        os.close(writer)
-        assert TLS.from_files(cacert, f"/dev/fd/{reader}").key == mine.cert + mine.key
-        os.close(reader)
-        without = TLS.from_files(cacert)
-        url = f"localhost:{port}"
-        async with Client(reactor, url, tls=without, timeout=0.5) as client:
-            with pytest.raises(Unavailable):
-                await client.get("/k")
-        with pytest.raises(ValueError, match=r"private key.*cert\.pem"):
-            TLS.from_files(cacert, cert)
-        (tmp_path / "key.pem").write_bytes(identity("me.test").key)
-        with pytest.raises(ValueError, match=r"private key.*cert\.pem.*key\.pem"):
-            TLS.from_files(cacert, cert, key)
-        with pytest.raises(ValueError, match="no PEM certificate"):
-            TLS.from_files(key)
-        assert "PRIVATE" not in repr(TLS(key=mine.key))
+@over_all_transports
+def test_a_large_value_with_a_certificate_from_an_intermediate_ca(
+    kind, authority, tmp_path
+):
+    root = Authority(tmp_path / "root")
+    middle = root.delegate(tmp_path / "middle", "middle")
+    pair = middle.issue()
+    chain = Path(pair.cert).read_bytes() + Path(middle.path).read_bytes()
+    tls = TLS(cacert=authority.cert, cert=chain, key=Path(pair.key).read_bytes())
+    own, value = identity("localhost", authority, LOOPBACK), os.urandom(4 << 20)
+    with (
+        serving_tls(tmp_path, own, Identity(root.certificate, root.key)) as server,
+        connect(kind, server.url, tls=tls) as client,
+    ):
+        assert_served(client)
+        client.put("/k", value)
+        assert client.get("/k").value == value
 
 
-@timed
-async def test_changed_files_are_used_for_new_connections(
-    authority: Identity, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    old = identity("old.test")
+def test_the_files_of_a_client_certificate(authority, tmp_path):
+    mine = identity("me.test", authority)
+    cert, key, both = (tmp_path / f"{name}.pem" for name in ("cert", "key", "both"))
+    cert.write_bytes(mine.cert)
+    key.write_bytes(mine.key)
+    both.write_bytes(mine.cert + mine.key)
+    assert TLS.from_files(cert=both).policy()
+    reader, writer = os.pipe()  # as the shell's <(cat cert.pem key.pem)
+    os.write(writer, mine.cert + mine.key)
+    os.close(writer)
+    assert TLS.from_files(cert=f"/dev/fd/{reader}").key == mine.cert + mine.key
+    os.close(reader)
+    with pytest.raises(ValueError, match=r"private key.*cert\.pem"):
+        TLS.from_files(cert=cert)
+    key.write_bytes(identity("me.test").key)
+    with pytest.raises(ValueError, match=r"private key.*cert\.pem.*key\.pem"):
+        TLS.from_files(cert=cert, key=key)
+    with pytest.raises(ValueError, match="private key"):
+        TLS(cert=mine.cert, key=key.read_bytes()).policy()
+    with pytest.raises(ValueError, match="no PEM certificate"):
+        TLS.from_files(key)
+    assert "PRIVATE" not in repr(TLS(key=mine.key))
+
+
+@over_all_transports
+def test_changed_files_are_used_for_new_connections(kind, authority, tmp_path, caplog):
+    old, mine = identity("old.test"), identity("me.test", authority)
     cacert, cert, key = (tmp_path / name for name in ("ca", "cert", "key"))
     cacert.write_bytes(old.cert)
     cert.write_bytes(old.cert)
     key.write_bytes(old.key)
     tls = TLS.from_files(cacert, cert, key)
-    server, mine = identity("localhost", authority), identity("me.test", authority)
-    async with serving(server, authority) as port:
-        client = patient(f"localhost:{port}", tls=tls)
-        async with client:
-            with pytest.raises(NotTrusted):
-                await client.get("/k")
-            cacert.write_bytes(authority.cert)
-            cert.write_bytes(mine.cert)
-            key.write_bytes(mine.key)
-            assert (await client.get("/k")).value == b"value"
+    own = identity("localhost", authority, LOOPBACK)
+    with (
+        serving_tls(tmp_path, own, authority) as server,
+        connect(kind, server.url, tls=tls) as client,
+    ):
+        refusal(client)
+        cacert.write_bytes(authority.cert)
+        cert.write_bytes(mine.cert)
+        key.write_bytes(mine.key)
+        assert_served(client)
         for spoil in (lambda: cert.write_bytes(old.cert), cacert.unlink):
             spoil()
-            async with client:  # opens a new connection
-                assert (await client.get("/k")).value == b"value"
+            assert client.stream() == BACKUP  # on a new connection
     assert caplog.text.count("keeping the previous TLS settings") == 2
 
 
-@timed
-async def test_a_server_without_tls() -> None:
-    async with serving(None) as port:
-        url = f"https://127.0.0.1:{port}"
-        async with Client(reactor, url, timeout=0.5) as client:
-            with pytest.raises(Unavailable):
-                await client.get("/k")
+@pytest.mark.parametrize(
+    "interrupted",
+    [
+        (os, "lstat"),
+        (Path, "open"),
+        (SSLContext, "load_cert_chain"),
+        (SSLContext, "load_verify_locations"),
+    ],
+)
+def test_a_signal_handler_can_interrupt_a_reload(tmp_path, monkeypatch, interrupted):
+    def alarm(*_, **__):
+        raise TimeoutError
+
+    both, old, new = tmp_path / "both", identity("old.test"), identity("new.test")
+    both.write_bytes(old.cert + old.key)
+    contexts = TLS.from_files(both, both).contexts()
+    before = contexts.current()
+    both.write_bytes(new.cert + new.key)
+    with monkeypatch.context() as patch:
+        patch.setattr(*interrupted, alarm)
+        with pytest.raises(TimeoutError):
+            contexts.current()
+    assert contexts.current() is not before
+
+
+@pytest.mark.parametrize("interrupted", ["stat", "lstat"])
+def test_a_signal_handler_can_interrupt_the_first_read(
+    authority, tmp_path, monkeypatch, interrupted
+):
+    (tmp_path / "ca").write_bytes(authority.cert)
+    TLS.from_files(tmp_path / "ca")  # imports what it needs
+    with monkeypatch.context() as patch:
+        patch.setattr(os, interrupted, Mock(side_effect=TimeoutError))
+        with pytest.raises(TimeoutError):
+            TLS.from_files(tmp_path / "ca")
+
+
+@over_all_transports
+def test_a_reset_connection_is_retried(kind, authority, secured, monkeypatch):
+    def reset_once(handler):
+        monkeypatch.undo()
+        linger = struct.pack("ii", 1, 0)
+        handler.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+        handler.close_connection = True
+        handler.connection.close()
+
+    with connect(kind, secured.url, tls=TLS(cacert=authority.cert)) as client:
+        monkeypatch.setattr(Handler, "do_PUT", reset_once)
+        client.put("/k", "v")
+    assert secured.values == {"/k": b"v"}
+
+
+@over_all_transports
+def test_endpoints_that_fail_are_named_and_left(kind, authority, secured):
+    [port] = free_ports(1)
+    tls = TLS(cacert=authority.cert)
+    with serving() as plain:
+        # A handshake need not contain a line end, for which the server would wait.
+        plain.finish_request = lambda one, _: (
+            one.recv(9999),
+            one.send(b"HTTP/1.1 400"),
+        )
+        bad = {
+            "https://no-such-host.invalid:1": "host not found",
+            f"https://127.0.0.1:{port}": "connection refused",
+            f"https://{plain.url}": "it does not use TLS",
+        }
+        for call in (lambda one: one.get("/k"), lambda one: one.stream()):
+            with connect(kind, [*bad, secured.url], tls=tls, spread=False) as client:
+                assert call(client)
+        with connect(kind, secured.url, tls=tls) as client:
+            for url, why in bad.items():
+                with pytest.raises(Unavailable, match=why):
+                    client.status(url)
+
+
+@over_all_transports
+def test_connections_are_reused(kind):
+    with serving() as server, connect(kind, server.url) as client:
+        assert len({client.get("/k").revision for _ in range(3)}) == 1
 
 
 class FallingSilent(Protocol):
@@ -274,35 +329,16 @@ async def test_close_does_not_wait_for_a_silent_server(
     endpoint = SSL4ServerEndpoint(reactor, 0, both.options(), interface="127.0.0.1")
     port = await endpoint.listen(factory)
     url = f"localhost:{port.getHost().port}"
-    async with patient(url, tls=TLS(cacert=authority.cert)) as client:
+    patient = {"timeout": PATIENCE, "attempt_timeout": PATIENCE}
+    async with Client(
+        reactor, url, tls=TLS(cacert=authority.cert), **patient
+    ) as client:
         await client.put("/k", b"v")
     assert not member.lost.called, "it did not close"
     transport: Any = member.transport
     transport.abortConnection()
     await member.lost
     await port.stopListening()
-
-
-@timed
-async def test_connections_are_reused() -> None:
-    async with serving(None) as port, patient(f"127.0.0.1:{port}") as client:
-        for _ in range(3):
-            await client.get("/k")
-        [route] = client._calls.transport._routes.values()
-        agent = route.http._agent
-        assert len(agent._pool._connections) == 1  # type: ignore[attr-defined]
-
-
-@timed
-async def test_unresolvable_addresses() -> None:
-    [port] = free_ports(1)
-    for url, why in (
-        ("http://no-such-host.invalid:1", "host not found"),
-        (f"http://127.0.0.1:{port}", "connection refused"),
-    ):
-        async with patient(url) as client:
-            with pytest.raises(Unavailable, match=why):
-                await client.status(url)
 
 
 # The outermost function of the command, without a separate process.
