@@ -15,6 +15,7 @@ Begin with `administrator`, and then read `install` and `apply`.
 ::
 
     administrator, record  the administrator's directory, and its list of machines
+    versions               tell an outdated copy of that directory
     authority, rotation    the CA and its certificates, and how it is replaced
     templates, units/      the files for a machine or a client
     options, unit_edits    keep what was edited by hand in a configuration or a unit

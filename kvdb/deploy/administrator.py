@@ -67,6 +67,7 @@ ADMIN_NAME: Final = "admin"
 RECORD_FILE: Final = "cluster.toml"
 CA_KEY_FILE: Final = "ca.key"
 PASSWORD_FILE: Final = "password"
+VERSIONS_FILE: Final = "versions.txt"
 
 ADMIN_USER: Final = "root"
 
@@ -105,6 +106,7 @@ def create_cluster(path: Path, record: Record, now: datetime) -> Administrator:
         write_file(admin / ACCOUNTS_FILE, initial.render({ADMIN_USER: password}))
         write_file(admin / PROFILE_NAME, profile, PUBLIC_MODE)
         write_file(admin / RECORD_FILE, record_text(record), PUBLIC_MODE)
+        write_file(admin / VERSIONS_FILE, "", PUBLIC_MODE)
         Administrator(admin, now).refresh()
     return Administrator(path / ADMIN_NAME, now)
 
@@ -295,6 +297,15 @@ class Administrator:
         self._save(evolve(self.record, machines=machines))
         self.refresh()
         return machine
+
+    def refound(self, founders: Sequence[Machine]) -> None:
+        """Record `founders` as the first members of a cluster that begins again."""
+        machines = [
+            evolve(one, joined_as=0) if one in founders else one
+            for one in self.record.machines
+        ]
+        urls = [one.peer_url for one in founders]
+        self.change(evolve(self.record, founders=urls, machines=machines))
 
     def update_ids(self, urls: Mapping[int, str]) -> None:
         """

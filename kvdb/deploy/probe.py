@@ -13,7 +13,7 @@ import json
 import ssl
 from contextlib import closing
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from cryptography import x509
 
@@ -63,10 +63,8 @@ class Probe:
         context = new_context(False, [])
         context.verify_mode = ssl.CERT_NONE  # nothing is sent over this connection
         try:
-            with closing(_connection(host, port, context)) as connection:
-                connection.connect()
-                assert isinstance(connection.sock, ssl.SSLSocket)
-                data = connection.sock.getpeercert(binary_form=True)
+            with closing(self._connect(host, port, context)) as connection:
+                data = cast(ssl.SSLSocket, connection.sock).getpeercert(True)
             return x509.load_der_x509_certificate(data or b"")
         except (OSError, ValueError) as error:
             raise NoAnswer(_reason(error)) from None
@@ -129,20 +127,21 @@ class Probe:
         pair = issue_client(authority, ADMIN_USER, self._now, 1)
         present(context, [pair.certificate], pair.key)
         try:
-            with closing(_connection(host, port, context)) as connection:
+            with closing(self._connect(host, port, context)) as connection:
                 connection.request(**request)
                 response = connection.getresponse()
                 return response.status, response.read(MAX_MEMBER_LIST_BYTES)
         except (OSError, http.client.HTTPException) as error:
             raise NoAnswer(_reason(error)) from None
 
-
-def _connection(
-    host: str, port: int, context: ssl.SSLContext
-) -> http.client.HTTPSConnection:
-    return http.client.HTTPSConnection(
-        host, port, timeout=TLS_PROBE_SECONDS, context=context
-    )
+    def _connect(
+        self, host: str, port: int, context: ssl.SSLContext
+    ) -> http.client.HTTPConnection:
+        connection = http.client.HTTPSConnection(
+            host, port, timeout=TLS_PROBE_SECONDS, context=context
+        )
+        connection.connect()
+        return connection
 
 
 def _reason(error: Exception) -> str:

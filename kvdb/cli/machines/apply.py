@@ -29,7 +29,8 @@ from kvdb.deploy.administrator import (
     open_administrator,
 )
 from kvdb.deploy.apply.connection import Connection
-from kvdb.deploy.apply.rollout import Choices, Plan, Rollout
+from kvdb.deploy.apply.plan import Choices, Plan
+from kvdb.deploy.apply.rollout import Rollout
 from kvdb.deploy.apply.source import is_git_url, own_source
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
@@ -47,7 +48,7 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     metavar="PATH_OR_URL",
     help="Install kvdb from this wheel, checkout or git URL, from now on.",
 )
-@click.option("--allow-outage", is_flag=True, help="Let a restart cost the majority.")
+@click.option("--allow-outage", is_flag=True, help="Let a change stop the service.")
 @click.option("--restart", is_flag=True, help="Restart all members in any case.")
 @click.option(
     "--wait",
@@ -73,6 +74,16 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     help="Use data that is already on a new machine, as after a restore.",
 )
 @click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Undo what another copy of the directory has applied, instead of refusing.",
+)
+@click.option(
+    "--start-empty",
+    is_flag=True,
+    help="Begin again without any keys, after all machines have lost their data.",
+)
+@click.option(
     "--write-only",
     is_flag=True,
     help='Only write the directories of the machines, for your own calls of "install".',
@@ -91,6 +102,8 @@ def apply(
     keep_data: bool,
     write_only: bool,
     as_json: bool,
+    overwrite: bool = False,
+    start_empty: bool = False,
 ) -> int:
     """
     Make the machines match the administrator's directory, over ssh.
@@ -117,6 +130,8 @@ def apply(
             keep_data=keep_data,
             restart=restart,
             clients_updated=clients_updated,
+            overwrite=overwrite,
+            start_empty=start_empty,
         )
         password = _SudoPassword()
         remotes = {

@@ -11,11 +11,15 @@ Begin with `rollout`.
 ::
 
     rollout     checks all machines, and changes them in an order that keeps a majority
+    plan        the choices of the operator, and the findings about each machine
+    refusals    the cases in which the directory contradicts the machines
+    renewal     which certificates are installed, and when they are renewed
     source      the wheel, checkout or git URL from which kvdb is installed
     members     asks the members, from their own machines
+    tunnel      a TLS connection to a member, through the agent
     connection  one ssh session with the agent on a machine
     agent       the program that runs on a machine during that session
 
-Rule: nothing is remembered between runs.  Each run compares the machines with the
+Rule: no progress is remembered between runs.  Each run compares the machines with the
 directory, so a run that was interrupted is simply repeated.
 """

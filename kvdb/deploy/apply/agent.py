@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import base64
 import fcntl
-import http.client
 import importlib.util
 import json
 import os
@@ -25,13 +24,12 @@ import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 import sys
 import tempfile
 import tomllib
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,11 +38,17 @@ RESPONSE_MARK: Final = "kvdb-response "
 
 LINK_DIRECTORY: Final = "/usr/local/bin"
 
+VERSION_FILE: Final = "directory-version.txt"
+"""Holds the version of the administrator's directory that was last applied."""
+
+MAX_AWAITED_CRASHES: Final = 3
+"""The crashes of a member after which `apply` waits no longer for its health."""
+
 MEMBER_REQUEST_SECONDS: Final = 10.0
 """How long a member may take to accept a connection, or to respond."""
 
 MAX_MEMBER_RESPONSE_BYTES: Final = 1 << 20
-"""The most bytes that are read of a member's response."""
+"""The most bytes of a member's response that are relayed at once."""
 
 MAX_QUOTED_LINES: Final = 8
 """The most lines of a failed program's output that an error message repeats."""
@@ -67,20 +71,29 @@ class Agent:
         self._unit = root / "etc/systemd/system/kvdb.service"
         self._releases = root / "opt/kvdb/releases"
         self._links = root / LINK_DIRECTORY.lstrip("/")
+        self._member: socket.socket | None = None
 
-    def survey(self, release: str, directory: str) -> dict[str, Any]:
+    def survey(self, release: str, directory: str, data: str) -> dict[str, Any]:
         """
         Describe the machine, and change nothing.
 
         @param directory: the name of the machine's directory from `init`.
+        @param data: the data directory that the member should have.
         """
         programs = self._releases / release / "bin"
-        environment = _text(self._etc / "kvdb.env")
+        places = filter(None, (data, self._data_directory()))
         return {
             "config": _text(self._etc / "kvdb.toml"),
             "marker": _text(self._etc / "machine.toml"),
+            "version": _text(self._etc / VERSION_FILE),
             "trusted": _text(self._etc / "ca.crt"),
-            "variables": re.findall(r"^\s*(KVDB_\w+)=", environment, re.MULTILINE),
+            "certificates": {
+                f"{name}.crt": _text(self._etc / f"{name}.crt")
+                for name in ("member", "client")
+                if (self._etc / f"{name}.key").exists()
+            },
+            "variables": self._variables(),
+            "has_data": any(map(self._has_data, places)),
             "is_running": self.is_running(),
             "has_release": (self._releases / release / "complete").exists(),
             "uses_release": str(programs) in _text(self._unit),
@@ -88,6 +101,37 @@ class Agent:
             == programs.resolve(),
             "copied_keys": [str(one) for one in self._copied_keys(directory)],
         }
+
+    def remember(self, version: str) -> None:
+        """Store the version of the administrator's directory that is being applied."""
+        new = self._etc / f".{VERSION_FILE}.new"
+        with new.open("w", encoding="utf-8") as file:
+            file.write(version)
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(self._etc / VERSION_FILE)
+
+    def why_down(self) -> str:
+        """Say why the member has ended for good or keeps crashing; empty otherwise."""
+        names = "--property=SubState,NRestarts,StatusText"
+        lines = self._run("systemctl", "show", names, "kvdb.service").splitlines()
+        shown = {name: value for name, _, value in (n.partition("=") for n in lines)}
+        state, ends = shown.get("SubState"), int(shown.get("NRestarts") or 0) + 1
+        if state == "auto-restart" and ends >= MAX_AWAITED_CRASHES:
+            what = f"has crashed {ends} times"
+        elif state in ("dead", "failed"):
+            what = "has stopped"
+        else:
+            return ""
+        reason = shown.get("StatusText", "")
+        with suppress(Failure):
+            # A member that is killed, or cannot even be imported, reports no status.
+            query = ("--lines=2", "--output=cat", "_SYSTEMD_UNIT=kvdb.service")
+            logged = " ".join(self._run("journalctl", "--quiet", *query).split())
+            reason = logged if reason in logged else f"{reason} {logged}"
+        return (
+            f"the member {what}: {reason.strip().rstrip('.') or 'no reason is known'}"
+        )
 
     def is_running(self) -> bool:
         """Whether the member's service is active."""
@@ -126,10 +170,24 @@ class Agent:
         self._run("sync", "--file-system", str(target))
         (target / "complete").touch()
 
-    def install(self, release: str, files: dict[str, str], flags: list[str]) -> str:
-        """Run a release's `kvdbctl install` for a directory, and return its output."""
-        with self._unpacked(files) as directory:
-            return self._kvdbctl(release, "install", *flags, str(directory))
+    def install(
+        self, release: str | None, files: dict[str, str | None], flags: list[str]
+    ) -> str:
+        """
+        Run `kvdbctl install` for a directory, and return its output.
+
+        @param release: the release that runs it; None for the member's own.
+        @param files: the directory's files in base64; None keeps the installed file.
+        """
+        contents = {
+            name: encoded((self._etc / name).read_bytes()) if data is None else data
+            for name, data in files.items()
+        }
+        programs = (
+            self._releases / release / "bin" if release else self._installed_programs()
+        )
+        with self._unpacked(contents) as path:
+            return self._run(str(programs / "kvdbctl"), "install", *flags, str(path))
 
     def revert(self, release: str) -> str:
         """Return the member to the installation from before the last update."""
@@ -159,36 +217,53 @@ class Agent:
         for path in self._copied_keys(directory):
             path.unlink()
 
-    def ask(
-        self, host: str, pems: dict[str, str], request: dict[str, Any] | None
-    ) -> dict[str, Any]:
-        """
-        Send a request to this machine's member, and return its status and body.
+    def connect(self, host: str) -> None:
+        """Connect to this machine's member, in place of any earlier connection."""
+        if self._member is not None:
+            self._member.close()
+        address = self._listener(host)
+        self._member = socket.create_connection(address, MEMBER_REQUEST_SECONDS)
 
-        @param pems: the CAs as `trusted`, and a certificate with its key as `client`.
-        @param request: the arguments of `HTTPConnection.request`; None to return only
-            the certificate that the member presents, whether or not it is valid.
-        """
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if request is None:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        else:
-            context.load_verify_locations(cadata=pems["trusted"])
-            with self._unpacked({"pem": encoded(pems["client"].encode())}) as directory:
-                context.load_cert_chain(directory / "pem")
-        address, port = self._listener(host)
-        with (
-            socket.create_connection((address, port), MEMBER_REQUEST_SECONDS) as plain,
-            context.wrap_socket(plain, server_hostname=host) as secured,
-            closing(http.client.HTTPConnection(host, port)) as connection,
-        ):
-            if request is None:
-                return {"certificate": encoded(secured.getpeercert(True) or b"")}
-            connection.sock = secured
-            connection.request(**request)
-            response = connection.getresponse()
-            body = response.read(MAX_MEMBER_RESPONSE_BYTES).decode(errors="replace")
-            return {"status": response.status, "body": body}
+    def relay(self, data: str) -> str:
+        """Send bytes to the member, and return the next that it sends, in base64."""
+        if self._member is None:
+            raise Failure("there is no connection to the member")
+        self._member.sendall(base64.b64decode(data))
+        return encoded(self._member.recv(MAX_MEMBER_RESPONSE_BYTES))
+
+    def _data_directory(self) -> str:
+        """Return the data directory in the installed configuration, if it names one."""
+        with suppress(ValueError):
+            table = tomllib.loads(_text(self._etc / "kvdb.toml"))
+            return str(table.get("data-dir", table.get("data_dir", "")))
+        return ""
+
+    def _has_data(self, directory: str) -> bool:
+        path = self._root / str(Path("/var/lib/kvdb", directory)).lstrip("/")
+        return path.is_dir() and any(one.name != "lost+found" for one in path.iterdir())
+
+    def _variables(self) -> list[str]:
+        """Return the names of the variables that the operator gives to the service."""
+        files = [self._etc / "kvdb.env"]
+        names = []
+        for path in (self._unit, *self._unit.parent.glob("kvdb.service.d/*.conf")):
+            text = _text(path)
+            for line in re.findall(r"^\s*Environment=(.*)", text, re.MULTILINE):
+                names += re.findall(r"""(?:^|\s)["']?([A-Z_][A-Z0-9_]*)=""", line)
+            named = re.findall(r"^\s*EnvironmentFile=-?/(.*\S)", text, re.MULTILINE)
+            files += [self._root / one for one in named]
+        for path in files:
+            names += re.findall(r"^\s*(\w+)\s*=", _text(path), re.MULTILINE)
+        return sorted(set(names))
+
+    def _installed_programs(self) -> Path:
+        """Return the directory of the programs that the member's unit runs."""
+        found = re.search(
+            r'^ExecStart="?(.*?)/kvdb"? ', _text(self._unit), re.MULTILINE
+        )
+        if found is None:
+            raise Failure(f"{self._unit} does not run kvdb")
+        return Path(found[1].replace("%%", "%"))
 
     def _listener(self, host: str) -> tuple[str, int]:
         """Return the address and the port at which the member serves clients."""
@@ -288,7 +363,7 @@ def respond(agent: Agent, line: str) -> str:
     try:
         request = json.loads(line)
         response = {"result": getattr(agent, request.pop("call"))(**request)}
-    except (Failure, OSError, ValueError, http.client.HTTPException) as error:
+    except (Failure, OSError, ValueError) as error:
         response = {"error": str(error) or type(error).__name__}
     return RESPONSE_MARK + json.dumps(response)
 

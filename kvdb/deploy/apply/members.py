@@ -5,17 +5,17 @@ reach those only over ssh.
 
 from __future__ import annotations
 
-import base64
+import http.client
 import json
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from cryptography import x509
-
-from kvdb.deploy.administrator import ADMIN_USER, Administrator
-from kvdb.deploy.apply.connection import Refusal, Remote
-from kvdb.deploy.authority import KeyPair, certificates_pem, issue_client
+from kvdb.deploy.administrator import Administrator
+from kvdb.deploy.apply.connection import Remote
+from kvdb.deploy.apply.tunnel import Tunnel
+from kvdb.deploy.authority import KeyPair
 from kvdb.deploy.probe import NoAnswer, Probe
 
 
@@ -75,10 +75,6 @@ class Members(Probe):
         """Delete `user`, whose certificates then log in no more."""
         self._call(host, "/v3/auth/user/delete", {"name": user})
 
-    def presented(self, host: str, port: int) -> x509.Certificate:
-        data = self._ask(host, {}, None)["certificate"]
-        return x509.load_der_x509_certificate(base64.b64decode(data))
-
     def _call(self, host: str, path: str, fields: object = None) -> dict[str, Any]:
         admin = self._admin
         body = None if fields is None else json.dumps(fields)
@@ -91,18 +87,12 @@ class Members(Probe):
     def _exchange(
         self, host: str, port: int, authority: KeyPair, request: dict[str, Any]
     ) -> tuple[int, bytes]:
-        pair = issue_client(authority, ADMIN_USER, self._now, 1)
-        pems = {
-            "trusted": certificates_pem(self._admin.trusted()),
-            "client": pair.certificate_pem + pair.key_pem,
-        }
-        response = self._ask(host, pems, request)
-        return response["status"], response["body"].encode()
+        self._trusted = self._admin.trusted()  # which a rotation changes during the run
+        return super()._exchange(host, port, authority, request)
 
-    def _ask(self, host: str, pems: object, request: object) -> Any:
-        try:
-            return self._remotes[host].call(
-                "ask", host=host, pems=pems, request=request
-            )
-        except Refusal as error:
-            raise NoAnswer(str(error).removeprefix(f"{host}: ")) from None
+    def _connect(
+        self, host: str, port: int, context: ssl.SSLContext
+    ) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection(host, port)
+        connection.sock = Tunnel(self._remotes[host], host, context)
+        return connection

@@ -10,7 +10,8 @@ Checks all machines, and changes them in an order that keeps the cluster serving
 
 Rules:
 
-* `plan` changes neither a machine nor the administrator's directory.
+* `plan` changes neither a machine nor the administrator's directory, and sends no key.
+* While a machine cannot be reached, the others get new certificates and nothing else.
 * No member is touched until every machine has passed `prepare`.
 * The majority is counted again before each restart.
 """
@@ -21,26 +22,34 @@ import json
 import shutil
 import tempfile
 import time
-import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-from attrs import define, evolve, field, frozen
+from attrs import evolve
 
 from kvdb.deploy import machine_users, options, rotation, templates
 from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE, Administrator
+from kvdb.deploy.apply import refusals, renewal
 from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
 from kvdb.deploy.apply.connection import Refusal, Remote
 from kvdb.deploy.apply.members import Members
+from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.source import Release, read_release
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
-from kvdb.deploy.record import Machine
 from kvdb.deploy.rotation import Step
-from kvdb.deploy.templates import CONFIG_FILE, ETC_DIRECTORY, MACHINE_FILE
+from kvdb.deploy.templates import (
+    CLIENT_PAIR,
+    CONFIG_FILE,
+    DATA_NAME,
+    ETC_DIRECTORY,
+    MACHINE_FILE,
+    MEMBER_PAIR,
+)
+from kvdb.deploy.versions import record_version
 
 HEALTH_POLL_SECONDS: Final = 0.3
 """Seconds between two checks whether a member has reached the awaited state."""
@@ -51,93 +60,6 @@ _SENT_FILES: Final = (
     CONFIG_FILE,
     MACHINE_FILE,
 )
-_INTENTIONS: Final = {
-    Action.NONE: "no change",
-    Action.RELOAD: "install new files, without a restart",
-    Action.START: "start the member",
-    Action.RESTART: "restart the member",
-}
-
-
-@frozen(kw_only=True)
-class Choices:
-    """
-    What the operator has asked for, beyond the administrator's directory.
-
-    @ivar source: the wheel, checkout or git URL to install.
-    @ivar wait: the seconds that a member may take to start, and then to become healthy.
-    @ivar replace, keep_data: as for `kvdbctl install`, on machines that are new.
-    @ivar restart: whether to restart all members even if nothing requires it.
-    @ivar clients_updated: whether clients have the files of the rotation's last step.
-    """
-
-    source: str
-    wait: float = 300.0
-    replace: bool = False
-    keep_data: bool = False
-    restart: bool = False
-    clients_updated: bool = False
-
-
-@define
-class Target:
-    """
-    A machine, and what this run does to it.
-
-    @ivar survey: the result of `Agent.survey`.
-    @ivar flags: the flags of `kvdbctl install` on it.
-    @ivar is_mere_restart: whether it restarts only because the operator has asked.
-    @ivar details: the changes, for the operator.
-    @ivar state: how far this run has got with it, for the operator.
-    """
-
-    machine: Machine
-    remote: Remote
-    survey: dict[str, Any] = field(factory=dict)
-    flags: list[str] = field(factory=lambda: ["--update"])
-    action: Action = Action.NONE
-    is_mere_restart: bool = False
-    details: list[str] = field(factory=list)
-    state: str = "not changed"
-
-    @property
-    def host(self) -> str:
-        """The machine's host."""
-        return self.machine.host
-
-    @property
-    def marker(self) -> dict[str, Any]:
-        """The installed `machine.toml`; empty if there is none, or a damaged one."""
-        try:
-            return tomllib.loads(self.survey["marker"])
-        except ValueError:
-            return {}
-
-    @property
-    def is_new(self) -> bool:
-        """Whether the recorded member was not installed when this run began."""
-        return self.marker.get("installation") != self.machine.installation
-
-    @property
-    def intention(self) -> str:
-        """What will happen to the member, for the operator."""
-        is_tidied = self.action is Action.NONE and self.details
-        return "the member keeps running" if is_tidied else _INTENTIONS[self.action]
-
-
-@frozen
-class Plan:
-    """
-    What a run will do, besides what its targets say.
-
-    @ivar notes: remarks that call for no action.
-    @ivar steps: the changes to the cluster as a whole, and to the record.
-    @ivar outage: why the restarts will interrupt the service; empty if they will not.
-    """
-
-    notes: list[str]
-    steps: list[str]
-    outage: str
 
 
 class Rollout:
@@ -146,6 +68,7 @@ class Rollout:
 
     @param remotes: the agents of the recorded machines, by host.
     @param report: called with a sentence about each step.
+    @ivar targets: the machines, and after `plan` those that can be reached.
     """
 
     def __init__(
@@ -161,32 +84,41 @@ class Rollout:
         self._choices = choices
         self._report = report
         self._release = self._read_release(admin)
+        self._unreachable = ""  # says which machines cannot be reached, and why
+        self._replacement = ""  # says which serving member is replaced
+        self._has_served = False
 
     def plan(self) -> Plan:
         """
         Check all machines, and fill in `targets`.
 
-        @raise DeployError: a machine is unreachable or unsuitable.
+        @raise DeployError: a machine is unreachable or unsuitable, or the directory
+            contradicts the machines.
         """
         self._survey()
+        if not self._choices.overwrite:
+            refusals.check_version(self._admin, self.targets)
+        healthy = self._healthy()
+        listed = self._listed(healthy)
+        refusals.check_all_recorded(self._admin, listed)
+        self._has_served = bool(healthy) or (
+            refusals.has_served(self._admin, self.targets) and not self._starts_empty()
+        )
         with _draft_of(self._admin) as draft:
             self._update_directories(draft)
+            notes = [*_environment_notes(self.targets), *renewal.reminders(self._admin)]
+            if self._unreachable:
+                return self._plan_certificates(draft, notes)
             # An option that was taken over may need an extra.
             if _extras(draft) != _extras(self._admin):
                 self._release = self._read_release(draft)
                 self._survey()
-            healthy = self._healthy()
-            listed = self._members.listed(healthy)
+                if self._unreachable:
+                    raise DeployError(self._unreachable)
+            self._choose_installations(listed)
             for target in self.targets:
-                self._check_membership(target, listed)
                 self._plan_machine(draft, target)
             steps = [*draft.notes, *self._plan_cluster(draft, healthy)]
-        notes = [
-            f"{one.host} also has options in {templates.ENV_PATH}, which no other"
-            f" machine gets: {', '.join(one.survey['variables'])}"
-            for one in self.targets
-            if one.survey["variables"]
-        ]
         # Members that are down start first, and unhealthy ones restart first.
         changed = (Action.START, Action.RESTART)
         expected = healthy + [t.host for t in self.targets if t.action is Action.START]
@@ -197,7 +129,7 @@ class Rollout:
             for one in self.targets
             if one.action is Action.RESTART
         )
-        return Plan(notes, steps, next(filter(None, outages), ""))
+        return Plan(notes, steps, self._replacement or next(filter(None, outages), ""))
 
     def execute(self, allow_outage: bool) -> str:
         """
@@ -208,9 +140,14 @@ class Rollout:
         @raise DeployError: a step has failed; `targets` has the machines' states.
         """
         admin = self._admin
+        if self._replacement and not allow_outage:
+            raise DeployError(f"{self._replacement}: confirm with --allow-outage")
         self._update_directories(admin)
+        if self._unreachable:
+            self._install_certificates()
         for target in self.targets:
             self._prepare(target)
+        self._publish_version()
         # A machine's new certificate should log in as soon as it is installed.
         with suppress(NoAnswer):
             self._add_users()
@@ -220,6 +157,9 @@ class Rollout:
         starting = sorted(self._with(Action.START), key=lambda t: t.machine.joined_as)
         for target in starting:
             self._install(target)
+            if 2 * sum(one.is_ours for one in self.targets) > len(self.targets):
+                self._has_served = True
+            self._publish_version()
             if self._healthy():
                 self._await_health(target)
         self._restart_all(allow_outage)
@@ -228,6 +168,8 @@ class Rollout:
         for target in self.targets:
             self._call_for(target, "tidy")
         admin.change(evolve(admin.record, bin_dir=LINK_DIRECTORY))
+        self._has_served = True
+        self._publish_version()
         try:
             self._add_users()
             self._delete_users()
@@ -238,32 +180,82 @@ class Rollout:
     def _read_release(self, admin: Administrator) -> Release:
         return read_release(self._choices.source, self._admin.path, _extras(admin))
 
-    def _call_for(self, target: Target, call: str) -> Any:
+    def _call_for(self, target: Target, call: str, **more: object) -> Any:
         directory = self._admin.machine_path(target.machine).name
-        return target.remote.call(call, release=self._release.name, directory=directory)
+        release = self._release.name
+        return target.remote.call(call, release=release, directory=directory, **more)
 
     def _survey(self) -> None:
-        """Survey all machines, so that one message names all that are unreachable."""
-        problems = []
-        for target in self.targets:
+        """Survey all machines, and keep only those in `targets` that respond."""
+        admin, problems = self._admin, []
+        own = admin.authority().certificate_pem
+        for target in list(self.targets):
+            chosen = templates.member_options(admin.record, target.machine)
+            data = templates.service_path("data-dir", chosen.get("data-dir", DATA_NAME))
             try:
-                target.survey = self._call_for(target, "survey")
+                target.survey = self._call_for(target, "survey", data=data)
             except DeployError as error:
-                target.state = "not changed, and could not be checked"
-                problems.append(str(error))
+                self.targets.remove(target)
+                problems.append(str(error).rstrip("."))
+            else:
+                target.is_ours = not target.is_new or (
+                    bool(target.marker) and own in target.survey["trusted"]
+                )
         if problems:
-            raise DeployError(
+            self._unreachable = (
                 f'{"; ".join(problems)}. If a machine is lost, see "member replace"'
             )
 
-    def _is_ours(self, target: Target) -> bool:
-        """Whether the machine has, or had, a member of this cluster."""
-        trusted = target.survey["trusted"]
-        own = self._admin.authority().certificate_pem
-        return not target.is_new or (bool(target.marker) and own in trusted)
+    def _starts_empty(self) -> bool:
+        """Whether the operator gives up a cluster of which no machine has any data."""
+        is_lost = not any(one.survey["has_data"] for one in self.targets)
+        return self._choices.start_empty and is_lost and not self._unreachable
+
+    def _listed(self, healthy: list[str]) -> list[dict[str, Any]]:
+        """Return the cluster's members; none only if no member is healthy."""
+        listed = self._members.listed(healthy)
+        if healthy and not listed:
+            raise DeployError(f"{healthy[0]} is healthy, but does not list the members")
+        return listed
+
+    def _publish_version(self) -> None:
+        """Tell this cluster's machines which version of the directory they get."""
+        inherited = [version for one in self.targets for version in one.versions]
+        version = str(record_version(self._admin, inherited, self._has_served))
+        for target in self.targets:
+            if target.is_ours and target.survey["version"] != version:
+                target.remote.call("remember", version=version)
+                target.survey["version"] = version
+
+    def _plan_certificates(self, draft: Administrator, notes: list[str]) -> Plan:
+        """Plan what is safe and urgent while a machine cannot be reached."""
+        for target in self.targets:
+            is_in_place = target.marker.get("peer-url") == target.machine.peer_url
+            is_intact = not target.is_new and is_in_place and target.survey["has_data"]
+            if is_intact and renewal.needs_certificates(draft, target):
+                is_running = target.survey["is_running"]
+                target.action = Action.RELOAD if is_running else Action.START
+                target.flags = []
+                target.details.append("install new certificates")
+        if all(one.action is Action.NONE for one in self.targets):
+            raise DeployError(self._unreachable)
+        notes.append(f"only certificates are installed, because {self._unreachable}")
+        return Plan(notes, draft.notes, "")
+
+    def _install_certificates(self) -> NoReturn:
+        """Carry out `_plan_certificates`, with the release that each member runs."""
+        self._publish_version()
+        with suppress(NoAnswer):
+            self._add_users()
+        for target in self.targets:
+            if target.action is not Action.NONE:
+                files = self._files(self._admin, target)
+                target.remote.call("install", release=None, files=files, flags=[])
+                target.state = "has its new certificates"
+        raise DeployError(self._unreachable)
 
     def _update_directories(self, admin: Administrator) -> None:
-        """Record the source and the machines' edits, and write their directories."""
+        """Record the source and the machines' edits, and update their directories."""
         # The directories' edits come first, so that a contradiction is noticed.
         admin.refresh()
         found = {
@@ -273,9 +265,11 @@ class Rollout:
                 one.marker,
             )
             for one in self.targets
-            if one.survey["config"] and self._is_ours(one)
+            if one.survey["config"] and one.is_ours
         }
         admin.take_over(found)
+        if self._starts_empty():
+            admin.refound(admin.record.machines)
         machines = [
             evolve(one, user=one.user or machine_users.own_user(one.installation))
             for one in admin.record.machines
@@ -283,59 +277,58 @@ class Rollout:
         source = self._choices.source
         admin.change(evolve(admin.record, source=source, machines=machines))
         admin.refresh()
+        if step := renewal.renew_if_due(admin, self.targets):
+            admin.notes.append(step)
 
-    def _check_membership(self, target: Target, listed: list[dict[str, Any]]) -> None:
-        """Check that the cluster expects the member, and choose how to install it."""
-        machine, choices = target.machine, self._choices
-        member = self._entry(target, listed)
-        if listed and not member:
-            raise DeployError(
-                f"{machine.peer_url} is in {RECORD_FILE}, but is not a member: remove"
-                ' it there, or use "member add"'
-            )
-        if not target.is_new:
-            return
-        if member.get("started") and not choices.keep_data:
-            raise DeployError(
-                f"member {member['id']} has run before, but is not installed on"
-                f' {target.host}: if its data is lost, run "member replace'
-                f' {member["id"]}", and if its data is there, add --keep-data'
-            )
-        is_successor = member.get("id") == machine.joined_as and self._is_ours(target)
-        if choices.keep_data:
-            target.flags.append("--keep-data")
-        elif choices.replace or is_successor:
-            target.flags.append("--replace")
-            target.details.append("stop any earlier member, and move its data aside")
-        elif target.marker:
-            raise DeployError(
-                f"{target.host} already has another member: if that one has been"
-                " removed from its cluster, add --replace, which moves its data aside"
-            )
+    def _choose_installations(self, listed: list[dict[str, Any]]) -> None:
+        """Check that the cluster expects each member, and choose how to install it."""
+        for target in self.targets:
+            member = target.entry(self._admin, listed)
+            if listed and not member:
+                raise DeployError(
+                    f"{target.machine.peer_url} is in {RECORD_FILE}, but is not a"
+                    " member: get a newer copy of the directory, remove the machine"
+                    ' from that file, or use "member add"'
+                )
+            outage = refusals.choose_installation(target, member, self._choices)
+            self._replacement = self._replacement or outage
+        if self._has_served and not listed:
+            refusals.check_no_empty_founder(self.targets)
 
     def _plan_machine(self, draft: Administrator, target: Target) -> None:
         survey, name = target.survey, self._release.name
         if not survey["uses_release"]:
             target.details.append(f"install kvdb {name} from {self._choices.source}")
+        changed = []
         if not target.is_new:
             path = draft.machine_path(target.machine) / CONFIG_FILE
-            target.details += options.differences(
+            changed = options.differences(
                 options.read_options(survey["config"], target.host),
                 options.read_options(path.read_text("utf-8"), str(path)),
             )
+        target.details += changed
         if not survey["is_linked"]:
             target.details.append(f"link kvdb and kvdbctl into {LINK_DIRECTORY}")
         target.details += [f"erase {path}" for path in survey["copied_keys"]]
-        if survey["has_release"]:
-            self._check_files(draft, target)
+        # Keys are not sent before the operator agrees, so the machine can check its
+        # files only with those that it has.  `_prepare` completes the check.
+        if survey["has_release"] and renewal.has_usable_certificates(draft, target):
+            self._check_files(draft, target, has_keys=False)
         elif target.is_new or not survey["is_running"]:
             target.action = Action.START
-        else:
+        elif changed or self._choices.restart or not survey["uses_release"]:
             target.action = Action.RESTART
+        if not target.is_new and not renewal.keeps_certificates(draft, target):
+            target.details.append("install new certificates")
+            if target.action is Action.NONE:
+                target.action = Action.RELOAD
 
-    def _check_files(self, admin: Administrator, target: Target) -> None:
+    def _check_files(
+        self, admin: Administrator, target: Target, has_keys: bool
+    ) -> None:
         """Let the new release check the machine's files, and say what they require."""
-        output = self._run_install(admin, target, "--dry-run", "--json")
+        files = self._files(admin, target, has_keys)
+        output = self._run_install(target, files, "--dry-run", "--json")
         target.action = Action(json.loads(output)["action"])
         if self._choices.restart and target.action is not Action.START:
             target.is_mere_restart = target.action is not Action.RESTART
@@ -362,11 +355,7 @@ class Rollout:
 
     def _entry(self, target: Target, listed: list[dict[str, Any]]) -> dict[str, Any]:
         """Return what `listed` says about the member of `target`; empty if nothing."""
-        for member in listed:
-            machines = self._admin.machines_among([member["url"]])
-            if [one.host for one in machines] == [target.host]:
-                return member
-        return {}
+        return target.entry(self._admin, listed)
 
     def _outage(
         self, target: Target, healthy: list[str], listed: list[dict[str, Any]]
@@ -388,24 +377,36 @@ class Rollout:
         )
 
     def _prepare(self, target: Target) -> None:
-        if target.survey["has_release"]:
+        if not target.survey["has_release"]:
+            release = self._release
+            self._report(f"{target.host}: installing kvdb {release.name}")
+            target.remote.call(
+                "add_release",
+                release=release.name,
+                files=release.files,
+                requirement=release.requirement,
+            )
+            target.state = "has the new release, but its member is not changed"
+        elif renewal.keeps_certificates(self._admin, target):
             return  # `plan` has checked the files
-        release = self._release
-        self._report(f"{target.host}: installing kvdb {release.name}")
-        target.remote.call(
-            "add_release",
-            release=release.name,
-            files=release.files,
-            requirement=release.requirement,
-        )
-        target.state = "has the new release, but its member is not changed"
-        self._check_files(self._admin, target)
+        self._check_files(self._admin, target, has_keys=True)
 
-    def _run_install(self, admin: Administrator, target: Target, *flags: str) -> str:
-        directory = admin.machine_path(target.machine)
-        files = {name: encoded((directory / name).read_bytes()) for name in _SENT_FILES}
-        words = [*target.flags, *flags]
-        release = self._release.name
+    def _files(
+        self, admin: Administrator, target: Target, has_keys: bool = True
+    ) -> dict[str, str | None]:
+        """Return the files of a machine's directory as `Agent.install` takes them."""
+        path = admin.machine_path(target.machine)
+        is_sent = has_keys and not renewal.keeps_certificates(admin, target)
+        kept = () if is_sent else (*MEMBER_PAIR, *CLIENT_PAIR)
+        return {
+            name: None if name in kept else encoded((path / name).read_bytes())
+            for name in _SENT_FILES
+        }
+
+    def _run_install(
+        self, target: Target, files: dict[str, str | None], *flags: str
+    ) -> str:
+        release, words = self._release.name, [*target.flags, *flags]
         return str(
             target.remote.call("install", release=release, files=files, flags=words)
         )
@@ -416,11 +417,11 @@ class Rollout:
         flags = ["--restart"] if target.action is Action.RESTART else []
         flags.append(f"--wait={self._choices.wait}")
         try:
-            self._run_install(self._admin, target, *flags)
+            self._run_install(target, self._files(self._admin, target), *flags)
         except Refusal:
             target.state = "its change has failed, as the error says"
             raise
-        target.state = "changed"
+        target.state, target.is_ours = "changed", True
 
     def _restart_all(self, allow_outage: bool) -> None:
         waiting = self._with(Action.RESTART)
@@ -485,6 +486,9 @@ class Rollout:
                     f'{host}: the member died after its start; "journalctl -u kvdb"'
                     " there shows why. The earlier installation runs again"
                 )
+            if reason := target.remote.call("why_down"):
+                target.state += ", but not running"
+                raise DeployError(f'{host}: {reason}. See "journalctl -u kvdb" there')
             return False
 
         if not self._await(is_healthy, f"{host} to become healthy"):
@@ -520,6 +524,8 @@ class Rollout:
 
     def _delete_users(self) -> None:
         for host in self._account_hosts():
+            # A machine may have been added since the plan was made.
+            refusals.check_all_recorded(self._admin, self._listed([host]))
             for user in self._user_changes(self._admin, host)[1]:
                 self._members.delete_user(host, user)
                 self._report(f"deleted the user {user}")
@@ -532,7 +538,7 @@ class Rollout:
             # This may repeat an interrupted run, whose confirmation was for step 1.
             is_confirmed = False
         while (step := rotation.current_step(admin)) is not Step.NONE:
-            self._check_all_recorded()
+            refusals.check_all_recorded(admin, self._listed(self._healthy()))
             what = f"step {int(step)} of 3 of the CA's rotation"
             if not self._await(
                 lambda: not rotation.unfinished(admin, self._members), what
@@ -550,19 +556,36 @@ class Rollout:
                         ' them, and then run "apply --clients-updated"'
                     )
                 is_confirmed = False  # the next step gives clients new files
-            if rotation.advance(admin) is not Step.NONE:
+            step = rotation.advance(admin)
+            self._publish_version()
+            if step is not Step.NONE:
                 for target in self.targets:
                     target.action = Action.RELOAD
                     self._install(target)
         return ""
 
-    def _check_all_recorded(self) -> None:
-        for member in self._members.listed(self._healthy()):
-            if not self._admin.machines_among([member["url"]]):
-                raise DeployError(
-                    f"the member at {member['url']} is not in {RECORD_FILE}, and would"
-                    ' get no new certificate: add it there, or use "member replace"'
-                )
+
+def _environment_notes(targets: list[Target]) -> list[str]:
+    """Say which machines differ in their variables, which `apply` does not copy."""
+    notes = []
+    everywhere = {name for one in targets for name in one.survey["variables"]}
+    for target in targets:
+        own = target.survey["variables"]
+        if chosen := [name for name in own if name.startswith("KVDB_")]:
+            notes.append(
+                f"{target.host} also has options in {templates.ENV_PATH}, which no"
+                f" other machine gets: {', '.join(chosen)}"
+            )
+        if lacking := sorted(everywhere.difference(own)):
+            holder = next(
+                t.host for t in targets if lacking[0] in t.survey["variables"]
+            )
+            notes.append(
+                f"warning: {target.host} lacks variables that {holder} has:"
+                f" {', '.join(lacking)}. Put them into {templates.ENV_PATH} there, and"
+                ' run "apply --restart" if its member has started without them'
+            )
+    return notes
 
 
 def _extras(admin: Administrator) -> list[str]:

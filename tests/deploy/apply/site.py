@@ -6,17 +6,19 @@ a directory for each machine.  pip, systemd and the members are simulated here: 
 agent sends what it would run or ask over a Unix socket to a thread of the test.
 """
 
+import base64
 import json
 import os
 import re
+import shutil
 import socketserver
+import ssl
 import sys
 import threading
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-
-from cryptography import x509
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply import agent
@@ -49,7 +51,8 @@ def forward(*words):
     return result
 
 Agent._run = lambda self, *command: forward("execute", *command)
-Agent.ask = lambda self, host, pems, request: forward("respond", pems, request)
+Agent.connect = lambda self, host: forward("connect")
+Agent.relay = lambda self, data: forward("relay", data)
 root = Path(os.environ["SITE"], os.environ["MACHINE"])
 serve(Agent(root), str(root / "run/lock"))
 """
@@ -68,8 +71,16 @@ class Machine(FakeSystem):
         self.site, self.host = site, host
         self.etc = self.root / "etc/kvdb"
         self.unit = self.root / "etc/systemd/system/kvdb.service"
+        self.data = self.root / "var/lib/kvdb/data"
         self.running = None
         self.has_started = self.is_hung = False
+        self.shown = ""  # by systemctl show
+
+    def reinstall(self):
+        self.running = None
+        for path in (self.etc, self.data):
+            shutil.rmtree(path)
+        self.unit.unlink()
 
     def run(self, *command):
         super().run(*command)
@@ -93,7 +104,10 @@ class Machine(FakeSystem):
             if release not in ("dies", "hangs"):
                 self.running = release, read_toml(self.etc / "kvdb.toml")
                 self.has_started = True
-        return "the port is taken\n" if command[1] == "show" else ""
+                (self.data / "log").mkdir(parents=True, exist_ok=True)
+        if command[1] != "show":
+            return ""
+        return "the port is taken\n" if "--value" in command else self.shown
 
     def run_within(self, seconds, *command):
         self.run(*command)
@@ -104,8 +118,10 @@ class Machine(FakeSystem):
     def execute(self, program, *words):
         programs = Path(program).parent
         if program == "systemctl":
-            self.run(program, *words)
-        elif words[:2] == ("-m", "venv"):
+            return self.run(program, *words)
+        if program == "journalctl":
+            return ""
+        if words[:2] == ("-m", "venv"):
             Path(words[2], "bin").mkdir(parents=True)
         elif words[:2] == ("-m", "pip"):
             self.site.step()
@@ -124,21 +140,34 @@ class Machine(FakeSystem):
                 installer.install(*flags, "--restart" in words)
         return ""
 
-    def respond(self, pems, request):
-        site = self.site
+    def connect(self):
         if not self.running:
             raise DeployError("connection refused")
-        if request is None:
-            pem = (self.etc / "member.crt").read_text()
-            return {"certificate": "".join(pem.splitlines()[1:-1])}
-        trusted = x509.load_pem_x509_certificates((self.etc / "ca.crt").read_bytes())
-        client = x509.load_pem_x509_certificate(pems["client"].encode())
-        if client.issuer not in [one.subject for one in trusted]:
-            raise DeployError("unknown CA")
-        fields = json.loads(request["body"] or "{}")
-        if request["url"].endswith("/add"):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.etc / "member.crt", self.etc / "member.key")
+        context.load_verify_locations(self.etc / "ca.crt")
+        context.verify_mode = ssl.CERT_OPTIONAL
+        self.buffers = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = context.wrap_bio(*self.buffers, server_side=True)
+
+    def relay(self, data):
+        self.buffers[0].write(base64.b64decode(data))
+        request = b""
+        with suppress(ssl.SSLError):
+            while True:
+                request += self.tls.read()
+        if request:
+            head, _, fields = request.decode().partition("\r\n\r\n")
+            status, body = self.respond(head.split()[1], json.loads(fields or "{}"))
+            head = f"HTTP/1.1 {status} -\r\nContent-Length: {len(body)}\r\n\r\n"
+            self.tls.write(head.encode() + body)
+        return agent.encoded(self.buffers[1].read())
+
+    def respond(self, url, fields):
+        site = self.site
+        if url.endswith("/add"):
             site.users.add(fields["name"])
-        elif request["url"].endswith("/delete"):
+        elif url.endswith("/delete"):
             site.users.remove(fields["name"])
         members = [
             {
@@ -149,9 +178,10 @@ class Machine(FakeSystem):
             }
             for number, one in enumerate(site.admin().record.machines, 1)
         ]
+        members += site.strangers
         body = {"members": members, "users": sorted(site.users), "roles": ["root"]}
         has_majority = 2 * len(site.running()) > len(members)
-        return {"status": 200 if has_majority else 503, "body": json.dumps(body)}
+        return 200 if has_majority else 503, json.dumps(body).encode()
 
 
 class Site:
@@ -163,11 +193,12 @@ class Site:
     """
 
     def __init__(self, path, admin_path, monkeypatch):
-        self.path, self._admin_path = path, admin_path
+        self.path, self.admin_path = path, admin_path
         hosts = [one.host for one in self.admin().record.machines]
         self.machines = {host: Machine(self, host) for host in hosts}
         self.users, self.restarts, self.fewest = {"root"}, [], len(hosts)
         self.steps_left = None
+        self.strangers = []  # further entries in the list of members
         self._connections = {}
         tools = path / "tools"
         tools.mkdir()
@@ -214,7 +245,7 @@ class Site:
                 raise PowerCut("interrupted")
 
     def admin(self):
-        return Administrator(self._admin_path, datetime.now(UTC))
+        return Administrator(self.admin_path, datetime.now(UTC))
 
     def running(self):
         return [one.running for one in self.machines.values() if one.running]
@@ -228,7 +259,7 @@ class Site:
             self._connections[host] = Connection(
                 host, lambda _, n: "p $w" if n else "typo", print, program + FORWARDING
             )
-        choices = Choices(source=str(wheel), wait=0, **choices)
+        choices = Choices(**{"source": str(wheel), "wait": 0, **choices})
         return Rollout(self.admin(), self._connections, choices, self.step)
 
     def apply(self, release="first", allow_outage=False, **choices):

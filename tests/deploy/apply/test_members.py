@@ -42,7 +42,8 @@ def test_a_member_is_asked_from_its_machine(tmp_path, record, options):
     for name in ("etc", "run"):
         (tmp_path / name).mkdir()
     (tmp_path / "etc/kvdb").symlink_to(admin.machine_path(machine))
-    members = Members(admin, {HOST: Local(tmp_path)})
+    agent = Local(tmp_path)
+    members = Members(admin, {HOST: agent})
     assert "refused" in members.why_unhealthy(HOST)
     member = Process(
         1, port, "", admin.machine_path(machine), ["--config", "kvdb.toml"]
@@ -60,5 +61,7 @@ def test_a_member_is_asked_from_its_machine(tmp_path, record, options):
         assert members.presented(HOST, port).issuer == known.certificate.subject
         assert not members.trusts(HOST, port, new_authority(now, 1), known)
     finally:
+        if agent._member:
+            agent._member.close()
         member.process.kill()
         member.process.wait()

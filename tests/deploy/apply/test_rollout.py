@@ -2,39 +2,20 @@
 
 import re
 import shutil
-from datetime import UTC, datetime
 from itertools import count
 
 import pytest
 from attrs import evolve
 
 from kvdb.deploy import rotation
-from kvdb.deploy.administrator import create_cluster
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.machine_users import needed_users
-from tests.deploy.apply.site import PowerCut, Site
+from tests.deploy.apply.site import PowerCut
 from tests.deploy.conftest import HOSTS
 
 pytestmark = pytest.mark.slow
 
 NASTY = 'it\'s "$(touch pwned)" `id`; a|b & * \\ \n%i é'
-
-
-@pytest.fixture
-def bare(tmp_path, record, monkeypatch):
-    """Machines without kvdb.  All paths have spaces and characters of the shell."""
-    admin = create_cluster(tmp_path / "it's $(here); x", record, datetime.now(UTC))
-    monkeypatch.chdir(tmp_path)
-    site = Site(tmp_path / "a b;&(c)", admin.path, monkeypatch)
-    yield site
-    site.close()
-
-
-@pytest.fixture
-def site(bare):
-    bare.apply()
-    bare.fewest = 3
-    return bare
 
 
 def set_options(site, **options):
@@ -205,7 +186,6 @@ def test_machines_as_0_3_0_left_them_keep_their_edits_through_a_replacement(bare
         machine, source = bare.machines[one.host], admin.machine_path(one)
         machine.addresses = ["127.0.1.1"]
         machine.install(shutil.copytree(source, machine.root / "root" / source.name))
-        (machine.root / "var/lib/kvdb/data/log").mkdir(parents=True)
         for path in (machine.etc / "kvdb.toml", machine.unit, source / "kvdb.toml"):
             path.write_text(re.sub("# written: .*\n", "", path.read_text()))
         append(machine.etc / "kvdb.toml", "client_cert_auth = true\n")

@@ -1,0 +1,150 @@
+"""
+Compares the administrator's directory with what the machines know, and refuses a run
+of `apply` that could lose data or undo the work of another run.
+
+Rule: the machines know what is true, and a member that cannot be asked proves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from kvdb.deploy.administrator import RECORD_FILE, VERSIONS_FILE, Administrator
+from kvdb.deploy.apply.agent import LINK_DIRECTORY
+from kvdb.deploy.apply.plan import Choices, Target
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.versions import is_known, listed_versions
+
+
+def check_version(admin: Administrator, targets: Sequence[Target]) -> None:
+    """Refuse a copy of the directory that lacks what another copy has applied."""
+    for target in targets:
+        for version in target.versions:
+            if not is_known(admin, version):
+                raise DeployError(
+                    f"this copy of {admin.path.parent.name} is older than the machines,"
+                    f" or has diverged from them: {target.host} has version"
+                    f" {version.number}, which {version.author} applied at"
+                    f" {version.time}. Get that copy, as with git pull, and repeat your"
+                    ' changes there. If it is lost, "kvdbctl init --from-machines"'
+                    " makes a new one, and --overwrite undoes its changes"
+                )
+
+
+def check_all_recorded(admin: Administrator, listed: list[dict[str, Any]]) -> None:
+    """Refuse a cluster that has a member whose machine the directory does not know."""
+    for member in listed:
+        if not admin.machines_among([member["url"]]):
+            raise DeployError(
+                f"the cluster has the member {member['id']} at {member['url']}, which"
+                f" is not in {RECORD_FILE}: get the copy of the directory from which it"
+                f' was added, as with git pull, or run "member replace {member["id"]}"'
+                f' or "member remove {member["id"]}"'
+            )
+
+
+def choose_installation(
+    target: Target, member: dict[str, Any], choices: Choices
+) -> str:
+    """
+    Choose what happens to the member and the data that a machine already has.
+
+    @param member: what the cluster says about the machine's member, if it can be asked.
+    @return: why this interrupts a service; empty if it does not.
+    @raise DeployError: the member has lost its data, or another one is in its way.
+    """
+    host, survey = target.host, target.survey
+    is_kept = survey["has_data"] and (choices.keep_data or not target.is_new)
+    if member.get("started") and not is_kept:
+        raise DeployError(
+            f"member {member['id']} has run before, but "
+            + (
+                f"is not installed on {host}: if the data there is its own, add"
+                " --keep-data, and otherwise"
+                if survey["has_data"]
+                else f"{host} does not have its data: if that is lost,"
+            )
+            + f' run "member replace {member["id"]}"'
+        )
+    is_expected = member.get("id") == target.machine.joined_as
+    if not target.is_new:
+        if member.get("role") == "learner" and not (member["started"] or is_expected):
+            raise DeployError(
+                f"the cluster waits for a new member {member['id']} on {host}, which is"
+                f" not in {RECORD_FILE}: get the copy of the directory from which it"
+                f' was added, or run "member replace {member["id"]}"'
+            )
+    elif choices.keep_data:
+        target.flags.append("--keep-data")
+    elif choices.replace or (is_expected and target.is_ours):
+        target.flags.append("--replace")
+        target.details.append("stop any earlier member, and move its data aside")
+        if survey["is_running"] and not (is_expected and target.is_ours):
+            return f"the member that runs on {host} is replaced by one without its data"
+    elif target.marker or survey["has_data"]:
+        what = "another member" if target.marker else "a member's data"
+        raise DeployError(
+            f"{host} already has {what}. If you have lost the directory of its cluster,"
+            ' "kvdbctl init --from-machines" makes a new one and keeps the data.'
+            " Otherwise --replace moves the data aside"
+            + ("" if target.marker else ", and --keep-data uses it, as after a restore")
+        )
+    return ""
+
+
+def has_served(admin: Administrator, targets: Sequence[Target]) -> bool:
+    """Whether the cluster may have acknowledged writes, although none responds now."""
+    versions = [*listed_versions(admin), *(v for one in targets for v in one.versions)]
+    if any(one.machine.joined_as for one in targets):
+        return True
+    if versions:
+        return max(versions).has_served
+    # The machines were installed by hand, or by kvdb 0.4.0, whose `apply` ended by
+    # recording this directory.
+    is_old = not (admin.path / VERSIONS_FILE).exists()
+    return (is_old and admin.record.bin_dir == LINK_DIRECTORY) or any(
+        one.is_ours and one.survey["has_data"] for one in targets
+    )
+
+
+def check_no_empty_founder(targets: Sequence[Target]) -> None:
+    """
+    Refuse to start founding members without data, in a cluster that has served and now
+    has no healthy member.  They would elect a leader among themselves, and serve an
+    empty store with the cluster's credentials.
+    """
+    holders = [
+        one.host
+        for one in targets
+        if one.survey["has_data"] and "--replace" not in one.flags
+    ]
+    empty = [
+        one.host
+        for one in targets
+        if one.host not in holders and not one.machine.joined_as
+    ]
+    if not empty:
+        return
+    restore = '"apply --restore BACKUP"'
+    if 2 * len(holders) > len(targets):
+        remedy = (
+            f"No member is healthy, so start those on {', '.join(holders)} and let them"
+            ' reach each other. Then run "apply" again'
+        )
+    elif holders:
+        lost = [one.host for one in targets if one.host not in holders]
+        remedy = (
+            f"Recover the cluster from {', '.join(holders)} with"
+            f' "apply --recover {" ".join(f"--lost {one}" for one in lost)}", or'
+            f" restore a backup with {restore}"
+        )
+    else:
+        remedy = (
+            f"Restore a backup with {restore}, or begin again without any keys with"
+            ' "apply --start-empty"'
+        )
+    raise DeployError(
+        f"this cluster has served before, but its data is missing on"
+        f" {', '.join(empty)}, whose members would found an empty cluster. {remedy}"
+    )
