@@ -114,6 +114,10 @@ class CommandClient(Client):
             if len(calls.endpoints.urls) > 1:
                 most = min(calls.timeout / 2, SILENT_MEMBER_SECONDS)
                 calls.attempt_timeout = min(calls.attempt_timeout, most)
+            else:
+                # The endpoint may have further addresses.  This shortens only the wait
+                # before a second attempt, and not the time of a request without one.
+                calls.silences.patience[calls.endpoints.current] = calls.timeout / 2
             return calls
 
         transport: Callable[..., Transport] | None = None  # over the caller's agent

@@ -8,7 +8,7 @@ Rules:
   later ones use the next.  After a round over all endpoints without success, a call
   pauses; it fails at its deadline, or when no endpoint has disk space;
 * one endpoint may stand for several members.  So after no response, or a status of 500
-  or above, its idle connections are closed, and the next attempt opens a new one;
+  or above, its connections are not used again, and the next attempt opens a new one;
 * a slow attempt is not cut off.  After `attempt_timeout` the next endpoint is tried as
   well, and the first response counts.  So a hung member costs little time, and a slow
   cluster still serves.  A request that cannot be repeated waits for its one attempt;

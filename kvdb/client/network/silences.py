@@ -22,7 +22,8 @@ class Silences:
     The endpoints of a client that have left their last request without a response.  Any
     thread may use it.
 
-    @ivar patience: the seconds to wait for each endpoint at which a call was cancelled.
+    @ivar patience: the seconds to wait for an endpoint before a further attempt, until
+        it responds.  A cancelled call sets them.
     """
 
     def __init__(self) -> None:

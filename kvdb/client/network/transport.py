@@ -230,11 +230,13 @@ class _Route:
     The way to one endpoint.
 
     @ivar close_idle: closes the idle connections, unless they are the caller's.
+    @ivar retire: closes those too that become idle later.
     """
 
     http: HTTPClient
+    order: AddressOrder
     close_idle: Callable[[], Deferred[Any]] = lambda: succeed(None)
-    order: AddressOrder = field(factory=AddressOrder)
+    retire: Callable[[], None] = lambda: None
 
 
 @define(slots=True, eq=False)
@@ -247,7 +249,7 @@ class HTTPTransport(Transport):
 
     reactor: Any
     headers: dict[str, str] = field(repr=False)  # contains credentials
-    _new_route: Callable[[], _Route]
+    _new_route: Callable[[AddressOrder], _Route]
     _routes: dict[str, _Route] = field(factory=dict, init=False)
     _streams: WeakSet[Body] = field(factory=WeakSet, init=False, repr=False)
 
@@ -273,15 +275,20 @@ class HTTPTransport(Transport):
         """Create a transport that opens and pools its own connections."""
         chosen = policy or TLS().policy()
 
-        def new_route() -> _Route:
-            pool, order = HTTPConnectionPool(reactor), AddressOrder()
+        def new_route(order: AddressOrder) -> _Route:
+            pool = HTTPConnectionPool(reactor)
             pool.cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
             pool.maxPersistentPerHost = IDLE_CONNECTIONS
             pool.retryAutomatically = False
             endpoints = EndpointFactory(reactor, chosen, order)
             agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
             http = HTTPClient(agent, data_to_body_producer=_Bytes)
-            return _Route(http, pool.closeCachedConnections, order)
+
+            def retire() -> None:
+                pool.cachedConnectionTimeout = 0
+                pool.closeCachedConnections()
+
+            return _Route(http, order, pool.closeCachedConnections, retire)
 
         return cls(reactor, headers, new_route)
 
@@ -291,12 +298,13 @@ class HTTPTransport(Transport):
     ) -> HTTPTransport:
         """A transport over the caller's agent, whose connections the caller closes."""
         http = HTTPClient(agent, data_to_body_producer=_Bytes)
-        return cls(reactor, headers, lambda: _Route(http))
+        return cls(reactor, headers, lambda order: _Route(http, order))
 
     def leave(self, endpoint: str, begun: float) -> None:
         if (route := self._routes.get(endpoint)) is not None:
             route.order.failed(begun, self.reactor.seconds())
-            route.close_idle()
+            self._routes[endpoint] = self._new_route(route.order)
+            route.retire()
 
     def close(self) -> Deferred[Any]:
         """
@@ -357,7 +365,7 @@ class HTTPTransport(Transport):
 
     async def _send(self, endpoint: str, request: HTTPRequest) -> Any:
         if endpoint not in self._routes:
-            self._routes[endpoint] = self._new_route()
+            self._routes[endpoint] = self._new_route(AddressOrder())
         try:
             return await self._routes[endpoint].http.request(
                 request.method,

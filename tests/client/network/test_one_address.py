@@ -7,11 +7,20 @@ from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
 
+from kvdb.cli.runtime.command_client import CommandClient
 from kvdb.client import NoSpace, sync
+from kvdb.client.client import ATTEMPT_TIMEOUT
 from kvdb.client.network.address_order import AddressOrder
+from kvdb.client.network.blocking import run
 from kvdb.client.network.calls import NO_SPACE_ATTEMPTS
+from kvdb.client.network.exchange import HTTPRequest
+from kvdb.client.network.on_reactor import ReactorTransport
+from kvdb.client.network.transport import HTTPTransport
+from kvdb.client.settings import Clock
 from tests.client.network.transports import connect, over_all_transports
 from tests.support.processes import PATIENCE
 
@@ -91,6 +100,35 @@ def test_one_refusal_closes_all_idle_connections():
     assert len(refusals) == 1
 
 
+@pytest.mark.parametrize("kind", ["treq", "sockets"])
+@pytest_twisted.ensureDeferred
+async def test_a_connection_that_was_busy_during_a_refusal_is_not_used_again(kind):
+    """Reads succeed at a full disk, and would hand their connections to the writes."""
+    if kind == "treq":
+        transport = HTTPTransport.over_sockets(reactor, {}, None)
+    else:
+        transport = ReactorTransport(reactor, {})
+    request, arrived, go_on = HTTPRequest("PUT", "/k"), Deferred(), threading.Event()
+
+    def status(_):
+        if not go_on.is_set():
+            reactor.callFromThread(arrived.callback, None)
+        go_on.wait(PATIENCE)
+        return 204
+
+    with serving(status) as server:
+        url = f"http://127.0.0.1:{server.server_port}"
+        busy = Deferred.fromCoroutine(transport.ask(url, request, PATIENCE))
+        await arrived
+        transport.leave(url, 0)
+        go_on.set()
+        assert (await busy).status == 204
+        for _ in range(2):
+            await transport.ask(url, request, PATIENCE)
+        await transport.close()
+    assert len(server.connections) == 2
+
+
 def resolve_to_two_addresses(monkeypatch):
     def addresses(_, port, *__, **___):
         hosts = ("127.0.0.2", "127.0.0.1")
@@ -117,6 +155,17 @@ def test_an_address_that_refuses_is_passed_over(kind, monkeypatch):
     resolve_to_two_addresses(monkeypatch)
     with serving(lambda _: 204) as server:
         assert put(kind, f"members.test:{server.server_port}") == [7]
+
+
+@pytest.mark.slow
+def test_a_command_with_a_short_timeout_leaves_an_address_that_hangs(monkeypatch):
+    resolve_to_two_addresses(monkeypatch)
+    with serving(lambda _: 204) as server:
+        port = server.server_port
+        client = CommandClient(Clock(), f"members.test:{port}", timeout=ATTEMPT_TIMEOUT)
+        with socket.create_server(("127.0.0.2", port)):
+            assert run(client.put("/k", "")) == 7
+        run(client.close())
 
 
 def test_requests_that_fail_together_leave_only_their_address():
