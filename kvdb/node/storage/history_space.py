@@ -68,6 +68,11 @@ DIP_SECONDS: Final = 10.0
 that it had before.  Another program may soon delete the file that has filled it, and
 discarded history never comes back."""
 
+WARNING_SECONDS: Final = 600.0
+"""For this many seconds, the warning about a shortened history outlasts a compaction
+for another reason.  Otherwise the two kinds of compaction would take turns to begin and
+end it, as they do if Kubernetes compacts every five minutes."""
+
 SHORTENED: Final = (
     "less history is kept than was configured, because the disks have no space for"
     " more: free some space, or lower --history or --history-bytes"
@@ -115,7 +120,9 @@ class HistorySpace:
     _is_warning: bool = field(default=False, init=False)
     _own_limit: int = field(default=_UNLIMITED, init=False)
     _cut_revision: int = field(default=0, init=False)
-    _warn_until: float = field(default=-math.inf, init=False)
+    # When the disks last lacked space, and when the history last began at their cut
+    _limited_at: float = field(default=-math.inf, init=False)
+    _cut_at: float = field(default=-math.inf, init=False)
     _engine: Engine | None = field(default=None, init=False)
     # `Store.swept_bytes` at the start of the last reclaim, and of the last finished one
     _reclaiming_bytes: int = field(default=0, init=False)
@@ -171,7 +178,11 @@ class HistorySpace:
         """Work out how much history this member's own disk can keep."""
         store, settings = self._pump.store, self._pump.settings
         headroom = self._pump.disk.headroom()
-        if headroom is None or headroom >= AMPLE_HEADROOM_BYTES:
+        # The headroom may be ample only because history was cut, so a warning ends by
+        # the figure below, which then exceeds the present history.
+        if headroom is None or (
+            headroom >= AMPLE_HEADROOM_BYTES and not self._is_warning
+        ):
             return
         engine, size = store.engine, store.size_bytes - store.engine.held_bytes
         # At most, because the engine's own compactions may have dropped some of it.
@@ -182,6 +193,7 @@ class HistorySpace:
         available = max(0, headroom + on_disk)
         margin = min(available - available // HISTORY_SHARE, AMPLE_HEADROOM_BYTES)
         limit = (available - margin) * max(counted, 1) // max(on_disk, 1)
+        limit = min(limit, _UNLIMITED)
         self._own_limit = max(limit, 0 if self._pump.disk.full else MIN_HISTORY_BYTES)
 
         least = max(headroom // 2, MIN_HISTORY_BYTES)
@@ -215,11 +227,13 @@ class HistorySpace:
     def _update_warning(self) -> None:
         """Warn while the history begins where a lack of space has cut it."""
         store, now = self._pump.store, self._pump.clock.seconds()
-        is_cut = 0 < store.compacted_revision <= self._cut_revision
-        if is_cut and self.limit < self._pump.settings.history_bytes:
-            # A follower applies the next cut before a report tells it the reason.
-            self._warn_until = now + FRESH_SECONDS
-        is_warning = now < self._warn_until
+        if self.limit < self._pump.settings.history_bytes:
+            self._limited_at = now
+            if 0 < store.compacted_revision <= self._cut_revision:
+                self._cut_at = now
+        elif now - self._limited_at >= FRESH_SECONDS:  # not merely a late report
+            self._cut_at = -math.inf
+        is_warning = now - self._cut_at < WARNING_SECONDS
         if is_warning and not self._is_warning:
             log.warn(
                 "{warning} (about {size} MiB fit, and it now begins at revision"

@@ -5,8 +5,9 @@ import math
 import pytest
 from attrs import evolve
 
+from kvdb.node.storage import history_space
 from kvdb.node.storage.history_space import MIN_BYTES_PER_SECOND, SHORTENED
-from kvdb.store.commands import Delete
+from kvdb.store.commands import Compact, Delete
 from kvdb.store.engine.memory import MemoryEngine
 from tests.node.cluster import Cluster, url
 
@@ -55,6 +56,35 @@ def test_the_oldest_history_gives_way_as_other_files_grow(settings):
     cluster.machines[1].disk.space = 100 << 30
     run(cluster, 6)
     assert SHORTENED not in node.status().warnings
+
+
+def test_the_warning_outlasts_a_compaction_by_a_client(monkeypatch):
+    monkeypatch.setattr(history_space, "WARNING_SECONDS", 20.0, raising=False)
+    cluster = with_history(1)
+    node = cluster.leader()
+    set_disk(cluster, node, 80 * MIB)
+    run(cluster, 2)
+    cluster.result(node.write(Compact(node.store.compacted_revision + 1)))
+    warned = []
+    for _ in range(3):
+        run(cluster, 8)
+        warned.append(SHORTENED in node.status().warnings)
+    assert warned == [True, True, False]
+
+
+def test_the_warning_outlasts_the_headroom_that_a_cut_gains(monkeypatch):
+    monkeypatch.setattr(history_space, "AMPLE_HEADROOM_BYTES", 20 * MIB)
+    cluster = with_history(1)
+    node = cluster.leader()
+    set_disk(cluster, node, 80 * MIB)
+    run(cluster, 2)
+    cut = node.store.compacted_revision
+    set_disk(cluster, node, 90 * MIB)
+    run(cluster, 8)
+    headroom, status = node.pump.disk.headroom(), node.status()
+    assert headroom > 20 * MIB
+    assert SHORTENED in status.warnings
+    assert status.compacted_revision == cut
 
 
 def test_a_disk_that_is_full_for_a_moment_costs_no_history():
