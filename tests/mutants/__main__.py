@@ -102,6 +102,8 @@ def test(tree: Path, mutant: Mutant) -> str:
         tree,
         TESTS_SECONDS,
         *("pytest", "-x", "-q", "--no-header", "-p", "no:randomly"),
+        # Explaining a failure can take minutes and gigabytes if it prints a member.
+        *("--assert=plain", "--tb=no"),
         *mutant.tests.split(),
     )
     failed = [line for line in output.splitlines() if line.startswith("FAILED")]
