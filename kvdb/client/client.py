@@ -710,8 +710,9 @@ class Client(LeaseCalls, ClusterCalls):
         @param stale: read the local state of one member, which may be out of date,
             without asking a majority.
         @raise Compacted: the history does not reach back to that time.
-        @raise Refused: a wrong clock has left the time ambiguous, and `status` is 409;
-            or the member's release cannot do this, and `status` is 404.
+        @raise Refused: a wrong clock or a delayed write has left the time ambiguous,
+            and `status` is 409; or the member's release cannot do this, and `status` is
+            404.
         """
         parameters = {
             "time": arguments.timestamp("time", time),

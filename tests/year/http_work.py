@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
-from kvdb.client import ClientError, Compacted, Conflict, NotFound, txn
+from kvdb.client import ClientError, Compacted, Conflict, NotFound, Refused, txn
 from kvdb.client.network.exchange import HTTPRequest
 from tests.year.workload import REQUEST_SECONDS, Lane, Operations
 
@@ -30,6 +30,9 @@ SHORT_TTL: Final = 3
 
 HELD_TTL: Final = 30
 """Seconds of a lease that its program ends itself; enough for a busy machine."""
+
+AMBIGUOUS_TIMES: Final = 2
+"""How many times in a row a busy cluster may find the present time ambiguous."""
 
 
 async def fails_with(kind: type[ClientError], call: Awaitable[object]) -> None:
@@ -167,7 +170,23 @@ async def read_the_past(lane: Lane) -> None:
         if change.revision <= revision:
             break
     with suppress(Compacted):
-        await client.revision_at(lane.reactor.seconds())
+        await _present_revision(lane)
+
+
+async def _present_revision(lane: Lane) -> int:
+    """
+    Look up the present time.  A write that is delayed by over a second makes the times
+    up to the next write ambiguous, so ask again with a later one.  A lasting refusal is
+    an error.
+    """
+    for _ in range(AMBIGUOUS_TIMES):
+        try:
+            return await lane.client.revision_at(lane.reactor.seconds())
+        except Refused as error:
+            if error.status != 409 or "ambiguous" not in str(error):
+                raise
+        await lane.sleep(1)
+    return await lane.client.revision_at(lane.reactor.seconds())
 
 
 @operation()
