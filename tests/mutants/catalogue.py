@@ -1691,8 +1691,8 @@ MUTANTS: Final = (
     Mutant(
         "a large deletion is stored slice by slice",
         "store/applying/removal.py",
-        "        if pace.is_over():\n",
-        "        write.commit()\n        if pace.is_over():\n",
+        "for key, _ in some])\n",
+        "for key, _ in some])\n        write.commit()\n",
         seed=62,
     ),
     # Ranges and history.
