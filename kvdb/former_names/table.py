@@ -349,7 +349,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.former_names.blocking_http": {
         "MAX_LINE_BYTES": "kvdb.client.network.http1:MAX_LINE_BYTES",
         "MAX_RESPONSE_HEADERS": "kvdb.client.network.http1:MAX_RESPONSE_HEADERS",
-        "SOCKET_READ_BYTES": "kvdb.client.network.sockets:SOCKET_READ_BYTES",
+        "SOCKET_READ_BYTES": "kvdb.client.network.connections:SOCKET_READ_BYTES",
     },
     "kvdb.http.compression": {
         "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",
