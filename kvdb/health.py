@@ -257,6 +257,17 @@ class Health:
         """
         return ability not in self.ruled_out
 
+    def turns_clients_away(self) -> bool:
+        """
+        Whether a client whose request this member refuses should connect again, so that
+        a load balancer can lead it to a member that is ready.  The lack of a leader is
+        no reason, or every client would reconnect at each election.
+        """
+        return any(
+            Ability.READY in EFFECTS[one].rules_out and one is not Condition.NO_LEADER
+            for one in self.conditions
+        )
+
     def refusal(self, ability: Ability) -> Unavailable | None:
         """
         The error for a request that needs `ability`, such as serving reads, if a health

@@ -34,6 +34,10 @@ sent, because many clients read only after they have sent everything.  Beyond th
 amount the error is sent at once and the connection is closed; what still arrives is
 discarded for `LINGER_SECONDS`."""
 
+REFUSALS: Final = frozenset({429, 503, 504, 507})
+"""The statuses of requests that another member might have served.  etcd's JSON API
+reports a full disk with 429."""
+
 _TRAILER: Final = Problem(
     400,
     "there are fields after the body, which are not read; nothing was done",
@@ -216,7 +220,20 @@ class BoundedRequest(server.Request):
         if self.is_early and not self.startedWriting and not self._disconnected:
             self.setHeader(b"connection", b"close")
             self.channel.persistent = False
+        if self.code in REFUSALS and not self.startedWriting:
+            self._turn_away()
         super().write(data)
+
+    def _turn_away(self) -> None:
+        """
+        If the member is not ready, make the client of this refused request send its
+        next one on a new connection, which a load balancer can lead to another member.
+        """
+        channel: Any = self.channel
+        if not self._disconnected and channel.site.turns_away(self.uri):
+            channel.drain()
+            if not channel.persistent:
+                self.setHeader(b"connection", b"close")
 
     def _too_large(self) -> Problem:
         if self._content_length is not None:

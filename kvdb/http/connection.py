@@ -328,6 +328,19 @@ class HTTPConnection(http.HTTPChannel):
         request = self.requests[-1]
         return int(min(request.received, request.max_body))
 
+    @property
+    def has_pipelined(self) -> bool:
+        """Whether a part of a request after the current one has arrived."""
+        return bool(self._held or self._buffer or any(self._dataBuffer))
+
+    def drain(self) -> None:
+        """
+        Close the connection after twisted.web's current response, unless further
+        requests have arrived, which would be lost.
+        """
+        if not self.has_pipelined:
+            self.persistent = False
+
     def reject(self, response: bytes) -> None:
         """Write `response` and close the connection, in any state."""
         self.transport.write(response)

@@ -162,6 +162,8 @@ class Site(server.Site):
         (`kvdb.http.connection_pool`).
     @param is_lasting: returns whether a request for a given URL may occupy an HTTP/1.1
         connection indefinitely, as a watch does.
+    @ivar turns_away: returns whether the refusal of a request for a given URL ends its
+        connection, because another member would serve the client better.
     @param stop_work: ends the work that outlives its requests, when the server stops.
     """
 
@@ -185,9 +187,11 @@ class Site(server.Site):
         pools: Pools = dict,
         reserved_connections: int = 0,
         is_lasting: Callable[[bytes], bool] = lambda _: False,
+        turns_away: Callable[[bytes], bool] = lambda _: False,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
+        self.turns_away = turns_away
         self._fast_path = fast_path
         self._label_of = label_of
         self._stop_work = stop_work

@@ -286,6 +286,9 @@ class ServedStream:
             self.close()
             self.connection.written(0)
 
+    def drain(self) -> None:
+        self.connection.drain()
+
     def close(self) -> StreamHandler:
         """
         Remove the stream from its connection, and release its share of all quotas.
@@ -491,6 +494,7 @@ class HTTP2Connection(Protocol):
         self.streams: dict[int, ServedStream] = {}
         self.full_streams: dict[ServedStream, None] = {}
         self.ended_early: dict[int, None] = {}
+        self._is_draining = False
 
     def connectionMade(self) -> None:
         """
@@ -822,6 +826,16 @@ class HTTP2Connection(Protocol):
         """Close the connection once the written data was sent."""
         self.go_away()
         self._close()
+
+    def drain(self) -> None:
+        """
+        Ask the client, once, to open no further streams on this connection.  The client
+        closes the connection after its last stream, or else the idle timeout does.
+        """
+        if not self._is_draining:
+            self._is_draining = True
+            self.engine.announce_goaway()
+            self.written(0)
 
     def go_away(self) -> None:
         """

@@ -303,6 +303,16 @@ class Engine:
         except NGH2Error:
             return True
 
+    def announce_goaway(self) -> None:
+        """
+        Send a GOAWAY that refuses no stream (RFC 9113, section 6.8), so that requests
+        that are already on their way are served.  `goaway` may follow.
+        """
+        try:
+            self._connection.send_shutdown_notice()
+        except NGH2Error:
+            pass  # closed
+
     def goaway(self) -> None:
         """Send GOAWAY, which refuses new streams and names the last accepted one."""
         try:

@@ -162,6 +162,12 @@ class Stream(Protocol):
     def reset(self, code: int) -> None:
         """Abort the stream with an error code of HTTP/2."""
 
+    def drain(self) -> None:
+        """
+        Send GOAWAY, so that the client opens its next streams on a new connection.
+        Streams that the client has already opened go on.
+        """
+
     def pause(self) -> None:
         """
         Stop delivering the request's body to the handler, and close the stream's

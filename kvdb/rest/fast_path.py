@@ -24,7 +24,7 @@ from twisted.web import http, server
 
 from kvdb.access.rights import Right
 from kvdb.former_names import keep_former_names
-from kvdb.http.bounded_request import WITH_BODY
+from kvdb.http.bounded_request import REFUSALS, WITH_BODY
 from kvdb.http.checks import READS, check_plus
 from kvdb.http.connection import HTTPConnection
 from kvdb.http.heads import Fields, parse_head
@@ -223,10 +223,15 @@ class _Exchange(Task[Any]):
             cors = fast_path.origins.headers(fields.headers.get("origin"))
             result = evolve(result, headers={**cors, **result.headers})
         first = fast_path.first_headers(method in READS)
-        if fields.closes and fields.version == b"HTTP/1.1":
+        closes = fields.closes or (
+            result.status in REFUSALS
+            and not connection.has_pipelined
+            and fast_path.context.database.health.turns_clients_away()
+        )
+        if closes and fields.version == b"HTTP/1.1":
             first += b"Connection: close\r\n"
         encoded = encode_response(result, first, fields.version, method != b"HEAD")
-        connection.respond(encoded, fields.closes)
+        connection.respond(encoded, closes)
 
     def failed(self, error: BaseException) -> None:
         self.succeeded(error_response(error, self._fast_path.context.limit_hits))

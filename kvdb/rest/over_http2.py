@@ -276,6 +276,10 @@ class StreamChannel:
     def _in_next_turn(self, _: None) -> Deferred[None]:
         return deferLater(self.site.turns.clock, 0)
 
+    def drain(self) -> None:
+        """Make the client send its next requests on a new connection."""
+        self._stream.drain()
+
     def writeHeaders(
         self, version: bytes, code: bytes, reason: bytes, headers: Any
     ) -> None:

@@ -31,7 +31,7 @@ from kvdb.queries.range_query import SortMemory
 from kvdb.queries.renewals import Renewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
-from kvdb.rest.endpoints import LASTING_CALLS, STREAMS, URGENT, URGENT_CALLS
+from kvdb.rest.endpoints import LASTING_CALLS, PROBES, STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import SAMPLED_ROUTE, KeyFastPath
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.over_twisted import API, RawPathResource
@@ -121,6 +121,7 @@ def make_site(
         max_message_bytes(settings.max_request_bytes),
         certificates_are_optional=guard is not None and guard.certificates_are_optional,
         actions=actions,
+        turns_away=database.health.turns_clients_away,
     )
     owners = MemberPools(
         database=database,
@@ -167,6 +168,7 @@ def make_site(
         reactor=clock,
         is_urgent=partial(_is_urgent, settings.has_probes),
         is_lasting=_is_lasting,
+        turns_away=partial(_turns_away, database, settings.has_probes),
         calls=calls,
         make_http2=make_http2,
         stop_work=deletions.stop,
@@ -186,6 +188,12 @@ def _is_lasting(target: bytes) -> bool:
         return label_of(target) == "watch"
     method = method_at(path)
     return method is not None and method.name.rpartition("/")[2] in LASTING_CALLS
+
+
+def _turns_away(database: Database, has_probes: bool, target: bytes) -> bool:
+    # A probe is meant for this very member, and its 503 is an answer, not a refusal.
+    is_probe = label_of(target, has_probes) in PROBES
+    return not is_probe and database.health.turns_clients_away()
 
 
 def _is_urgent(has_probes: bool, target: bytes) -> bool:

@@ -6,41 +6,23 @@ import contextlib
 import os
 import random
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.processes import LocalCluster, ask, local_cluster, until
+from tests.support.small_disks import mounted
 
-SIZE = "96m"
 VALUE = os.urandom(500_000)
 """Incompressible data, so that the engine needs the full size."""
 
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Path]:
-    """A directory on a file system of that size."""
+    """A directory on a file system of 96 MiB."""
     with mounted(tmp_path / "small") as path:
         yield path
-
-
-@contextlib.contextmanager
-def mounted(path: Path, size: str = SIZE) -> Iterator[Path]:
-    """Mount a file system of that size."""
-    path.mkdir(parents=True)
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "kvdb-test", str(path)],
-        capture_output=True,
-        check=False,
-    )
-    if done.returncode:
-        pytest.skip(f"no file system can be mounted here: {done.stderr.decode()}")
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "-l", str(path)], check=True)
 
 
 def test_a_full_disk_refuses_writes_and_recovers(small: Path, tmp_path: Path) -> None:

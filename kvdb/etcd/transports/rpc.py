@@ -19,7 +19,7 @@ Rules:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
@@ -103,6 +103,9 @@ Beyond the limit, a response is written at once and counts as its connection's u
 data.  If the connection already has too much unsent data, the call fails instead.
 """
 
+_REFUSALS: Final = (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, Code.DEADLINE_EXCEEDED)
+"""The statuses of calls that another member might have served."""
+
 _CONTENT_TYPE: Final = b"application/grpc"
 _HEADERS: Final[Headers] = [
     (b":status", b"200"),
@@ -166,6 +169,8 @@ class GrpcService:
     @param certificates_are_optional: see `Guard`.  An optional certificate does
         not log in a call from a web page, for which a browser presents it by itself.
     @ivar actions: reports calls to the audit log and `top`; None to report none.
+    @ivar turns_away: returns whether the refusal of a call drains its connection,
+        because another member would serve the client better.
     """
 
     def __init__(
@@ -178,8 +183,10 @@ class GrpcService:
         *,
         certificates_are_optional: bool = False,
         actions: CallActions | None = None,
+        turns_away: Callable[[], bool] = lambda: False,
     ) -> None:
         self.actions = actions
+        self.turns_away = turns_away
         self._max_message_bytes = max_message_bytes
         self._certificates_are_optional = certificates_are_optional
         self.limit_hits = limit_hits or LimitHits(clock)
@@ -400,6 +407,9 @@ class _Call:
         End the call with the status of `error`, unless the call has already ended.
         """
         if not self._ended:
+            if error.code in _REFUSALS and self._grpc.turns_away():
+                # GOAWAY comes first, so that a retry does not use this connection.
+                self._stream.drain()
             self._send_error(error)
             self._grpc.limit_hits.hit(error.limit)
             if self._caller.action is not None:

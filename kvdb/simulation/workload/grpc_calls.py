@@ -154,7 +154,7 @@ class GrpcConversation(GrpcConnection):
         self._message = None
         try:
             self.begin(method)
-        except ConnectionStateError:  # a member that stops has sent GOAWAY
+        except ConnectionStateError:  # the member has sent GOAWAY
             self.transport.abortConnection()  # type: ignore[union-attr]
         else:
             self.send(request, is_last=True)
