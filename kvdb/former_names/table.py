@@ -259,6 +259,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.deploy.administrator": {
         "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
     },
+    "kvdb.server.config.config_file": {"LISTS": "kvdb.server.config.options:LISTS"},
     "kvdb.server.preflight": {
         "RESERVED_FILES": "kvdb.server.open_files:RESERVED_FILES"
     },

@@ -23,7 +23,7 @@ from kvdb.deploy.install import Installer
 from kvdb.deploy.system import System, running_bin_dir
 from kvdb.deploy.templates import CONFIG_FILE
 from kvdb.server.config.config_file import ConfigError, read_config
-from kvdb.server.config.options import Options
+from kvdb.server.config.options import LISTS, Options
 
 
 @click.command("install")
@@ -102,7 +102,7 @@ def _check_options(path: Path) -> None:
     """Refuse a configuration with a name or a value that this release would refuse."""
     checks: dict[str, Any] = {str(row[0]): row[4] for row in Options.optParameters}
     try:
-        read_config(str(path), checks, {str(row[0]) for row in Options.optFlags})
+        read_config(str(path), checks, {str(row[0]) for row in Options.optFlags}, LISTS)
     except ConfigError as error:
         reason = re.sub(rf"^{re.escape(str(path))}, line \d+", "option", str(error))
         raise DeployError(reason) from None

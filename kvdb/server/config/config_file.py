@@ -24,23 +24,10 @@ from difflib import get_close_matches
 from typing import Any, Final
 
 from kvdb.common.saved_text import decode_text, lookalike_hint, syntax_hint
+from kvdb.former_names import keep_former_names
 
 MAX_CONFIG_BYTES: Final = 1 << 20
 """The maximum size of the configuration file, in bytes."""
-
-LISTS: Final = frozenset(
-    {
-        "allowed-hosts",
-        "allowed-origins",
-        "cluster",
-        "listen-client-urls",
-        "listen-metrics-urls",
-    }
-)
-"""
-The options whose value in the configuration file may be an array, or a table by member
-id.
-"""
 
 Check = Callable[[str], object]
 """
@@ -48,19 +35,26 @@ The type of an option's parser.  For an invalid value, a parser raises an except
 whose message names the option and the error.
 """
 
+keep_former_names(__name__)
+
 
 class ConfigError(Exception):
     """The configuration file is invalid; the message has its path, line and reason."""
 
 
 def read_config(
-    path: str, checks: Mapping[str, Check], flags: Collection[str]
+    path: str,
+    checks: Mapping[str, Check],
+    flags: Collection[str],
+    lists: Collection[str] = (),
 ) -> dict[str, str | bool]:
     """
     Read the configuration file at `path`, and return its values by option name.
 
     @param checks: the parsers of options with a value.
     @param flags: the names of the options that take no value.
+    @param lists: the names of the options whose value may be an array, or a table by
+        member id.
     @raise ConfigError: the file is invalid.
     """
     text = _read(path)
@@ -81,8 +75,8 @@ def read_config(
             if name in flags:
                 values[name] = _flag(value)
             elif name in checks:
-                values[name] = _as_text(name, value)
-                checks[name](_as_text(name, value))
+                values[name] = written = _as_text(value, name in lists)
+                checks[name](written)
             else:
                 raise ValueError(
                     "unknown option" + _suggestion(name, [*checks, *flags])
@@ -130,13 +124,13 @@ def _flag(value: Any) -> bool:
     raise ValueError("must be true or false")
 
 
-def _as_text(name: str, value: Any) -> str:
-    """Convert the TOML value of the option `name` to its form on the command line."""
+def _as_text(value: Any, is_list: bool) -> str:
+    """Convert the TOML value of an option to its form on the command line."""
     if isinstance(value, str):
         return value
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return str(value)
-    if name in LISTS:
+    if is_list:
         if isinstance(value, list) and all(isinstance(one, str) for one in value):
             return ",".join(value)
         if isinstance(value, dict) and all(isinstance(v, str) for v in value.values()):

@@ -53,6 +53,8 @@ class Option(NamedTuple):
     @ivar parse: converts the value's text, or raises `ValueError`.
     @ivar default: the text that is parsed if the option is not given.
     @ivar otherwise: describes the default in words, for an option without `default`.
+    @ivar is_list: whether the value has several items, and so may be an array in the
+        configuration file.
     """
 
     name: str
@@ -61,6 +63,7 @@ class Option(NamedTuple):
     parse: Callable[[str], Any] = parse_path
     default: str | None = None
     otherwise: str | None = None
+    is_list: bool = False
 
 
 def help_text(groups: Mapping[str, Sequence[Option]]) -> str:

@@ -19,7 +19,7 @@ from typing import Any, Final
 from twisted.python import usage
 
 from kvdb.common.saved_text import lookalike_hint, unquoted
-from kvdb.server.config.config_file import LISTS, ConfigError, read_config
+from kvdb.server.config.config_file import ConfigError, read_config
 
 _YES: Final = ("1", "true", "yes", "on")
 """The values of an environment variable that turn a flag on."""
@@ -55,7 +55,8 @@ class OptionSources:
     """
     The command line, the environment and the configuration file of one start.
 
-    @param table: the `usage.Options` that define the options and flags.
+    @param table: the `usage.Options` that define the options and flags, and name the
+        options with several items in `list_names`.
     @param command_line: the arguments as the user typed them.
     @param environment: the environment variables to read options from.
     @raise usage.UsageError: the configuration file is invalid or cannot be read.
@@ -127,7 +128,7 @@ class OptionSources:
             raise usage.UsageError(f"{error}{lookalike_hint(error.opt)}") from None
         if words and not {"--help", "--version"} & dict(found).keys():
             hint = lookalike_hint(words[0])
-            if found and found[-1][0].removeprefix("--") in LISTS:
+            if found and found[-1][0].removeprefix("--") in self._table.list_names:
                 hint = hint or "; a list with spaces requires quotes"
             raise usage.UsageError(f"unexpected argument {words[0]!r}{hint}")
 
@@ -142,7 +143,7 @@ class OptionSources:
         checks = {str(row[0]): row[4] for row in self._table.optParameters}
         path = checks.pop("config")(path)
         try:
-            return read_config(path, checks, set(self._flags))
+            return read_config(path, checks, set(self._flags), self._table.list_names)
         except ConfigError as error:
             raise usage.UsageError(f"--config: {error}") from None
 

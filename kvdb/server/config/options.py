@@ -119,6 +119,7 @@ GROUPS: Final = {
             " order of their ids (1, 2, ...), or each as ID=URL.",
             parse_cluster,
             default="http://127.0.0.1:12379",
+            is_list=True,
         ),
         Option(
             "peer-url",
@@ -159,6 +160,7 @@ GROUPS: Final = {
             "Listen for clients at these URLs, instead of --listen-host and --port."
             "  Their schemes are http and https, or unix and unixs for Unix sockets.",
             lambda text: listen_urls.client_listeners(split_list(text)),
+            is_list=True,
         ),
         Option(
             "advertise-client-url",
@@ -264,6 +266,7 @@ GROUPS: Final = {
             "KEYS",
             "Encrypt the backup to these public keys of age (age1...).",
             parse_recipients,
+            is_list=True,
         ),
     ),
     "TLS": (
@@ -310,6 +313,7 @@ GROUPS: Final = {
             "The cipher suites that are allowed with TLS 1.2.",
             list_parser(parse_cipher_suite),
             otherwise="those of ECDHE with AES-GCM or ChaCha20",
+            is_list=True,
         ),
     ),
     "Access": (
@@ -342,6 +346,7 @@ GROUPS: Final = {
             " addresses: NAME, *.NAME or *.",
             list_parser(parse_host),
             otherwise="all, but none on loopback without TLS or an access file",
+            is_list=True,
         ),
         Option(
             "allowed-origins",
@@ -349,6 +354,7 @@ GROUPS: Final = {
             "Other origins whose web pages may read and write: https://HOST[:PORT] or"
             " *.",
             list_parser(parse_origin),
+            is_list=True,
         ),
     ),
     "Limits": (
@@ -464,6 +470,7 @@ GROUPS: Final = {
             "Also listen at these URLs, and serve only /livez, /readyz, /health and"
             " /metrics there, without TLS or credentials.",
             lambda text: listen_urls.metrics_listeners(split_list(text)),
+            is_list=True,
         ),
     ),
     "Compatibility with etcd": (
@@ -516,6 +523,9 @@ OBSOLETE: Final = (
 
 _ALL: Final = (*chain.from_iterable(GROUPS.values()), *OBSOLETE)
 
+LISTS: Final = frozenset(one.name for one in _ALL if one.is_list)
+"""The names of the options whose value has several items."""
+
 _HELP: Final = {
     "Help": (
         Option("help", "", "Print this help and exit."),
@@ -554,6 +564,7 @@ class Options(usage.Options):
         if one.value
     ]
     optFlags = [[one.name, None, one.meaning] for one in _ALL if not one.value]
+    list_names = LISTS
 
     def __init__(self, environment: Mapping[str, str] | None = None) -> None:
         super().__init__()

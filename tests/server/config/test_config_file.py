@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,12 @@ from hypothesis import strategies as st
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.cli.machines.install import _check_options
 from kvdb.server.config.config_file import MAX_CONFIG_BYTES, ConfigError, read_config
-from kvdb.server.config.options import Options
+from kvdb.server.config.option_sources import OptionSources
+from kvdb.server.config.options import GROUPS, Options
 from tests.end_to_end.refused_start import run
+from tests.support.age_keys import new_key
 from tests.support.processes import ask, free_ports, local_cluster
 
 URLS = ("http://a:1", "http://b:2", "http://c:3")
@@ -214,3 +218,16 @@ def test_an_invalid_file_is_one_line_of_output(tmp_path: Path) -> None:
     assert status == 1
     assert "--config: kvdb.toml, line 1: port: 'x'" in output.splitlines()[-1]
     assert "Traceback" not in output
+
+
+def test_every_list_may_be_an_array(tmp_path: Path) -> None:
+    suites = [f"TLS_ECDHE_{one}_WITH_AES_256_GCM_SHA384" for one in ("RSA", "ECDSA")]
+    keys = [new_key(tmp_path / one).public for one in "ab"]
+    path = tmp_path / "kvdb.toml"
+    path.write_text(f"cipher-suites = {suites}\nbackup-recipient = {keys}\n")
+    options = Options({})
+    values = OptionSources(options, ["--config", str(path)], {}).merged_arguments()
+    assert all(",".join(one) in " ".join(values) for one in (suites, keys))
+    _check_options(path)
+    for option in chain(*GROUPS.values()):
+        assert option.is_list == (option.value in ("URLS", "NAMES", "KEYS"))
