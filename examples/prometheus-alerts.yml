@@ -182,8 +182,9 @@ groups:
           summary: "{{ $labels.instance }} has nearly as many files open as it may"
           description: "Raise LimitNOFILE, or have clients reuse their connections."
 
+      # For certificates that live less than 240 days, use a quarter of their life.
       - alert: KvdbCertificateExpires
-        expr: kvdb_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: kvdb_tls_certificate_expiry_timestamp_seconds - time() < 60 * 86400
         labels: {severity: warning}
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

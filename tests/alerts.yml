@@ -193,8 +193,8 @@ tests:
       - {series: 'kvdb_server_leader_changes_seen_total{job="kvdb", instance="a"}', values: "0+1x500"}
       - {series: 'process_open_fds{job="kvdb", instance="a"}', values: "900x500"}
       - {series: 'process_max_fds{job="kvdb", instance="a"}', values: "1000x500"}
-      - {series: 'kvdb_tls_certificate_expiry_timestamp_seconds{job="kvdb", instance="a", port="client"}', values: "1000000x500"}
-      - {series: 'kvdb_tls_certificate_expiry_timestamp_seconds{job="kvdb", instance="a", port="peer"}', values: "2000000x500"}
+      - {series: 'kvdb_tls_certificate_expiry_timestamp_seconds{job="kvdb", instance="a", port="client"}', values: "5000000x500"}
+      - {series: 'kvdb_tls_certificate_expiry_timestamp_seconds{job="kvdb", instance="a", port="peer"}', values: "6000000x500"}
       - {series: 'kvdb_build_info{job="kvdb", instance="a", version="1.0"}', values: "1x500"}
       - {series: 'kvdb_build_info{job="kvdb", instance="b", version="1.1"}', values: "1x500"}
     alert_rule_test:
@@ -217,7 +217,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kvdb, instance: a, port: client}
             exp_annotations:
-              summary: "a certificate of a expires in 11d 11h 46m 40s"
+              summary: "a certificate of a expires in 57d 18h 53m 20s"
               description: "Replace the expiring certificate, which may be the member's own or that of a CA. Members reload the files without a restart."
       - {eval_time: 5h, alertname: KvdbReleasesDiffer, exp_alerts: []}
       - eval_time: 7h

@@ -55,8 +55,8 @@ from kvdb.tls.settings import TLSFiles
 
 log = Logger(namespace="kvdb.server.security")
 
-EXPIRY_SECONDS: Final = 14 * 86400
-"""How long before the expiry of a certificate the warnings begin."""
+EXPIRY_SECONDS: Final = 60 * 86400
+"""How long before the expiry of a certificate the warnings begin, at most."""
 
 
 def load_tls(files: Files, named: TLSFiles) -> Any:
@@ -391,8 +391,8 @@ class Security(Service):
                     " refuse the certificate on new connections: "
                     + "; ".join(objections)
                 )
-            expiry = tls.value.next_expiry(now)
-            if expiry < now + EXPIRY_SECONDS:
+            expiry = tls.value.imminent_expiry(now, EXPIRY_SECONDS)
+            if expiry is not None:
                 yield (
                     f"a certificate in --{prefix}cert-file or"
                     f" --{prefix}trusted-ca-file expires on {day(expiry)}"

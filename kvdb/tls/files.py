@@ -42,6 +42,8 @@ class Material:
         names and dates.
     @ivar all_expiries: when each of the presented and trusted certificates expires.
     @ivar policy: the versions and cipher suites that both contexts allow.
+    @ivar lifetimes: for each of `all_expiries`, the seconds for which that certificate
+        was issued.
     """
 
     server: ssl.SSLContext
@@ -52,6 +54,7 @@ class Material:
     objections: Sequence[str]
     all_expiries: Sequence[float] = ()
     policy: TLSPolicy = DEFAULT_POLICY
+    lifetimes: Sequence[float] = ()
 
     def next_expiry(self, now: float) -> float:
         """
@@ -60,6 +63,21 @@ class Material:
         expired.  After that it would only hide the next expiry, unless it is needed.
         """
         return min([self.expires, *(one for one in self.all_expiries if one > now)])
+
+    def imminent_expiry(self, now: float, notice: float) -> float | None:
+        """
+        Return the first expiry that deserves a warning at the time `now`, if any.
+
+        @param notice: how many seconds ahead to warn.  A short-lived certificate gets
+            only the last quarter of its life: programs that renew such certificates
+            usually do so in the last third, and should cause no warning.
+        """
+        imminent = (
+            expiry
+            for expiry, life in zip(self.all_expiries, self.lifetimes, strict=True)
+            if now < expiry < now + min(notice, life / 4)
+        )
+        return self.expires if self.expires <= now else min(imminent, default=None)
 
 
 def load(files: Files, named: TLSFiles) -> Material:
@@ -97,6 +115,10 @@ def load(files: Files, named: TLSFiles) -> Material:
         found,
         [_expiry(one) for one in (*chain, *trusted)],
         named.policy,
+        [
+            _expiry(one) - one.not_valid_before_utc.timestamp()
+            for one in (*chain, *trusted)
+        ],
     )
 
 

@@ -208,7 +208,7 @@ def test_problems_with_files_are_warnings(machine: Machine, tmp_path: Path) -> N
     told: list[str] = []
     found = security(machine, tls=tls, access_file="access", revoked=told.append)
     assert list(found.warnings(())) == []
-    machine.now += (6 * DAY).total_seconds() + 60
+    machine.now += (15 * DAY).total_seconds() + 60
     [warning] = found.warnings(())
     assert f"expires on {NOW + 20 * DAY:%Y-%m-%d}" in warning
     assert dict(found.expiries()) == {"client": int((NOW + 20 * DAY).timestamp())}
@@ -224,7 +224,7 @@ def test_problems_with_files_are_warnings(machine: Machine, tmp_path: Path) -> N
     machine.hang_up()
     assert told == ["the access file has changed"]
     assert "users.ann" not in str(list(found.warnings(())))
-    assert EXPIRY_SECONDS == 14 * 86400
+    assert EXPIRY_SECONDS == 60 * 86400
     found.stopService()
 
 

@@ -122,6 +122,7 @@ def test_an_intermediate_ca_expires_first(machine, ca, tmp_path):
         file.write(Path(middle.path).read_text())
     found = member(machine, pair, ca)
     assert dict(found.expiries()) == {"peer": int((NOW + 2 * DAY).timestamp())}
+    machine.now += (1.5 * DAY).total_seconds()
     [warning] = found.warnings(())
     assert "expires on" in warning
 

@@ -50,6 +50,17 @@ def test_valid_files(authority: Authority) -> None:
     assert alone.expires > found.expires
 
 
+@pytest.mark.parametrize(
+    ("life", "left", "warns"),
+    [(365, 61, False), (365, 59, True), (90, 29, False), (90, 22, True), (7, -1, True)],
+)
+def test_the_notice_of_an_expiry(authority, life, left, warns) -> None:
+    pair = authority.issue("a", begins=(left - life) * DAY, ends=left * DAY)
+    found = load(RealFiles(), named(pair))
+    expiry = found.imminent_expiry(NOW.timestamp(), 60 * 86400)
+    assert expiry == (found.expires if warns else None)
+
+
 def test_an_expired_ca_counts_only_if_it_is_needed(tmp_path: Path) -> None:
     old = Authority(tmp_path / "old", ends=-DAY)
     new = Authority(tmp_path / "new")

@@ -47,7 +47,7 @@ from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR, MEMBER_UNIT
 ROTATION_POLL_SECONDS: Final = 1.0
 """Seconds between two checks whether the members have finished a step of a rotation."""
 
-CLIENT_EXPIRY_NOTICE: Final = timedelta(days=30)
+CLIENT_EXPIRY_NOTICE: Final = timedelta(days=60)
 """How long before a client's certificate expires `list` and `renew` mention it."""
 
 _STEP_TITLES: Final = {
