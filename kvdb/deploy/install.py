@@ -69,6 +69,9 @@ UNFINISHED_FILE: Final = "unfinished-update.json"
 PREVIOUS_FILE: Final = "before-update.json"
 """The configuration and the units from before the last update that restarted."""
 
+_WRITTEN_PREFIX: Final = "written "
+"""Marks the saved texts that an update wrote, by which `revert` finds later edits."""
+
 
 class Action(StrEnum):
     """What an installation does to the member."""
@@ -194,6 +197,7 @@ class Installer:
     def revert(self) -> None:
         """
         Restart the member with the configuration and units from before the last update.
+        What was edited by hand since that update is kept.
 
         @raise DeployError: none are saved, or the member does not start.
         """
@@ -202,15 +206,31 @@ class Installer:
             if not previous.exists():
                 raise DeployError("this machine has no earlier installation")
             previous.replace(unfinished)
-        try:
-            saved = dict(json.loads(read_text(unfinished)))
-        except (ValueError, TypeError):
-            raise DeployError(f"{unfinished} is damaged: remove it") from None
+        saved = _read_saved(unfinished)
         for path in self._updated_paths():
             if path.name in saved:
-                write_file(path, saved[path.name], PUBLIC_MODE)
+                write_file(path, self._reverted_text(path, saved), PUBLIC_MODE)
         self._start(restart=True)
         unfinished.unlink()
+
+    def _reverted_text(self, path: Path, saved: dict[str, str]) -> str:
+        """Return the saved text of a file, with the edits since the update."""
+        earlier, written = saved[path.name], saved.get(_WRITTEN_PREFIX + path.name, "")
+        try:
+            present = read_text(path) if path.exists() else earlier
+            if present in (earlier, written):
+                return earlier
+            if path.name == CONFIG_FILE:
+                text = options.with_later_edits(earlier, present, written)
+            else:
+                text = with_edits(earlier, path.name, present)
+        except DeployError as error:
+            aside = move_aside(path, self._now)
+            self._report(f"Kept {path.name} as {aside}, because {error}.")
+            return earlier
+        if text != earlier:
+            self._report(f"Kept the edits that were made in {path} since the update.")
+        return text
 
     def _updated_paths(self) -> list[Path]:
         units = self._on_disk(UNIT_DIRECTORY)
@@ -221,9 +241,15 @@ class Installer:
         path = self._etc / UNFINISHED_FILE
         present = [one for one in self._updated_paths() if one.exists()]
         # After an interruption, the installed files may be ones that never ran.
-        if not path.exists() and any(_differs(one, plan.texts[one]) for one in present):
-            write_file(path, json.dumps({one.name: read_text(one) for one in present}))
-        return path.exists()
+        if path.exists():
+            saved = _read_saved(path)
+        elif any(_differs(one, plan.texts[one]) for one in present):
+            saved = {one.name: read_text(one) for one in present}
+        else:
+            return False
+        written = {_WRITTEN_PREFIX + one.name: plan.texts[one] for one in present}
+        write_file(path, json.dumps(saved | written))
+        return True
 
     def _plan(self, replace: bool, keep_data: bool, update: bool) -> _Plan:
         machine = self._check_source()
@@ -590,6 +616,14 @@ class Installer:
         except DeployError:
             return False
         return True
+
+
+def _read_saved(path: Path) -> dict[str, str]:
+    """Return the texts that an update has saved in the file `path`, by name."""
+    try:
+        return dict(json.loads(read_text(path)))
+    except (ValueError, TypeError):
+        raise DeployError(f"{path} is damaged: remove it") from None
 
 
 def _has_files(directory: Path) -> bool:

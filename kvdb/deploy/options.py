@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 
 from kvdb.deploy import templates
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import Machine, Record, parse_options, toml_value
+from kvdb.deploy.record import Machine, Record, parse_options, toml_lines, toml_value
 from kvdb.deploy.stamps import stamp_of
 from kvdb.deploy.templates import INSTALLED_PATHS, option_fingerprint
 
@@ -182,6 +182,36 @@ def lost_edits(installed: str, new: str, place: str) -> list[str]:
     }
     edits = edits_in(installed, place, assumed)
     return [name for name, value in edits.items() if not _has(wanted, name, value)]
+
+
+def with_later_edits(earlier: str, present: str, installed: str) -> str:
+    """
+    Return the configuration `earlier` with the edits that were made by hand in
+    `present` since an update installed it.
+
+    @param installed: the text that the update wrote; empty if that is unknown.
+    @raise DeployError: one of the texts is invalid.
+    """
+    place = templates.CONFIG_FILE
+    edits = edits_in(present, place, read_options(installed or present, place))
+    before, written = read_options(earlier, place), read_options(installed, place)
+    edits = {
+        name: value
+        for name, value in edits.items()
+        if not (_has(before, name, value) or (installed and _has(written, name, value)))
+    }
+    if not edits:
+        return earlier
+    lines = _FITTED_LINES.sub("", earlier).splitlines()
+    comments = "".join(f"{line}\n" for line in lines if line.startswith("#"))
+    values = {
+        name: INSTALLED_PATHS.get(value, value) if isinstance(value, str) else value
+        for name, value in (before | edits).items()
+        if value is not False or name not in edits
+    }
+    fitted = _FITTED_LINES.search(earlier)
+    is_fitted = fitted and not values.keys() & {"listen-host", "listen-peer-host"}
+    return comments + toml_lines(values) + (fitted[0] if fitted and is_fitted else "")
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:

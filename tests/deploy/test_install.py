@@ -11,6 +11,7 @@ from attrs import evolve
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import create_cluster
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
 from kvdb.deploy.templates import (
     UNIT_FILES,
@@ -310,3 +311,36 @@ def test_no_key_stays_in_the_home_of_the_user_who_installs(system, source):
         system.install(copy)
         assert not list(copy.glob("*.key"))
     assert (system.root / "etc/kvdb/client.key").exists()
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "127.0.1.1"])
+def test_going_back_keeps_the_edits_since_the_update(system, admin, source, address):
+    def update(**options):
+        admin.change(evolve(admin.record, options=options))
+        admin.refresh()
+        system.install(source, update=True)
+
+    system.addresses = [address]
+    config = system.root / "etc/kvdb/kvdb.toml"
+    unit = system.root / "etc/systemd/system/kvdb.service"
+    update(history=1, tick=50)
+    before = read_toml(config)
+    update(history=2, tick=50)
+    config.write_text(config.read_text().replace("tick = 50", 'name = "edited"'))
+    unit.write_text(unit.read_text().replace("[Service]", "[Service]\nNice=3"))
+    Installer(source, system, "/bin", datetime.now(UTC), print).revert()
+    del before["tick"]
+    assert read_toml(config) == before | {"name": "edited"}
+    assert "Nice=3" in unit.read_text()
+
+
+def test_going_back_undoes_the_edits_that_came_with_the_update(system, source):
+    system.install(source)
+    config = system.root / "etc/kvdb/kvdb.toml"
+    before = config.read_text()
+    with (source / "kvdb.toml").open("a") as file:
+        file.write("history = 2\n")
+    system.install(source, update=True)
+    config.write_text(config.read_text() + "# A comment is no option.\n")
+    Installer(source, system, "/bin", datetime.now(UTC), print).revert()
+    assert config.read_text() == before
