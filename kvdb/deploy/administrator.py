@@ -8,6 +8,8 @@ Rules:
   other directories up to date, so a command that was interrupted can be repeated.
 * A machine's configuration is written from the record.  Options that were edited in it
   by hand are first taken over into the record.
+* A clone from git has the certificates without their keys.  That alone replaces neither
+  a client's certificate nor one that its machine is known to use.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import fcntl
 import os
 import secrets
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -69,7 +71,26 @@ CA_KEY_FILE: Final = "ca.key"
 PASSWORD_FILE: Final = "password"
 VERSIONS_FILE: Final = "versions.txt"
 
+IGNORE_FILE: Final = ".gitignore"
+
 ADMIN_USER: Final = "root"
+
+_IGNORED: Final = """\
+# The secrets of a kvdb cluster.  Give another administrator ca.key, password and
+# initial-accounts.toml from the directory admin in a safer way than through git.
+/*/*.key
+/*/password
+/*/initial-accounts.toml
+/*/new-ca.pem
+/*/old-ca.pem
+/*/kvdb.env
+# Each administrator has their own.
+/admin/client.crt
+# The data of a member that runs from its directory, and what an interruption leaves.
+/kvdb-*/data*/
+/*/.draft-*
+.unfinished-*
+"""
 
 keep_former_names(__name__)
 
@@ -144,17 +165,31 @@ class Administrator:
     @ivar now: the time of day from which new certificates are valid.
     @ivar notes: sentences about options that were taken over or left behind, which the
         command shows to the operator.
+    @ivar installed: the member's and the client's certificate, by host, of the machines
+        that are known to have valid ones with their keys.
     """
 
     def __init__(self, path: Path, now: datetime) -> None:
         self.path = path
         self.now = now
         self.notes: list[str] = []
+        self.installed: dict[str, list[x509.Certificate]] = {}
         self.record = read_record(path / RECORD_FILE)
 
     def authority(self) -> KeyPair:
-        """Return the CA that signs new certificates."""
-        return read_pair(self.path / CA_FILE, self.path / CA_KEY_FILE)
+        """
+        Return the CA that signs new certificates.
+
+        @raise DeployError: its key is missing, damaged, or that of another CA.
+        """
+        key = self._secret_path(CA_KEY_FILE)
+        try:
+            return read_pair(self.path / CA_FILE, key)
+        except DeployError as error:
+            raise DeployError(
+                f"{error}. If another administrator has rotated the CA, get their"
+                f" {CA_KEY_FILE} and {CA_FILE}"
+            ) from None
 
     def trusted(self) -> list[x509.Certificate]:
         """Return the CAs that members and clients should trust, the oldest first."""
@@ -186,6 +221,9 @@ class Administrator:
         @raise DeployError: an option that was edited by hand contradicts the record.
         """
         self.take_over_directories()
+        ignored = self.path.parent / IGNORE_FILE
+        if not os.path.lexists(ignored):
+            write_file(ignored, _IGNORED, PUBLIC_MODE)
         self._write_own_profile(renew=False)
         for machine in self.record.machines:
             self._write_machine(machine, self.record.days, renew=False)
@@ -236,14 +274,14 @@ class Administrator:
         """
         Write a key, a certificate and a profile for `user`, and return their directory.
 
-        @raise DeployError: the name is invalid, or the user's directory has a key and
-            `renew` is not set.
+        @raise DeployError: the name is invalid, or the user's directory has a
+            certificate and `renew` is not set.
         """
         path = self.client_path(parse_user(user))
-        if (path / CLIENT_PAIR[1]).exists() and not renew:
+        if (path / CLIENT_PAIR[0]).exists() and not renew:
             raise DeployError(
-                f"{path} already has a key: add --renew to replace it and its"
-                " certificate"
+                f"{path} already has a certificate: add --renew to replace it and its"
+                " key"
             )
         self._write_client(user, days, renew=True)
         if user not in self.record.clients:
@@ -363,6 +401,16 @@ class Administrator:
                 continue  # no recorded machine has such a URL
         return [m for m in self.record.machines if (m.host, m.peer_port) in addresses]
 
+    def _secret_path(self, name: str) -> Path:
+        """Return the path of a file that a clone from git lacks, if it exists."""
+        if not (self.path / name).exists():
+            raise DeployError(
+                f"{self.path / name} is missing. Secrets are not kept in git: copy"
+                f" {CA_KEY_FILE}, {PASSWORD_FILE} and {ACCOUNTS_FILE} there from"
+                " another administrator or a backup"
+            )
+        return self.path / name
+
     def _host_path(self, host: str) -> Path:
         # scp would misread the colons of an IPv6 address.
         return self.path.parent / f"kvdb-{host.replace(':', '_')}"
@@ -398,11 +446,12 @@ class Administrator:
                 (path / MACHINE_FILE).unlink()
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
-        self._write_member_pair(path, machine, days, renew)
-        self._write_login(path, machine_users.user_of(record, machine), days, renew)
+        if renew or not self._is_installed(machine):
+            self._write_member_pair(path, machine, days, renew)
+            self._write_login(path, machine_users.user_of(record, machine), days, renew)
         own = record.client_url(machine)
         _write_profile(path, sorted(record.endpoints, key=lambda url: url != own))
-        accounts = read_text(self.path / ACCOUNTS_FILE)
+        accounts = read_text(self._secret_path(ACCOUNTS_FILE))
         write_file(path / ACCOUNTS_FILE, machine_users.accounts_text(record, accounts))
         config = templates.config_text(record, machine)
         write_file(path / CONFIG_FILE, config, PUBLIC_MODE)
@@ -414,6 +463,21 @@ class Administrator:
         for name, text in texts.items():
             if not (path / name).exists():
                 write_file(path / name, text, PUBLIC_MODE)
+
+    def _is_installed(self, machine: Machine) -> bool:
+        """Whether `machine` uses its directory's certificates, and they still fit."""
+        path, record = self.machine_path(machine), self.record
+        member, client = path / MEMBER_PAIR[0], path / CLIENT_PAIR[0]
+        installed = self.installed.get(machine.host)
+        if not installed or installed != [_certificate(member), _certificate(client)]:
+            return False
+        signer = self.authority().certificate.subject
+        names = alternative_names([machine.host, *record.certificate_names])
+        return (
+            all(one.issuer == signer for one in installed)
+            and _has_names(member, names)
+            and common_name(installed[1]) == machine_users.user_of(record, machine)
+        )
 
     def _write_member_pair(
         self, path: Path, machine: Machine, days: int, renew: bool
@@ -429,12 +493,15 @@ class Administrator:
         path.mkdir(0o700, exist_ok=True)
         self._write_trust(path)
         _write_profile(path, self.record.endpoints)
-        self._write_login(path, user, days, renew)
+        found = _certificate(path / CLIENT_PAIR[0])
+        # Without its key here, the certificate still tells when the client's expires.
+        if renew or not found or found.issuer != self.authority().certificate.subject:
+            self._write_login(path, user, days, renew=True)
 
     def _write_login(self, path: Path, user: str, days: int, renew: bool) -> None:
         """Write a client certificate for `user` into `path`, unless one is there."""
-        with suppress(FileNotFoundError, DeployError):  # `_write_pair` repairs it
-            renew |= common_name(read_certificates(path / CLIENT_PAIR[0])[0]) != user
+        if found := _certificate(path / CLIENT_PAIR[0]):
+            renew |= common_name(found) != user
         issue = partial(issue_client, user=user)
         self._write_pair(path, CLIENT_PAIR, issue, days, renew)
 
@@ -452,21 +519,33 @@ class Administrator:
         certificate, key = (path / name for name in names)
         authority = self.authority()
         if renew or not _is_from(authority, certificate, key):
+            found, newest = _certificate(certificate), self.trusted()[-1].subject
+            if found and found.issuer == newest != authority.certificate.subject:
+                raise DeployError(
+                    f"{self.path / CA_KEY_FILE} is the key of the CA that is being"
+                    " replaced: get the new one from the administrator who rotates it"
+                )
             pair = issue(authority, now=self.now, days=days)
-            write_file(certificate, pair.certificate_pem, PUBLIC_MODE)
+            # The certificate comes last, because a new one means that both are written.
             write_file(key, pair.key_pem)
+            write_file(certificate, pair.certificate_pem, PUBLIC_MODE)
+
+
+def _certificate(path: Path) -> x509.Certificate | None:
+    """Return the first certificate in a file; None if that is missing or damaged."""
+    try:
+        return read_certificates(path)[0]
+    except (FileNotFoundError, DeployError):
+        return None
 
 
 def _has_names(certificate: Path, names: x509.SubjectAlternativeName) -> bool:
     """Whether a file holds a certificate that has all of the alternative `names`."""
-    try:
-        extensions = read_certificates(certificate)[0].extensions
-    except (FileNotFoundError, DeployError):
-        return False
-    return any(
+    found = _certificate(certificate)
+    return found is not None and any(
         isinstance(one.value, x509.SubjectAlternativeName)
         and set(names) <= set(one.value)
-        for one in extensions
+        for one in found.extensions
     )
 
 

@@ -22,6 +22,9 @@ from kvdb.deploy.hosts import bracketed, parse_host
 MAX_VALID_DAYS: Final = 36500
 """The longest validity of a certificate, in days."""
 
+RECORD_FORMAT: Final = 2
+"""The format of the record's file.  kvdb 0.3.0 and 0.4.0 wrote format 1, unmarked."""
+
 _CLIENT_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@:-]{0,63}")
 
 _IS_PORT: Final = and_(instance_of(int), ge(1), le(65535))
@@ -196,7 +199,7 @@ def record_text(record: Record) -> str:
     text = (
         '# This cluster.  After an edit, run "kvdbctl apply".  kvdbctl rewrites this'
         " file,\n# and keeps your settings but not your comments.\n"
-        + _field_lines(values)
+        + _field_lines({"format": RECORD_FORMAT, **values})
         + '\n# The options of all members, as "kvdb --help" lists them.  A table'
         "\n# [machines.options] after a machine has the exceptions for that machine."
         f"\n[options]\n{toml_lines(options)}"
@@ -218,9 +221,10 @@ def read_record(path: Path) -> Record:
     """
     Read the file that `record_text` has written, and that a user may have edited.
 
-    @raise DeployError: a field is missing, unknown or invalid.
+    @raise DeployError: the format is newer, or a field is missing, unknown or invalid.
     """
     values = _with_underscores(read_toml(path))
+    _check_format(path, values.pop("format", 1))
     _check_fields(path, values, Record)
     try:
         for table in values.get("machines", []):
@@ -237,6 +241,16 @@ def read_record(path: Path) -> Record:
     if not machines:
         raise DeployError(f"{path} is damaged: it lists no machines")
     return record
+
+
+def _check_format(path: Path, number: object) -> None:
+    if type(number) is not int or number < 1:
+        raise DeployError(f"{path} is damaged: format must be a positive integer")
+    if number > RECORD_FORMAT:
+        raise DeployError(
+            f"{path} has format {number}, from a later release of kvdb, and this one"
+            f" reads formats up to {RECORD_FORMAT}: upgrade kvdbctl on this computer"
+        )
 
 
 def _check_fields(

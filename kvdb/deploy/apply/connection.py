@@ -8,6 +8,7 @@ options and keys travel as JSON on standard input, where no shell sees them.
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import subprocess
 from collections import deque
@@ -41,6 +42,35 @@ _SCRIPT: Final = (
 )
 _VERSION_CHECK: Final = "import sys; sys.exit(sys.version_info[1] not in range(11, 15))"
 _COMMAND: Final = shlex.join(["sh", "-c", _SCRIPT, "sh", _VERSION_CHECK, _LOADER])
+
+_ADVICE: Final = {
+    "IDENTIFICATION HAS CHANGED|[Hh]ost key for .* has changed": (
+        "Its host key has changed. If you have reinstalled the machine, run"
+        ' "ssh-keygen -R {host}", and accept the new key with "ssh {host}"'
+    ),
+    "Host key verification failed": (
+        'Its host key is not known here: run "ssh {host}" in a terminal to check and'
+        " accept the key, or add it to ~/.ssh/known_hosts"
+    ),
+    r"Permission denied \(|Too many authentication failures": (
+        'It refuses the login: make "ssh {host}" work, with the user and the key in'
+        " ~/.ssh/config"
+    ),
+    r"sudo: (?!unable to resolve)|sudoers|may not run sudo|not allowed to execute": (
+        "Log in there as root, or as a user who may run any command with sudo"
+    ),
+}
+"""What to do about a machine that responds, by a pattern for what ssh has printed."""
+
+_SILENCE: Final = re.compile(
+    "No route|timed out|unreachable|is down|not responding|Could not resolve"
+    "|Connection (refused|reset|closed)|closed by remote host|Broken pipe"
+)
+"""Matches what ssh prints about a machine that does not respond."""
+
+
+class NoContact(DeployError):
+    """A machine does not respond to ssh, so it may be lost."""
 
 
 class Refusal(DeployError):
@@ -150,4 +180,9 @@ class Connection:
 
     def _ended(self) -> DeployError:
         why = " ".join(self._printed).strip() or "the connection was closed"
-        return DeployError(f"{self._host} cannot be reached as root over ssh: {why}")
+        text = f"{self._host} cannot be reached as root over ssh: {why}"
+        for pattern, advice in _ADVICE.items():
+            if re.search(pattern, why):
+                remedy = advice.format(host=self._host)
+                return DeployError(f"{text.rstrip('.')}. {remedy}")
+        return NoContact(text) if _SILENCE.search(why) else DeployError(text)

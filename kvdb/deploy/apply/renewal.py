@@ -15,7 +15,8 @@ from cryptography import x509
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.plan import Target
-from kvdb.deploy.authority import CLOCK_SKEW, read_certificates
+from kvdb.deploy.authority import CLOCK_SKEW, read_certificates, read_pair
+from kvdb.deploy.errors import DeployError
 from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR
 
 _CERTIFICATE_FILES: Final = (MEMBER_PAIR[0], CLIENT_PAIR[0])
@@ -44,6 +45,14 @@ def keeps_certificates(admin: Administrator, target: Target) -> bool:
             _installed(target), _offered(admin, target), strict=True
         )
     )
+
+
+def usable_certificates(
+    admin: Administrator, targets: Sequence[Target]
+) -> dict[str, list[x509.Certificate]]:
+    """Return the valid certificates that the machines have installed, by host."""
+    usable = (one for one in targets if has_usable_certificates(admin, one))
+    return {one.host: _installed(one) for one in usable}
 
 
 def needs_certificates(admin: Administrator, target: Target) -> bool:
@@ -77,7 +86,7 @@ def renew_if_due(admin: Administrator, targets: Sequence[Target]) -> str:
 
 
 def reminders(admin: Administrator) -> list[str]:
-    """Return a sentence about each expiring certificate that `apply` cannot renew."""
+    """Return a sentence about each certificate that needs the operator's attention."""
     notes = []
     end = admin.authority().certificate.not_valid_after_utc
     if (
@@ -87,9 +96,24 @@ def reminders(admin: Administrator) -> list[str]:
         notes.append(f'the CA is valid until {end:%Y-%m-%d}: run "cert rotate-ca"')
     for user in admin.record.clients:
         path = admin.client_path(user) / CLIENT_PAIR[0]
-        if path.exists() and _is_due(
-            certificate := read_certificates(path)[0], admin.now
-        ):
+        key = path.with_name(CLIENT_PAIR[1])
+        try:
+            certificate = read_certificates(path)[0]
+        except (FileNotFoundError, DeployError):
+            notes.append(
+                f"{path.parent.name} has no certificate, and gets a new one. The one"
+                " that the client uses stays valid, but may expire earlier"
+            )
+            continue
+        try:
+            if key.exists():
+                read_pair(path, key)
+        except DeployError as error:
+            notes.append(
+                f"{error}: do not give these files to the client. If another"
+                " administrator has renewed the certificate, delete this key"
+            )
+        if _is_due(certificate, admin.now):
             notes.append(
                 f"the certificate of {user} is valid until"
                 f' {certificate.not_valid_after_utc:%Y-%m-%d}: run "cert issue --renew'

@@ -33,7 +33,7 @@ from kvdb.deploy import machine_users, options, rotation, templates
 from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE, Administrator
 from kvdb.deploy.apply import refusals, renewal
 from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
-from kvdb.deploy.apply.connection import Refusal, Remote
+from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
 from kvdb.deploy.apply.members import Members
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.source import Release, read_release
@@ -187,7 +187,7 @@ class Rollout:
 
     def _survey(self) -> None:
         """Survey all machines, and keep only those in `targets` that respond."""
-        admin, problems = self._admin, []
+        admin, problems, advice = self._admin, [], ""
         own = admin.authority().certificate_pem
         for target in list(self.targets):
             chosen = templates.member_options(admin.record, target.machine)
@@ -197,14 +197,14 @@ class Rollout:
             except DeployError as error:
                 self.targets.remove(target)
                 problems.append(str(error).rstrip("."))
+                if isinstance(error, NoContact):
+                    advice = '. If a machine is lost, see "member replace"'
             else:
                 target.is_ours = not target.is_new or (
                     bool(target.marker) and own in target.survey["trusted"]
                 )
         if problems:
-            self._unreachable = (
-                f'{"; ".join(problems)}. If a machine is lost, see "member replace"'
-            )
+            self._unreachable = "; ".join(problems) + advice
 
     def _starts_empty(self) -> bool:
         """Whether the operator gives up a cluster of which no machine has any data."""
@@ -256,6 +256,7 @@ class Rollout:
 
     def _update_directories(self, admin: Administrator) -> None:
         """Record the source and the machines' edits, and update their directories."""
+        admin.installed = renewal.usable_certificates(admin, self.targets)
         # The directories' edits come first, so that a contradiction is noticed.
         admin.refresh()
         found = {
