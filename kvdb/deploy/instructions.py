@@ -19,6 +19,9 @@ from kvdb.deploy.system import running_bin_dir
 USUAL_OUTPUT_DIR: Final = "kvdb-cluster"
 """The directory that `init` writes by default, and in which `apply` looks."""
 
+APPLY_WORDS: Final = ("apply", "--no-upgrade")
+"""The command that completes another one, which must not also bring an upgrade."""
+
 
 def short_path(path: Path) -> str:
     """Return `path` for a command line: relative if it is in the working directory."""

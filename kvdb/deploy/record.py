@@ -85,6 +85,12 @@ def parse_options(table: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
+def _check_release(_record: object, _field: object, name: str) -> None:
+    # The name becomes that of a directory, also on the machines.
+    if re.fullmatch(r"(\w[\w.-]*)?", name) is None:
+        raise ValueError(f"{name!r} cannot be the name of a release")
+
+
 def _parse_certificate_names(names: Sequence[str]) -> list[str]:
     if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
         raise DeployError("certificate-names must be a list of hosts")
@@ -135,6 +141,7 @@ class Record:
     @ivar backup_url: the members' `--backup-url`; empty without continuous backup.
     @ivar source: the wheel, checkout or git URL from which `apply` installs kvdb; empty
         while the operator installs it.
+    @ivar release: the release that `apply` has last installed, whose wheel it keeps.
     @ivar options: the options of all members.  False leaves an option out.
     """
 
@@ -148,6 +155,7 @@ class Record:
     machines: list[Machine]
     backup_url: str = field(default="", validator=_IS_TEXT)
     source: str = field(default="", validator=_IS_TEXT)
+    release: str = field(default="", validator=[_IS_TEXT, _check_release])
     options: dict[str, Any] = field(factory=dict, converter=parse_options)
     certificate_names: list[str] = field(
         factory=list, converter=_parse_certificate_names
@@ -213,7 +221,7 @@ def record_text(record: Record) -> str:
 
 
 def _field_lines(values: Mapping[str, object]) -> str:
-    optional = ("backup_url", "certificate_names", "source", "user")
+    optional = ("backup_url", "certificate_names", "release", "source", "user")
     return toml_lines({n: v for n, v in values.items() if v or n not in optional})
 
 

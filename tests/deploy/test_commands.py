@@ -96,9 +96,10 @@ def test_a_client_that_expires_soon_is_mentioned(kvdbctl, admin, monkeypatch, co
 
 @pytest.mark.parametrize("command", ["cert renew", "cert rotate-ca"])
 def test_the_next_command_is_apply(kvdbctl, command):
-    apply = "--profile kvdb-cluster/admin apply\n"
-    assert apply in kvdbctl("init", "a")[1]
-    assert apply in kvdbctl("--profile", "kvdb-cluster/admin", *command.split())[1]
+    apply = "--profile kvdb-cluster/admin apply"
+    assert f"{apply}\n" in kvdbctl("init", "a")[1]
+    output = kvdbctl("--profile", "kvdb-cluster/admin", *command.split())[1]
+    assert f"{apply} --no-upgrade\n" in output
 
 
 def test_apply_accepts_json_after_its_name(kvdbctl):

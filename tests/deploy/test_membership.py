@@ -47,7 +47,7 @@ def test_a_moved_member_gets_a_directory_and_does_not_stop_a_rotation(
     [port] = free_ports(1)
     url = f"https://127.0.0.1:{port}"
     assert "TLS" in kvdbctl("member", "update", 1, f"http://127.0.0.1:{port}", status=2)
-    assert "apply --keep-data" in kvdbctl("member", "update", 1, url)
+    assert "apply --no-upgrade --keep-data" in kvdbctl("member", "update", 1, url)
     [machine] = read_record(tmp_path / "kvdb-cluster/admin/cluster.toml").machines
     config = read_toml(tmp_path / "kvdb-cluster/kvdb-127.0.0.1/kvdb.toml")
     assert machine.peer_url == config["peer-url"] == url

@@ -19,6 +19,7 @@ from kvdb.deploy import machine_users
 from kvdb.deploy.administrator import Administrator, open_administrator
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.instructions import (
+    APPLY_WORDS,
     install_commands,
     kvdbctl_command,
     short_path,
@@ -87,7 +88,7 @@ class RecordedMachines:
             notes.append(self._remaining_keys(admin, before))
         if uses_apply(admin, self._as_json):
             notes.append(f"to install and start the member on {machine.host}, run:")
-            return Instructions(notes, [kvdbctl_command(admin.path, "apply")])
+            return Instructions(notes, [kvdbctl_command(admin.path, *APPLY_WORDS)])
         options = ["--replace"] if is_reused else []
         if is_reused:
             notes.append(
@@ -115,7 +116,7 @@ class RecordedMachines:
             f"once {machine.host} has the member's data, this restarts it there:",
         ]
         if uses_apply(admin, self._as_json):
-            apply = kvdbctl_command(admin.path, "apply", "--keep-data")
+            apply = kvdbctl_command(admin.path, *APPLY_WORDS, "--keep-data")
             return Instructions(notes, [apply])
         return Instructions(notes, install_commands(admin, [machine], "--keep-data"))
 

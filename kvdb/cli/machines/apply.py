@@ -48,6 +48,16 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     metavar="PATH_OR_URL",
     help="Install kvdb from this wheel, checkout or git URL, from now on.",
 )
+@click.option(
+    "--no-upgrade",
+    is_flag=True,
+    help="Keep the release that the machines have, and make all other changes.",
+)
+@click.option(
+    "--rebuild",
+    is_flag=True,
+    help="Install the release again with its newest dependencies, and restart.",
+)
 @click.option("--allow-outage", is_flag=True, help="Let a change stop the service.")
 @click.option("--restart", is_flag=True, help="Restart all members in any case.")
 @click.option(
@@ -104,6 +114,8 @@ def apply(
     as_json: bool,
     overwrite: bool = False,
     start_empty: bool = False,
+    no_upgrade: bool = False,
+    rebuild: bool = False,
 ) -> int:
     """
     Make the machines match the administrator's directory, over ssh.
@@ -114,6 +126,10 @@ def apply(
     """
     if replace and keep_data:
         raise click.UsageError("--replace and --keep-data exclude each other")
+    if no_upgrade and source is not None:
+        raise click.UsageError("--no-upgrade and --source exclude each other")
+    if write_only and rebuild:
+        raise click.UsageError("--write-only and --rebuild exclude each other")
     if write_only and (dry_run or source is not None):
         raise click.UsageError("--write-only excludes --dry-run and --source")
     with ExitStack() as stack:
@@ -125,6 +141,9 @@ def apply(
             return DONE
         choices = Choices(
             source=_source(admin, source),
+            is_source_named=bool(source),
+            no_upgrade=no_upgrade,
+            rebuild=rebuild,
             wait=wait,
             replace=replace,
             keep_data=keep_data,
@@ -179,9 +198,7 @@ def _find() -> Path:
 def _source(admin: Administrator, given: str | None) -> str:
     if given:
         return given if is_git_url(given) else str(Path(given).expanduser().absolute())
-    if source := admin.record.source or own_source():
-        return source
-    raise DeployError("name the wheel, checkout or git URL of kvdb with --source")
+    return admin.record.source or own_source()
 
 
 class _SudoPassword:
@@ -243,7 +260,7 @@ def _execute(rollout: Rollout, allow_outage: bool) -> int:
     except BaseException as error:
         for target in rollout.targets:
             note(f"{target.host}: {target.state}")
-        note('stopped; "apply" continues from here when you run it again')
+        note("stopped; the same command continues from here when you run it again")
         if not isinstance(error, DeployError):
             raise
         note(str(error))

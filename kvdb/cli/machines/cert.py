@@ -33,6 +33,7 @@ from kvdb.deploy.administrator import (
 from kvdb.deploy.authority import read_certificates
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.instructions import (
+    APPLY_WORDS,
     as_root_on,
     install_commands,
     kvdbctl_command,
@@ -151,7 +152,7 @@ def renew(days: int | None) -> int:
             admin, admin.machine_path(machines[0]) / MEMBER_PAIR[0]
         )
     if uses_apply(admin, is_json(False)):
-        commands = [kvdbctl_command(admin.path, "apply")]
+        commands = [kvdbctl_command(admin.path, *APPLY_WORDS)]
     else:
         check = kvdbctl_command(admin.path, "cert", "list")
         commands = [*install_commands(admin, machines), check]
@@ -286,7 +287,7 @@ def _print_step(admin: Administrator, step: Step, machines: list[Machine]) -> No
             restarts.append(as_root_on(machine, "systemctl", "restart", MEMBER_UNIT))
             restarts.append(kvdbctl_command(admin.path, "health", "--wait", "60"))
         if is_applied:
-            restarts = [kvdbctl_command(admin.path, "apply", "--restart")]
+            restarts = [kvdbctl_command(admin.path, *APPLY_WORDS, "--restart")]
         text = (
             "The CA is replaced. Connections from before stay open, so if a key was"
             " stolen, restart the members:"
@@ -300,7 +301,7 @@ def _print_step(admin: Administrator, step: Step, machines: list[Machine]) -> No
     if step is not Step.PRESENT:
         trust = short_path(admin.path / CA_FILE)
         parts.append(f"Give {trust} to every client that has its own copy of it.")
-    again = ["apply"] if is_applied else ["cert", "rotate-ca"]
+    again = [*APPLY_WORDS] if is_applied else ["cert", "rotate-ca"]
     if rotation.needs_confirmation(admin, step):
         again.append("--clients-updated")
     commands = [] if is_applied else install_commands(admin, machines)

@@ -14,6 +14,7 @@ Begin with `rollout`.
     plan        the choices of the operator, and the findings about each machine
     refusals    the cases in which the directory contradicts the machines
     renewal     which certificates are installed, and when they are renewed
+    releases    which release each machine gets, and where its wheel comes from
     source      the wheel, checkout or git URL from which kvdb is installed
     members     asks the members, from their own machines
     tunnel      a TLS connection to a member, through the agent

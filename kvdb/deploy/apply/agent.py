@@ -9,14 +9,17 @@ Rules:
 * This module imports only the standard library.
 * A request runs to its end even if the session breaks, and the next session waits.
 * Keys are written only to a temporary directory of root's, for one request.
-* A release has its own directory, whose files never change once it is complete.
+* Each build of a release has its own directory, which never changes once complete.
 """
 
 from __future__ import annotations
 
 import base64
+import csv
 import fcntl
+import hashlib
 import importlib.util
+import io
 import json
 import os
 import pwd
@@ -27,7 +30,9 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 import tomllib
+import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -51,7 +56,20 @@ MAX_MEMBER_RESPONSE_BYTES: Final = 1 << 20
 """The most bytes of a member's response that are relayed at once."""
 
 MAX_QUOTED_LINES: Final = 8
-"""The most lines of a failed program's output that an error message repeats."""
+"""The most lines of ssh's output that an error message repeats."""
+
+MAX_REASON_LINES: Final = 60
+"""The most lines of a failed program's output in an error; the middle is left out."""
+
+APT_LOCK_SECONDS: Final = 600
+"""How long `apt-get` waits for another package manager, as after a first boot."""
+
+EXTRA_MODULES: Final = {"age": "pyrage", "s3": "obstore"}
+"""The module that each of kvdb's optional dependencies installs."""
+
+_PROGRESS: Final = re.compile(
+    r"\s*(Collecting|Downloading|Using cached|Processing|Requirement already|━|$)"
+)
 
 
 class Failure(Exception):
@@ -73,14 +91,13 @@ class Agent:
         self._links = root / LINK_DIRECTORY.lstrip("/")
         self._member: socket.socket | None = None
 
-    def survey(self, release: str, directory: str, data: str) -> dict[str, Any]:
+    def survey(self, directory: str, data: str) -> dict[str, Any]:
         """
         Describe the machine, and change nothing.
 
         @param directory: the name of the machine's directory from `init`.
         @param data: the data directory that the member should have.
         """
-        programs = self._releases / release / "bin"
         places = filter(None, (data, self._data_directory()))
         return {
             "config": _text(self._etc / "kvdb.toml"),
@@ -95,10 +112,9 @@ class Agent:
             "variables": self._variables(),
             "has_data": any(map(self._has_data, places)),
             "is_running": self.is_running(),
-            "has_release": (self._releases / release / "complete").exists(),
-            "uses_release": str(programs) in _text(self._unit),
-            "is_linked": (self._links / "kvdbctl").resolve().parent
-            == programs.resolve(),
+            "builds": [one.parent.name for one in self._releases.glob("*/complete")],
+            "build": self._used_build(),
+            "linked_build": self._build_of((self._links / "kvdbctl").resolve().parent),
             "copied_keys": [str(one) for one in self._copied_keys(directory)],
         }
 
@@ -143,14 +159,54 @@ class Agent:
             return False
         return True
 
+    def why_unfit(self, release: str, extras: list[str]) -> str:
+        """Say why a member could not start from a build now; empty if it could."""
+        build = self._releases / release
+        try:
+            # A running member proves nothing: its Python may have been replaced since.
+            self._run(str(build / "bin/kvdb"), "--version")
+        except Failure as error:
+            return f"it no longer runs ({error})"
+        for extra in sorted(set(extras) - set(_text(build / "complete").split())):
+            # kvdb 0.4.0 did not list the extras of a build.
+            sites = build.glob("lib/*/site-packages")
+            if not all((one / EXTRA_MODULES[extra]).exists() for one in sites):
+                return f"the options need its extra {extra}"
+        return ""
+
+    def pack_wheel(self, release: str) -> tuple[str, str]:
+        """Return the name of a wheel of a build's kvdb, and its data in base64."""
+        pattern = "lib/*/site-packages/kvdb_raft-*.dist-info"
+        info = next((self._releases / release).glob(pattern), None)
+        if info is None:
+            raise Failure(f"{release} has no installed wheel")
+        added = ("INSTALLER", "REQUESTED", "direct_url.json")  # by pip
+        packed, record = io.BytesIO(), io.StringIO()
+        with zipfile.ZipFile(packed, "w") as archive:
+            for row in csv.reader((info / "RECORD").read_text("utf-8").splitlines()):
+                name, digest, _ = row
+                path = info.parent / name
+                is_made = name.startswith("../") or name.endswith(".pyc")
+                if is_made or (path.parent == info and path.name in added):
+                    continue
+                csv.writer(record).writerow(row)
+                if path == info / "RECORD":
+                    continue
+                data = path.read_bytes()
+                found = base64.urlsafe_b64encode(hashlib.sha256(data).digest())
+                if digest not in ("", f"sha256={found.decode().rstrip('=')}"):
+                    raise Failure(f"{path} was changed after its installation")
+                archive.writestr(zipfile.ZipInfo(name), data, zipfile.ZIP_DEFLATED)
+            archive.writestr(zipfile.ZipInfo(f"{info.name}/RECORD"), record.getvalue())
+        return f"{info.stem}-py3-none-any.whl", encoded(packed.getvalue())
+
     def add_release(
-        self, release: str, files: dict[str, str], requirement: str
+        self, release: str, wheel: str, data: str, extras: list[str]
     ) -> None:
         """
-        Install a release beside the others.
+        Install a build beside the others, with the newest dependencies that fit.
 
-        @param files: its wheel or its sources, in base64 by relative path.
-        @param requirement: the relative path among them that pip gets, with extras.
+        @param wheel, data: the name of kvdb's wheel, and its contents in base64.
         """
         target = self._releases / release
         if (target / "complete").exists():
@@ -160,15 +216,16 @@ class Agent:
         shutil.rmtree(target, ignore_errors=True)
         try:
             self._run(sys.executable, "-m", "venv", str(target))
-            with self._unpacked(files) as sources:
+            with self._unpacked({wheel: data}) as directory:
                 pip = (str(target / "bin/python"), "-m", "pip", "install", "--no-input")
-                self._run(*pip, "--quiet", f"{sources}/{requirement}")
+                wanted = wheel + (f"[{','.join(extras)}]" if extras else "")
+                self._run(*pip, "--disable-pip-version-check", f"{directory}/{wanted}")
             self._run(str(target / "bin/kvdb"), "--version")
         except Failure:
             shutil.rmtree(target, ignore_errors=True)
             raise
         self._run("sync", "--file-system", str(target))
-        (target / "complete").touch()
+        (target / "complete").write_text(" ".join(extras), encoding="utf-8")
 
     def install(
         self, release: str | None, files: dict[str, str | None], flags: list[str]
@@ -209,9 +266,9 @@ class Agent:
             *self._unit.parent.glob("kvdb*.d/*"),
             *self._etc.glob("*.json"),
         ]
-        used = release + "".join(_text(one) for one in users if one.is_file())
+        used = "".join(_text(one) for one in users if one.is_file())
         for path in self._releases.iterdir():
-            if path.name not in used:
+            if path.name != release and f"/{path.name}/" not in used:
                 (path / "complete").unlink(missing_ok=True)
                 shutil.rmtree(path)
         for path in self._copied_keys(directory):
@@ -256,6 +313,17 @@ class Agent:
             names += re.findall(r"^\s*(\w+)\s*=", _text(path), re.MULTILINE)
         return sorted(set(names))
 
+    def _used_build(self) -> str:
+        """Return the build that the member's unit runs; empty if `apply` made none."""
+        try:
+            return self._build_of(self._installed_programs())
+        except Failure:
+            return ""
+
+    def _build_of(self, programs: Path) -> str:
+        is_build = programs.parent.parent.resolve() == self._releases.resolve()
+        return programs.parent.name if is_build else ""
+
     def _installed_programs(self) -> Path:
         """Return the directory of the programs that the member's unit runs."""
         found = re.search(
@@ -293,14 +361,33 @@ class Agent:
     def _install_venv_package(self) -> None:
         """Install the part of Python that Debian and Ubuntu package separately."""
         package = "python{}.{}-venv".format(*sys.version_info)
-        command = ("apt-get", "install", "--yes", "--quiet", package)
+        note = f"installing {package}, once no other package manager runs"
+        _send(RESPONSE_MARK + json.dumps({"note": note}))
         try:
-            self._run(*command)
-        except Failure:
+            self._apt_get("install", "--yes", package)
+        except Failure as error:
+            if _is_locked(error):
+                raise
             # A new machine has no lists of packages, or outdated ones.
-            with suppress(Failure):
-                self._run("apt-get", "update", "--quiet")
-            self._run(*command)
+            try:
+                self._apt_get("update")
+            except Failure as second:
+                # One broken repository fails the update, but may not matter.
+                _send(RESPONSE_MARK + json.dumps({"note": str(second)}))
+            self._apt_get("install", "--yes", package)
+
+    def _apt_get(self, *words: str) -> None:
+        deadline = time.monotonic() + APT_LOCK_SECONDS
+        patience = f"DPkg::Lock::Timeout={APT_LOCK_SECONDS}"
+        while True:
+            try:
+                self._run("apt-get", *words, "--quiet", "-o", patience)
+                return
+            except Failure as error:
+                # The option does not cover the locks of apt's lists and downloads.
+                if not _is_locked(error) or time.monotonic() >= deadline:
+                    raise
+            time.sleep(1)
 
     @contextmanager
     def _unpacked(self, files: dict[str, str]) -> Iterator[Path]:
@@ -318,32 +405,57 @@ class Agent:
         return self._run(str(self._releases / release / "bin/kvdbctl"), *words)
 
     def _run(self, *command: str) -> str:
-        """
-        Run a program to its end, and return its standard output.
+        return run_program(*command)
 
-        @raise Failure: it is missing or has failed.
-        """
-        try:
-            done = subprocess.run(
-                command,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                errors="replace",
-                check=False,
-            )
-        except FileNotFoundError:
-            raise Failure(f"{command[0]} is not installed") from None
-        if done.returncode:
-            lines = (done.stderr or done.stdout).strip().splitlines()
-            why = " ".join(lines[-MAX_QUOTED_LINES:]) or f"status {done.returncode}"
-            with suppress(ValueError, KeyError, TypeError):
-                raise Failure(json.loads(why)["error"])  # from kvdbctl --json
-            if why.startswith("kvdbctl: "):
-                raise Failure(why.removeprefix("kvdbctl: "))
-            name = " ".join([Path(command[0]).name, *command[1:3]])
-            raise Failure(f'"{name}" failed: {why}')
+
+def run_program(*command: str) -> str:
+    """
+    Run a program to its end, and return its standard output.
+
+    @raise Failure: it is missing or has failed.
+    """
+    try:
+        done = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+        )
+    except FileNotFoundError:
+        is_script = os.path.isfile(command[0])
+        what = f"the interpreter of {command[0]}" if is_script else command[0]
+        raise Failure(f"{what} is not installed") from None
+    except OSError as error:
+        raise Failure(f"{command[0]} cannot be run: {error.strerror}") from None
+    if not done.returncode:
         return done.stdout
+    output = (done.stderr or done.stdout).strip()
+    with suppress(ValueError, KeyError, TypeError):
+        raise Failure(json.loads(output)["error"])  # from kvdbctl --json
+    if output.startswith("kvdbctl: "):
+        raise Failure(" ".join(output.removeprefix("kvdbctl: ").splitlines()))
+    if command[1:3] == ("-m", "pip"):
+        # pip explains a conflict between dependencies on its standard output.
+        output = f"{done.stdout}\n{done.stderr}"
+    name = " ".join([Path(command[0]).name, *command[1:3]])
+    raise Failure(f'"{name}" failed: {_reason(output) or f"status {done.returncode}"}')
+
+
+def _reason(output: str) -> str:
+    """Return the part of a failed program's output that an error message repeats."""
+    lines = [one for one in output.splitlines() if not _PROGRESS.match(one)]
+    if output.startswith("Traceback"):
+        return lines[-1]
+    if len(lines) > MAX_REASON_LINES:
+        lines[MAX_REASON_LINES // 3 : 1 - 2 * MAX_REASON_LINES // 3] = ["..."]
+    return "\n    ".join(lines)
+
+
+def _is_locked(error: Failure) -> bool:
+    """Whether apt-get has failed at a lock.  Only the file's name is not translated."""
+    return re.search(r"/lock\b", str(error)) is not None
 
 
 def encoded(data: bytes) -> str:

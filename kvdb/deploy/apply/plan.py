@@ -27,6 +27,9 @@ class Choices:
     What the operator has asked for, beyond the administrator's directory.
 
     @ivar source: the wheel, checkout or git URL to install.
+    @ivar is_source_named: whether the operator has named it, so it must be readable.
+    @ivar no_upgrade: whether each member keeps the release that it has.
+    @ivar rebuild: whether to build the release again, with the newest dependencies.
     @ivar wait: the seconds that a member may take to start, and then to become healthy.
     @ivar replace, keep_data: as for `kvdbctl install`, on machines that are new.
     @ivar restart: whether to restart all members even if nothing requires it.
@@ -36,6 +39,9 @@ class Choices:
     """
 
     source: str
+    is_source_named: bool = False
+    no_upgrade: bool = False
+    rebuild: bool = False
     wait: float = 300.0
     replace: bool = False
     keep_data: bool = False
@@ -52,6 +58,8 @@ class Target:
 
     @ivar survey: the result of `Agent.survey`.
     @ivar is_ours: whether the machine has, or had, a member of this cluster.
+    @ivar build: the directory in /opt/kvdb/releases from which its member will run.
+    @ivar needs_build: whether that directory has yet to be made.
     @ivar flags: the flags of `kvdbctl install` on it.
     @ivar is_mere_restart: whether it restarts only because the operator has asked.
     @ivar details: the changes, for the operator.
@@ -62,6 +70,8 @@ class Target:
     remote: Remote
     survey: dict[str, Any] = field(factory=dict)
     is_ours: bool = False
+    build: str = ""
+    needs_build: bool = False
     flags: list[str] = field(factory=lambda: ["--update"])
     action: Action = Action.NONE
     is_mere_restart: bool = False

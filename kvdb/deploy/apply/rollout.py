@@ -36,7 +36,8 @@ from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
 from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
 from kvdb.deploy.apply.members import Members
 from kvdb.deploy.apply.plan import Choices, Plan, Target
-from kvdb.deploy.apply.source import Release, read_release
+from kvdb.deploy.apply.releases import Releases
+from kvdb.deploy.apply.source import shown
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
@@ -83,7 +84,7 @@ class Rollout:
         self._members = Members(admin, remotes)
         self._choices = choices
         self._report = report
-        self._release = self._read_release(admin)
+        self._releases = Releases(admin, choices, report)
         self._unreachable = ""  # says which machines cannot be reached, and why
         self._replacement = ""  # says which serving member is replaced
         self._has_served = False
@@ -109,12 +110,15 @@ class Rollout:
             notes = [*_environment_notes(self.targets), *renewal.reminders(self._admin)]
             if self._unreachable:
                 return self._plan_certificates(draft, notes)
-            # An option that was taken over may need an extra.
-            if _extras(draft) != _extras(self._admin):
-                self._release = self._read_release(draft)
-                self._survey()
-                if self._unreachable:
-                    raise DeployError(self._unreachable)
+            self._releases.choose(draft, self.targets)
+            notes += self._releases.notes
+            if by_hand := [one.host for one in self.targets if not one.build]:
+                # Such a release may be too old to install anything but certificates.
+                self._unreachable = (
+                    f"kvdb was installed by hand on {', '.join(by_hand)}, where other"
+                    ' changes need an upgrade: run "apply --source PATH_OR_URL"'
+                )
+                return self._plan_certificates(draft, notes)
             self._choose_installations(listed)
             for target in self.targets:
                 self._plan_machine(draft, target)
@@ -142,6 +146,8 @@ class Rollout:
         admin = self._admin
         if self._replacement and not allow_outage:
             raise DeployError(f"{self._replacement}: confirm with --allow-outage")
+        if not self._unreachable:
+            self._releases.keep_wheels()
         self._update_directories(admin)
         if self._unreachable:
             self._install_certificates()
@@ -166,7 +172,7 @@ class Rollout:
         for target in self.targets:
             self._await_health(target)
         for target in self.targets:
-            self._call_for(target, "tidy")
+            self._call_for(target, "tidy", release=target.build)
         admin.change(evolve(admin.record, bin_dir=LINK_DIRECTORY))
         self._has_served = True
         self._publish_version()
@@ -177,13 +183,9 @@ class Rollout:
             raise DeployError(f"the machines' users cannot be set: {error}") from None
         return self._rotate()
 
-    def _read_release(self, admin: Administrator) -> Release:
-        return read_release(self._choices.source, self._admin.path, _extras(admin))
-
     def _call_for(self, target: Target, call: str, **more: object) -> Any:
         directory = self._admin.machine_path(target.machine).name
-        release = self._release.name
-        return target.remote.call(call, release=release, directory=directory, **more)
+        return target.remote.call(call, directory=directory, **more)
 
     def _survey(self) -> None:
         """Survey all machines, and keep only those in `targets` that respond."""
@@ -275,8 +277,10 @@ class Rollout:
             evolve(one, user=one.user or machine_users.own_user(one.installation))
             for one in admin.record.machines
         ]
-        source = self._choices.source
-        admin.change(evolve(admin.record, source=source, machines=machines))
+        source, release = self._choices.source, self._releases.name
+        admin.change(
+            evolve(admin.record, source=source, release=release, machines=machines)
+        )
         admin.refresh()
         if step := renewal.renew_if_due(admin, self.targets):
             admin.notes.append(step)
@@ -297,9 +301,7 @@ class Rollout:
             refusals.check_no_empty_founder(self.targets)
 
     def _plan_machine(self, draft: Administrator, target: Target) -> None:
-        survey, name = target.survey, self._release.name
-        if not survey["uses_release"]:
-            target.details.append(f"install kvdb {name} from {self._choices.source}")
+        survey = target.survey
         changed = []
         if not target.is_new:
             path = draft.machine_path(target.machine) / CONFIG_FILE
@@ -308,16 +310,16 @@ class Rollout:
                 options.read_options(path.read_text("utf-8"), str(path)),
             )
         target.details += changed
-        if not survey["is_linked"]:
+        if survey["linked_build"] != target.build:
             target.details.append(f"link kvdb and kvdbctl into {LINK_DIRECTORY}")
         target.details += [f"erase {path}" for path in survey["copied_keys"]]
         # Keys are not sent before the operator agrees, so the machine can check its
         # files only with those that it has.  `_prepare` completes the check.
-        if survey["has_release"] and renewal.has_usable_certificates(draft, target):
+        if not target.needs_build and renewal.has_usable_certificates(draft, target):
             self._check_files(draft, target, has_keys=False)
         elif target.is_new or not survey["is_running"]:
             target.action = Action.START
-        elif changed or self._choices.restart or not survey["uses_release"]:
+        elif changed or self._choices.restart or survey["build"] != target.build:
             target.action = Action.RESTART
         if not target.is_new and not renewal.keeps_certificates(draft, target):
             target.details.append("install new certificates")
@@ -338,7 +340,7 @@ class Rollout:
     def _plan_cluster(self, draft: Administrator, healthy: list[str]) -> list[str]:
         steps = []
         if draft.record.source != self._admin.record.source:
-            steps.append(f"record {draft.record.source} as the source")
+            steps.append(f"record {shown(draft.record.source)} as the source")
         if healthy and machine_users.uses_accounts(draft.record):
             with suppress(NoAnswer):
                 missing, retired = self._user_changes(draft, healthy[0])
@@ -378,15 +380,8 @@ class Rollout:
         )
 
     def _prepare(self, target: Target) -> None:
-        if not target.survey["has_release"]:
-            release = self._release
-            self._report(f"{target.host}: installing kvdb {release.name}")
-            target.remote.call(
-                "add_release",
-                release=release.name,
-                files=release.files,
-                requirement=release.requirement,
-            )
+        if target.needs_build:
+            self._releases.build(target)
             target.state = "has the new release, but its member is not changed"
         elif renewal.keeps_certificates(self._admin, target):
             return  # `plan` has checked the files
@@ -407,7 +402,7 @@ class Rollout:
     def _run_install(
         self, target: Target, files: dict[str, str | None], *flags: str
     ) -> str:
-        release, words = self._release.name, [*target.flags, *flags]
+        release, words = target.build, [*target.flags, *flags]
         return str(
             target.remote.call("install", release=release, files=files, flags=words)
         )
@@ -481,7 +476,7 @@ class Rollout:
                 return entry.get("role") != "learner"
             if is_updated and not target.remote.call("is_running"):
                 target.state = "its member has died after the change"
-                target.remote.call("revert", release=self._release.name)
+                target.remote.call("revert", release=target.build)
                 target.state = "returned to the earlier installation"
                 raise DeployError(
                     f'{host}: the member died after its start; "journalctl -u kvdb"'
@@ -554,7 +549,7 @@ class Rollout:
                     names = (admin.client_path(u).name for u in admin.record.clients)
                     return (
                         f"the rotation waits for clients: copy {', '.join(names)} to"
-                        ' them, and then run "apply --clients-updated"'
+                        ' them, and then run "apply --no-upgrade --clients-updated"'
                     )
                 is_confirmed = False  # the next step gives clients new files
             step = rotation.advance(admin)
@@ -584,21 +579,10 @@ def _environment_notes(targets: list[Target]) -> list[str]:
             notes.append(
                 f"warning: {target.host} lacks variables that {holder} has:"
                 f" {', '.join(lacking)}. Put them into {templates.ENV_PATH} there, and"
-                ' run "apply --restart" if its member has started without them'
+                ' run "apply --no-upgrade --restart" if its member has started'
+                " without them"
             )
     return notes
-
-
-def _extras(admin: Administrator) -> list[str]:
-    """Return the optional dependencies that the members' options require."""
-    extras = set()
-    for machine in admin.record.machines:
-        chosen = templates.member_options(admin.record, machine)
-        if str(chosen.get("backup-url")).startswith("s3://"):
-            extras.add("s3")
-        if "backup-recipient" in chosen:
-            extras.add("age")
-    return sorted(extras)
 
 
 @contextmanager

@@ -1,48 +1,126 @@
 """
 The wheel, checkout or git URL from which `apply` installs kvdb.
 
-Rule: pip on the machines gets a path and never kvdb's name, because anybody could
-publish a package of that name.  A git URL is fetched here, with the operator's keys.
+Rules:
+
+* pip gets a path and never kvdb's name, because anybody could publish a package of that
+  name.  A git URL is fetched here, with the operator's keys.
+* A wheel is built here, in a temporary copy of the source, and only when it is needed.
+* A URL may hold a token, so a source is printed only as `shown` returns it.
 """
 
 from __future__ import annotations
 
 import hashlib
+import importlib.util
 import json
 import re
+import shutil
+import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from importlib import metadata
+from itertools import combinations
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from attrs import field, frozen
 
-from kvdb.deploy.apply.agent import encoded
+from kvdb.deploy.apply.agent import EXTRA_MODULES, Failure, encoded, run_program
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.system import System
 
 MAX_SOURCE_BYTES: Final = 64 << 20
-"""The largest wheel, or sum of a checkout's source files, that is sent to machines."""
+"""The largest wheel, or sum of a checkout's source files, that is installed."""
+
+WHEEL_NAME: Final = re.compile(r"kvdb_raft-[^/]+\.whl")
 
 _SOURCE_PARTS: Final = ("pyproject.toml", "README.md", "LICENSE", "kvdb", "twisted")
 """What a wheel is built from.  The rest of a checkout may hold data or keys."""
 
+_CHECKOUT: Final = "sources"
+
+# The second form is a password with a slash that should have been escaped.
+_CREDENTIALS: Final = re.compile(
+    r"(:/+)([^/\s]*|[^/\s:\[]*:(?!\d*/)[^@\s]*)@(?=[^@/\s]*(?:/|$))"
+)
+
 
 @frozen
-class Release:
-    """
-    The files from which a machine installs kvdb.
-
-    @ivar name: the version and a hash of the files, which names its directory there.
-    @ivar files: their contents in base64, by relative path.
-    @ivar requirement: the relative path that pip gets, with the extras.
-    """
+class Wheel:
+    """A wheel of kvdb, with its file's name."""
 
     name: str
-    files: Mapping[str, str] = field(repr=False)
-    requirement: str
+    data: bytes = field(repr=False)
+
+
+@frozen
+class Source:
+    """
+    The files from which a release is made.
+
+    @ivar files: their contents, by relative path.
+    @ivar top: the relative path of the wheel, the source distribution or the checkout.
+    """
+
+    files: Mapping[str, bytes] = field(repr=False)
+    top: str
+
+    def release_names(self) -> list[str]:
+        """
+        Return the name of the release, which has the version and a hash of the files.
+        It is followed by the names that kvdb 0.4.0 gave the same files with extras.
+        """
+        module = self.files.get(f"{_CHECKOUT}/kvdb/common/version.py", b"")
+        text = module.decode(errors="replace") or self.top
+        version = re.search(r'(?:__version__.*= "|raft-)(\d+(?:\.\d+)*)', text)
+        contents = {name: encoded(self.files[name]) for name in sorted(self.files)}
+        names = []
+        for count in range(len(EXTRA_MODULES) + 1):
+            for extras in combinations(sorted(EXTRA_MODULES), count):
+                requirement = self.top + (f"[{','.join(extras)}]" if extras else "")
+                digest = hashlib.sha256(json.dumps([requirement, contents]).encode())
+                prefix = version[1] if version else "kvdb"
+                names.append(f"{prefix}-{digest.hexdigest()[:12]}")
+        return names
+
+    def wheel(self) -> Wheel:
+        """
+        Return the source as a wheel, which takes some seconds unless it is one.
+
+        @raise DeployError: no wheel can be built.
+        """
+        if WHEEL_NAME.fullmatch(self.top):
+            return Wheel(self.top, self.files[self.top])
+        with tempfile.TemporaryDirectory(prefix="kvdb-") as name:
+            work = Path(name)
+            for relative, data in self.files.items():
+                (work / relative).parent.mkdir(parents=True, exist_ok=True)
+                (work / relative).write_bytes(data)
+            try:
+                run_program(*_builder(work), str(work / "built"), str(work / self.top))
+            except Failure as error:
+                raise DeployError(
+                    "the source cannot be built into a wheel on this machine, so repair"
+                    f" that or name a wheel with --source: {error}"
+                ) from None
+            for path in work.glob("built/kvdb_raft-*.whl"):
+                return Wheel(path.name, path.read_bytes())
+        raise DeployError("the source is not kvdb-raft: name another with --source")
+
+
+def _builder(work: Path) -> list[str]:
+    """Return a command that builds a wheel, given a directory for it and the source."""
+    python = sys.executable
+    if importlib.util.find_spec("pip") is None:
+        if shutil.which("uv"):
+            return ["uv", "build", "--wheel", "--python", python, "--out-dir"]
+        if importlib.util.find_spec("ensurepip") is None:
+            raise Failure("none of pip, uv and Python's module ensurepip is installed")
+        run_program(python, "-m", "venv", str(work / "venv"))
+        python = str(work / "venv/bin/python")
+    flags = ("--no-input", "--disable-pip-version-check", "--no-deps", "--wheel-dir")
+    return [python, "-m", "pip", "wheel", *flags]
 
 
 def own_source() -> str:
@@ -67,49 +145,58 @@ def is_git_url(source: str) -> bool:
     return re.match(r"git\+[a-z]+://", source) is not None
 
 
-def read_release(source: str, base: Path, extras: Sequence[str]) -> Release:
+def shown(source: str) -> str:
+    """Return `source` without the user and the password, as either may be a token."""
+    if re.match(r"git\+ssh://[\w.-]+@", source):
+        return source  # ssh logs in with a key
+    return _CREDENTIALS.sub(r"\1****@", source, count=1)
+
+
+def read_source(source: str, base: Path) -> Source:
     """
-    Read the release that `source` names.
+    Read the files that `source` names.
 
     @param base: the directory at which a relative path starts.
-    @param extras: the optional dependencies that the cluster's options require.
-    @raise DeployError: `source` is not a wheel, a checkout or a git URL of kvdb.
+    @raise DeployError: `source` is not a wheel, a checkout or a git URL of kvdb, or
+        cannot be read.
     """
-    path = base / Path(source).expanduser()
-    if is_git_url(source):
-        files, target = _fetch(source), "sources"
-    elif path.is_dir():
-        files, target = _read_checkout(path), "sources"
-    elif path.is_file() and re.fullmatch(r"kvdb_raft-.+\.(whl|tar\.gz)", path.name):
-        files, target = _read_files({path.name: path}), path.name
-    else:
+    if not source:
+        raise DeployError("name the wheel, checkout or git URL of kvdb with --source")
+    try:
+        if is_git_url(source):
+            return _fetch(source)
+        path = base / Path(source).expanduser()
+        if path.is_dir():
+            return _read_checkout(path, source)
+        if path.is_file() and re.fullmatch(r"kvdb_raft-.+\.(whl|tar\.gz)", path.name):
+            return Source(_read_files({path.name: path}), path.name)
+    except OSError as error:
         raise DeployError(
-            f"the source {source} is not a wheel of kvdb-raft, a checkout or a URL like"
-            " git+https://HOST/PATH@COMMIT: name one with --source"
-        )
-    module = files.get("sources/kvdb/common/version.py", b"").decode(errors="replace")
-    version = re.search(r'(?:__version__.*= "|raft-)(\d+(?:\.\d+)*)', module or target)
-    requirement = target + (f"[{','.join(extras)}]" if extras else "")
-    contents = {name: encoded(files[name]) for name in sorted(files)}
-    digest = hashlib.sha256(json.dumps([requirement, contents]).encode()).hexdigest()
-    name = f"{version[1] if version else 'kvdb'}-{digest[:12]}"
-    return Release(name, contents, requirement)
-
-
-def _read_checkout(path: Path) -> dict[str, bytes]:
-    if not (path / "pyproject.toml").is_file() or not (path / "kvdb").is_dir():
-        raise DeployError(f"{path} is not a checkout of kvdb: name one with --source")
-    parts = [path / name for name in _SOURCE_PARTS]
-    return _read_files(
-        {
-            f"sources/{one.relative_to(path)}": one
-            for part in parts
-            for one in (part, *part.rglob("*"))
-            if one.is_file()
-            and one.parent.name != "__pycache__"
-            and one.name != "dropin.cache"
-        }
+            f"the source {shown(source)} cannot be read: {error.strerror}"
+        ) from None
+    except (ValueError, RuntimeError):  # a malformed URL, or an unknown user's home
+        pass
+    raise DeployError(
+        f"the source {shown(source)} is not a wheel of kvdb-raft, a checkout or a URL"
+        " like git+https://HOST/PATH@COMMIT: name one with --source"
     )
+
+
+def _read_checkout(path: Path, source: str) -> Source:
+    if not (path / "pyproject.toml").is_file() or not (path / "kvdb").is_dir():
+        raise DeployError(
+            f"{shown(source)} is not a checkout of kvdb: name one with --source"
+        )
+    parts = [path / name for name in _SOURCE_PARTS]
+    paths = {
+        f"{_CHECKOUT}/{one.relative_to(path)}": one
+        for part in parts
+        for one in (part, *part.rglob("*"))
+        if one.is_file()
+        and one.parent.name != "__pycache__"
+        and one.name != "dropin.cache"
+    }
+    return Source(_read_files(paths), _CHECKOUT)
 
 
 def _read_files(paths: Mapping[str, Path]) -> dict[str, bytes]:
@@ -118,14 +205,27 @@ def _read_files(paths: Mapping[str, Path]) -> dict[str, bytes]:
     return {name: one.read_bytes() for name, one in paths.items()}
 
 
-def _fetch(source: str) -> dict[str, bytes]:
+def _fetch(source: str) -> Source:
     parts = urlsplit(source.removeprefix("git+"))
+    # Reading the port rejects a password with a slash, half of which git would print.
+    parts.port  # noqa: B018
     path, _, revision = parts.path.partition("@")
     url = f"{parts.scheme}://{parts.netloc}{path}"
     if revision.startswith("-"):
         raise DeployError(f"{revision} cannot be a tag, a branch or a commit")
     with tempfile.TemporaryDirectory() as name:
-        run = System().run
-        run("git", "clone", "--quiet", "--", url, name)
-        run("git", "-C", name, "checkout", "--quiet", revision or "HEAD", "--")
-        return _read_checkout(Path(name))
+        try:
+            run_program("git", "clone", "--quiet", "--", url, name)
+            run_program(
+                "git", "-C", name, "checkout", "--quiet", revision or "HEAD", "--"
+            )
+        except Failure as error:
+            why = str(error)
+            secrets = [
+                parts.password,
+                None if shown(source) == source else parts.username,
+            ]
+            for secret in filter(None, secrets):
+                why = why.replace(secret, "****").replace(unquote(secret), "****")
+            raise DeployError(f"{shown(source)} cannot be fetched: {why}") from None
+        return _read_checkout(Path(name), source)

@@ -15,6 +15,7 @@ import socketserver
 import ssl
 import sys
 import threading
+import zipfile
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -125,7 +126,12 @@ class Machine(FakeSystem):
             Path(words[2], "bin").mkdir(parents=True)
         elif words[:2] == ("-m", "pip"):
             self.site.step()
-            (programs / "wheel").write_text(Path(words[-1]).read_text())
+            packages = programs.parent / "lib/python3/site-packages"
+            with zipfile.ZipFile(re.sub(r"\[[\w,]+]$", "", words[-1])) as archive:
+                archive.extractall(packages)
+            shutil.copy(packages / "release", programs / "wheel")
+        elif (programs / "broken").exists():
+            raise DeployError("No module named 'kvdb'")
         elif words[0] == "install":
             now = datetime.now(UTC)
             waits = [float(w[7:]) for w in words if w.startswith("--wait=")]
@@ -251,9 +257,14 @@ class Site:
         return [one.running for one in self.machines.values() if one.running]
 
     def rollout(self, release="first", **choices):
-        """A run of `apply` for a wheel whose contents are `release`."""
+        """A run of `apply` for a wheel with the text `release`; None deletes it."""
         wheel = self.path / "kvdb_raft-1.0-py3-none-any.whl"
-        wheel.write_text(release)
+        wheel.unlink(missing_ok=True)
+        if release is not None:
+            record = "kvdb_raft-1.0.dist-info/RECORD"
+            with zipfile.ZipFile(wheel, "w") as archive:
+                archive.writestr(zipfile.ZipInfo("release"), release)
+                archive.writestr(zipfile.ZipInfo(record), f"release,,\n{record},,\n")
         program = Path(agent.__file__).read_text().partition("\nif __name__")[0]
         for host in self.machines.keys() - self._connections.keys():
             self._connections[host] = Connection(

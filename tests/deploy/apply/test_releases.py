@@ -1,0 +1,81 @@
+"""Which release `apply` gives to simulated machines, and where it finds the wheel."""
+
+import shutil
+
+import pytest
+from attrs import evolve
+
+from kvdb.deploy.apply.releases import MAX_KEPT_WHEELS
+from kvdb.deploy.errors import DeployError
+from tests.deploy.conftest import HOSTS
+
+pytestmark = pytest.mark.slow
+
+
+def releases(site):
+    return [release for release, _ in site.running()]
+
+
+def test_a_renewal_after_a_failed_upgrade_upgrades_nothing(site):
+    with pytest.raises(DeployError, match="earlier installation runs again"):
+        site.apply("cannot start")
+    site.admin().renew(500)
+    site.apply("cannot start", no_upgrade=True)
+    assert (site.restarts, releases(site)) == ([], ["first"] * 3)
+    admin = site.admin()
+    issued = admin.machine_path(admin.record.machines[0]) / "member.crt"
+    assert (
+        site.machines[HOSTS[0]].etc / "member.crt"
+    ).read_text() == issued.read_text()
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_a_new_machine_gets_the_release_of_the_others_without_a_source(site, is_kept):
+    admin, machine = site.admin(), site.machines[HOSTS[2]]
+    if is_kept:
+        for path in site.path.glob("*/opt/kvdb/releases/*/lib"):
+            shutil.rmtree(path)
+    else:  # as kvdb 0.4.0 left the directory
+        shutil.rmtree(admin.path / "releases")
+        admin.change(evolve(admin.record, release=""))
+    machine.reinstall()
+    machine.has_started = False
+    shutil.rmtree(machine.root / "opt")
+    admin.add_machine(4, admin.record.founders[2], admin.record.founders[:2])
+    site.apply(None)
+    assert (site.restarts, releases(site)) == ([HOSTS[2]], ["first"] * 3)
+    [wheel] = admin.path.glob("releases/*/*.whl")
+    assert wheel.parent.name == site.admin().record.release
+
+
+def test_a_build_that_would_not_survive_a_restart_is_replaced(site):
+    [programs] = site.machines[HOSTS[1]].root.glob("opt/kvdb/releases/*/bin")
+    (programs / "broken").touch()
+    site.apply("second", no_upgrade=True)
+    assert (site.restarts, releases(site)) == ([HOSTS[1]], ["first"] * 3)
+    assert (programs / "broken").exists()
+    assert f"{programs.parent.name}.2/" in site.machines[HOSTS[1]].unit.read_text()
+    site.apply()
+    assert site.restarts == []
+
+
+def test_new_dependencies_and_extras_are_installed_one_member_at_a_time(site):
+    site.apply(None, rebuild=True)
+    assert (len(site.restarts), site.fewest) == (3, 2)
+    admin = site.admin()
+    admin.change(evolve(admin.record, options={"backup-recipient": "age1"}))
+    site.apply(None)
+    lists = site.path.glob("*/opt/kvdb/releases/*.3/complete")
+    assert [one.read_text() for one in lists] == ["age"] * 3
+    assert len(list(site.path.glob("*/opt/kvdb/releases/*"))) == 2 * 3
+
+
+def test_a_named_source_must_exist_and_old_wheels_are_deleted(site):
+    with pytest.raises(DeployError, match="is not a wheel"):
+        site.apply(None, is_source_named=True)
+    for number in range(MAX_KEPT_WHEELS):
+        (site.admin_path / f"releases/{number}").mkdir()
+    site.apply()
+    kept = [one.name for one in site.admin_path.glob("releases/*")]
+    assert len(kept) == MAX_KEPT_WHEELS
+    assert site.admin().record.release in kept
