@@ -310,7 +310,8 @@ class Agent:
             named = re.findall(r"^\s*EnvironmentFile=-?/(.*\S)", text, re.MULTILINE)
             files += [self._root / one for one in named]
         for path in files:
-            names += re.findall(r"^\s*(\w+)\s*=", _text(path), re.MULTILINE)
+            text = _text(path, errors="replace")  # a secret may have any bytes
+            names += re.findall(r"^\s*(\w+)\s*=", text, re.MULTILINE)
         return sorted(set(names))
 
     def _used_build(self) -> str:
@@ -463,9 +464,9 @@ def encoded(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _text(path: Path) -> str:
+def _text(path: Path, errors: str = "strict") -> str:
     try:
-        return path.read_text(encoding="utf-8-sig")
+        return path.read_text(encoding="utf-8-sig", errors=errors)
     except FileNotFoundError:
         return ""
 

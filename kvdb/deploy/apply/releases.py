@@ -131,7 +131,8 @@ class Releases:
         self.name = next((one for one in (self.name, *used) if one in names), names[0])
         if any(one != self.name for one in used):
             self.notes.append(
-                'this is an upgrade; "apply --no-upgrade" makes only the other changes'
+                'the source differs from the installed release; "apply --no-upgrade"'
+                " makes only the other changes"
             )
         return True
 

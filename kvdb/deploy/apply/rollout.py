@@ -249,12 +249,19 @@ class Rollout:
         self._publish_version()
         with suppress(NoAnswer):
             self._add_users()
+        problems = []
         for target in self.targets:
-            if target.action is not Action.NONE:
-                files = self._files(self._admin, target)
+            if target.action is Action.NONE:
+                continue
+            files = self._files(self._admin, target)
+            try:
                 target.remote.call("install", release=None, files=files, flags=[])
+            except DeployError as error:  # the others are renewed all the same
+                target.state = "its change has failed, as the error says"
+                problems.append(str(error).rstrip("."))
+            else:
                 target.state = "has its new certificates"
-        raise DeployError(self._unreachable)
+        raise DeployError("; ".join([*problems, self._unreachable]))
 
     def _update_directories(self, admin: Administrator) -> None:
         """Record the source and the machines' edits, and update their directories."""

@@ -146,7 +146,9 @@ def is_git_url(source: str) -> bool:
 
 
 def shown(source: str) -> str:
-    """Return `source` without the user and the password, as either may be a token."""
+    """Return `source` without a URL's user, password and query, which may be tokens."""
+    if ":/" in source:
+        source = re.sub(r"\?.+", "?****", source)
     if re.match(r"git\+ssh://[\w.-]+@", source):
         return source  # ssh logs in with a key
     return _CREDENTIALS.sub(r"\1****@", source, count=1)
@@ -168,6 +170,11 @@ def read_source(source: str, base: Path) -> Source:
         path = base / Path(source).expanduser()
         if path.is_dir():
             return _read_checkout(path, source)
+        if not path.exists():
+            raise DeployError(
+                f"the source {shown(source)} does not exist: name a wheel, a checkout"
+                " or a URL like git+https://HOST/PATH@COMMIT with --source"
+            )
         if path.is_file() and re.fullmatch(r"kvdb_raft-.+\.(whl|tar\.gz)", path.name):
             return Source(_read_files({path.name: path}), path.name)
     except OSError as error:

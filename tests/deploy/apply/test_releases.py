@@ -71,7 +71,7 @@ def test_new_dependencies_and_extras_are_installed_one_member_at_a_time(site):
 
 
 def test_a_named_source_must_exist_and_old_wheels_are_deleted(site):
-    with pytest.raises(DeployError, match="is not a wheel"):
+    with pytest.raises(DeployError, match="does not exist"):
         site.apply(None, is_source_named=True)
     for number in range(MAX_KEPT_WHEELS):
         (site.admin_path / f"releases/{number}").mkdir()
@@ -79,3 +79,29 @@ def test_a_named_source_must_exist_and_old_wheels_are_deleted(site):
     kept = [one.name for one in site.admin_path.glob("releases/*")]
     assert len(kept) == MAX_KEPT_WHEELS
     assert site.admin().record.release in kept
+
+
+def test_a_broken_and_an_unreachable_machine_do_not_block_a_renewal(site):
+    site.admin().renew(500)
+    site.disconnect()
+    (site.path / HOSTS[0] / "down").touch()
+    [programs] = site.machines[HOSTS[1]].root.glob("opt/kvdb/releases/*/bin")
+    (programs / "broken").touch()
+    last = site.machines[HOSTS[2]].etc
+    (last / "kvdb.env").write_bytes(b"SECRET=\xff\n")
+    before = (last / "member.crt").read_text()
+    with pytest.raises(DeployError, match=r"No module named.*cannot be reached"):
+        site.apply(None)
+    assert (last / "member.crt").read_text() != before
+
+
+def test_members_that_were_installed_by_hand_get_certificates_and_no_upgrade(bare):
+    admin = bare.admin()
+    for one in admin.record.machines:
+        bare.machines[one.host].install(admin.machine_path(one))
+    admin.renew(500)
+    rollout = bare.rollout(no_upgrade=True)
+    assert "installed by hand" in rollout.plan().notes[-1]
+    assert [one.details for one in rollout.targets] == [
+        ["install new certificates"]
+    ] * 3

@@ -100,6 +100,7 @@ def test_a_name_is_never_passed_to_pip(tmp_path, source):
         "git+https://ann:SECRET@SECRET@git.invalid/kvdb",
         "git+https://ann:SECRET/SECRET@git.invalid/kvdb@v1",
         "git+https://SECRET@[git.invalid/kvdb",
+        "git+https://git.invalid/kvdb?token=SECRET",
         "git+ssh://ann:SECRET@git.invalid/kvdb",
         "/home/ann/https:/SECRET@git.invalid/kvdb",
     ],
