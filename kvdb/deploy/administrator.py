@@ -107,10 +107,16 @@ def new_machine(host: str, peer_port: int, joined_as: int = 0) -> Machine:
     )
 
 
-def create_cluster(path: Path, record: Record, now: datetime) -> Administrator:
+def create_cluster(
+    path: Path,
+    record: Record,
+    now: datetime,
+    amend: Callable[[Administrator], None] | None = None,
+) -> Administrator:
     """
     Create the directory `path` with the administrator's and all machines' directories.
 
+    @param amend: changes the administrator's directory before the others are written.
     @raise DeployError: `path` exists, and is not empty.
     """
     with new_tree(path) as staged:
@@ -128,6 +134,8 @@ def create_cluster(path: Path, record: Record, now: datetime) -> Administrator:
         write_file(admin / PROFILE_NAME, profile, PUBLIC_MODE)
         write_file(admin / RECORD_FILE, record_text(record), PUBLIC_MODE)
         write_file(admin / VERSIONS_FILE, "", PUBLIC_MODE)
+        if amend is not None:
+            amend(Administrator(admin, now))
         Administrator(admin, now).refresh()
     return Administrator(path / ADMIN_NAME, now)
 

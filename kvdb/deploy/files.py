@@ -58,6 +58,15 @@ def read_text(path: Path) -> str:
         raise DeployError(f"{path} is damaged: it is not UTF-8") from None
 
 
+def check_vacant(path: Path) -> None:
+    """Raise `DeployError` if `path` exists, and is not an empty directory."""
+    if os.path.lexists(path) and (not path.is_dir() or any(path.iterdir())):
+        raise DeployError(
+            f"{path} already exists, and keys are never overwritten: choose another"
+            " --output-dir"
+        )
+
+
 @contextmanager
 def new_tree(path: Path) -> Iterator[Path]:
     """
@@ -66,12 +75,8 @@ def new_tree(path: Path) -> Iterator[Path]:
 
     @raise DeployError: `path` exists, and is not an empty directory.
     """
+    check_vacant(path)
     exists = os.path.lexists(path)
-    if exists and (not path.is_dir() or any(path.iterdir())):
-        raise DeployError(
-            f"{path} already exists, and keys are never overwritten: choose another"
-            " --output-dir"
-        )
     path.parent.mkdir(parents=True, exist_ok=True)
     # An existing directory is filled, not replaced: it may be a mount point, or the
     # working directory of the user's shell.

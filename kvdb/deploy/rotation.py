@@ -8,7 +8,9 @@ Replaces a cluster's CA in three steps, between which all machines install their
     PRESENT   old, new    new      old-ca.pem    presents a certificate from it
     DROP      new         new      old-ca.pem    refuses the old CA
 
-Members in two neighbouring steps accept each other, so there is no outage.
+Members in two neighbouring steps accept each other, so there is no outage.  A directory
+from `init --from-machines` begins at PRESENT, and has `lost-ca.crt` in place of
+`old-ca.pem`.
 
 Rule: the step follows from `ca.crt` and `ca.key`, and one atomic write begins the next
 one.  A rotation can therefore be continued after an interruption at any point.
@@ -29,6 +31,7 @@ from kvdb.deploy.templates import CA_FILE
 
 NEW_CA_FILE: Final = "new-ca.pem"
 OLD_CA_FILE: Final = "old-ca.pem"
+LOST_CA_FILE: Final = "lost-ca.crt"
 
 
 class Step(IntEnum):
@@ -44,8 +47,18 @@ def current_step(admin: Administrator) -> Step:
     """Return the step of the rotation that is in progress."""
     trusted = admin.trusted()
     if len(trusted) == 1:
-        return Step.DROP if (admin.path / OLD_CA_FILE).exists() else Step.NONE
+        has_old = (admin.path / OLD_CA_FILE).exists() or _is_old_key_lost(admin)
+        return Step.DROP if has_old else Step.NONE
     return Step.PRESENT if admin.authority().certificate == trusted[-1] else Step.TRUST
+
+
+def is_adopting(admin: Administrator) -> bool:
+    """Whether members may still present certificates of a CA whose key is lost."""
+    return _is_old_key_lost(admin) and current_step(admin) is Step.PRESENT
+
+
+def _is_old_key_lost(admin: Administrator) -> bool:
+    return (admin.path / LOST_CA_FILE).exists()
 
 
 def advance(admin: Administrator) -> Step:
@@ -65,7 +78,7 @@ def advance(admin: Administrator) -> Step:
     elif step is Step.PRESENT:
         write_file(path / CA_FILE, signer.certificate_pem, PUBLIC_MODE)
     else:
-        (path / OLD_CA_FILE).unlink()
+        (path / (LOST_CA_FILE if _is_old_key_lost(admin) else OLD_CA_FILE)).unlink()
     if step is not Step.NONE:
         (path / NEW_CA_FILE).unlink(missing_ok=True)
     # An expired CA could not sign what is missing.  The next step writes it.
@@ -76,7 +89,8 @@ def advance(admin: Administrator) -> Step:
 
 def needs_confirmation(admin: Administrator, step: Step) -> bool:
     """Whether the step after `step` shuts out issued clients that have older files."""
-    return bool(admin.record.clients) and step in (Step.TRUST, Step.PRESENT)
+    has_clients = bool(admin.record.clients) or _is_old_key_lost(admin)
+    return has_clients and step in (Step.TRUST, Step.PRESENT)
 
 
 def check_membership(admin: Administrator, probe: Probe) -> None:
@@ -131,7 +145,7 @@ def _why_unfinished(
     elif step is Step.PRESENT:
         if probe.presented(host, port).issuer != signer.certificate.subject:
             return "still presents a certificate from the old CA"
-    elif step is Step.DROP:
+    elif step is Step.DROP and not _is_old_key_lost(admin):
         old = _saved(admin, OLD_CA_FILE)
         if not old.has_expired(admin.now) and probe.trusts(host, port, old, signer):
             return "still trusts the old CA"

@@ -33,3 +33,8 @@ def stamped(text: str, words: Iterable[str]) -> str:
 def stamp_of(text: str) -> list[str]:
     """Return the words in the stamp of `text`; none if kvdb 0.3.0 has written it."""
     return " ".join(re.findall(f"^{_PREFIX}(.*)", text, re.MULTILINE)).split()
+
+
+def without_stamp(text: str) -> str:
+    """Return `text` as if nobody knew which of its settings `kvdbctl` has written."""
+    return re.sub(f"^{_PREFIX}.*", "", text.replace(_HEADING, ""), flags=re.MULTILINE)

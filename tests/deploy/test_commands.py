@@ -51,6 +51,7 @@ def test_printed_commands_survive_both_shells(kvdbctl, tmp_path, directory):
         (["init", "a", "--listen-host", "x"], "not an IP address"),
         (["init", "a", "--bin-dir", "bin"], "absolute path"),
         (["init", "a", "--output-dir", "a\nb"], "cannot be shown"),
+        (["init", "a", "--from-machines", "--days", "9"], "from the machines"),
         (["cert", "renew"], "needs the CA's key"),
         (["install", "missing"], "machine.toml is missing"),
     ],

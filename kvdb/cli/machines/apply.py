@@ -152,7 +152,7 @@ def apply(
             overwrite=overwrite,
             start_empty=start_empty,
         )
-        password = _SudoPassword()
+        password = SudoPassword()
         remotes = {
             one.host: stack.enter_context(closing(Connection(one.host, password, note)))
             for one in admin.record.machines
@@ -166,10 +166,10 @@ def apply(
         has_changes = _show(rollout, plan)
         if dry_run:
             return DONE
-        if has_changes and not yes and not _confirm("Apply these changes?", "--yes"):
+        if has_changes and not yes and not confirm("Apply these changes?", "--yes"):
             return FAILED
         if plan.outage and not allow_outage:
-            if not _confirm("Interrupt the service?", "--allow-outage"):
+            if not confirm("Interrupt the service?", "--allow-outage"):
                 return FAILED
             allow_outage = True
         return _execute(rollout, allow_outage)
@@ -201,7 +201,7 @@ def _source(admin: Administrator, given: str | None) -> str:
     return admin.record.source or own_source()
 
 
-class _SudoPassword:
+class SudoPassword:
     """Asks for sudo's password, and tries the last one on the next machine first."""
 
     def __init__(self) -> None:
@@ -220,7 +220,8 @@ def _has_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
 
-def _confirm(question: str, flag: str) -> bool:
+def confirm(question: str, flag: str) -> bool:
+    """Ask the operator; without a terminal, name the `flag` that stands for yes."""
     if not _has_terminal():
         note(f"nothing was changed: without a terminal, confirm with {flag}")
         return False

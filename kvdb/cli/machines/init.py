@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Final
 
 import click
+from click.core import ParameterSource
 
+from kvdb.cli.machines.from_machines import init_from_machines
 from kvdb.cli.runtime.console import DONE
 from kvdb.cli.runtime.next_steps import print_steps
 from kvdb.cli.runtime.offline_command import is_json, json_option, note, offline_command
@@ -37,6 +39,16 @@ VALID_DAYS: Final = Count(1, MAX_VALID_DAYS)
 
 # The service has no capabilities, so it cannot listen on a lower port.
 _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
+
+_SETTINGS: Final = (
+    "port",
+    "peer-port",
+    "listen-host",
+    "days",
+    "ca-days",
+    "bin-dir",
+    "backup-url",
+)
 
 
 @click.command("init")
@@ -73,6 +85,12 @@ _UNPRIVILEGED_PORT: Final = Count(1024, 65535)
     metavar="URL",
     help="Back up continuously to this shared directory or to s3://BUCKET/PREFIX.",
 )
+@click.option(
+    "--from-machines",
+    is_flag=True,
+    help="Replace a lost directory: take over the cluster that runs on HOST, over ssh.",
+)
+@click.option("--yes", is_flag=True, help="With --from-machines: do not ask.")
 @json_option
 @offline_command
 def init(
@@ -86,6 +104,8 @@ def init(
     bin_dir: str | None,
     as_json: bool,
     backup_url: str | None = None,
+    from_machines: bool = False,
+    yes: bool = False,
 ) -> int:
     """
     Write the files of a new secured cluster with a member on each HOST.
@@ -102,6 +122,9 @@ def init(
         raise DeployError(f"--listen-host: {listen_host!r} is not an IP address")
     if not output_dir or not str(path).isprintable():
         raise DeployError(f"--output-dir: {output_dir!r} cannot be shown in a command")
+    if from_machines:
+        _refuse_settings()
+        return init_from_machines([one.host for one in machines], path, yes)
     is_in_s3 = backup_url is not None and backup_directory(backup_url) is None
     source = own_source() if bin_dir is None else ""
     if bin_dir is None:
@@ -152,3 +175,14 @@ def init(
         machines={one.host: str(admin.machine_path(one)) for one in machines},
     )
     return DONE
+
+
+def _refuse_settings() -> None:
+    """Refuse the options whose values `--from-machines` reads from the machines."""
+    context = click.get_current_context()
+    for name in _SETTINGS:
+        if (
+            context.get_parameter_source(name.replace("-", "_"))
+            is ParameterSource.COMMANDLINE
+        ):
+            raise click.UsageError(f"--from-machines takes --{name} from the machines")

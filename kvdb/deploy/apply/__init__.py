@@ -15,6 +15,8 @@ Begin with `rollout`.
     refusals    the cases in which the directory contradicts the machines
     renewal     which certificates are installed, and when they are renewed
     releases    which release each machine gets, and where its wheel comes from
+    adoption    makes a new directory for a running cluster: `init --from-machines`
+    installed   derives the record from the files on the machines
     source      the wheel, checkout or git URL from which kvdb is installed
     members     asks the members, from their own machines
     tunnel      a TLS connection to a member, through the agent

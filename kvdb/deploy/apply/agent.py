@@ -18,6 +18,7 @@ import base64
 import csv
 import fcntl
 import hashlib
+import http.client
 import importlib.util
 import io
 import json
@@ -27,6 +28,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -34,7 +36,7 @@ import time
 import tomllib
 import zipfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -120,12 +122,46 @@ class Agent:
 
     def remember(self, version: str) -> None:
         """Store the version of the administrator's directory that is being applied."""
-        new = self._etc / f".{VERSION_FILE}.new"
-        with new.open("w", encoding="utf-8") as file:
-            file.write(version)
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self._etc / VERSION_FILE)
+        _replace(self._etc / VERSION_FILE, version)
+
+    def describe(self) -> dict[str, Any]:
+        """Return what a new administrator's directory needs to know, but no key."""
+        if not self._unit.exists():
+            raise Failure("no member is installed")
+        names = ("kvdb.toml", "machine.toml", "ca.crt", "member.crt", "client.crt")
+        units = ("kvdb.service", "kvdb-backup.service", "kvdb-backup.timer")
+        paths = [*map(self._etc.joinpath, names), *map(self._unit.with_name, units)]
+        programs = self._installed_programs()
+        return {
+            "files": {path.name: _text(path) for path in paths},
+            "version": _text(self._etc / VERSION_FILE),
+            "bin_dir": "" if programs.is_relative_to(self._releases) else str(programs),
+            "is_running": self.is_running(),
+        }
+
+    def list_members(self, host: str) -> list[dict[str, Any]]:
+        """Ask this machine's member for the members, as the machine's own user."""
+        context = ssl.create_default_context(cafile=self._etc / "ca.crt")
+        context.load_cert_chain(self._etc / "client.crt", self._etc / "client.key")
+        address = self._listener(host)
+        with closing(http.client.HTTPConnection(*address)) as connection:
+            plain = socket.create_connection(address, MEMBER_REQUEST_SECONDS)
+            connection.sock = context.wrap_socket(plain, server_hostname=host)
+            try:
+                connection.request("GET", "/_/members")
+                response = connection.getresponse()
+                body = response.read(MAX_MEMBER_RESPONSE_BYTES)
+            except http.client.HTTPException as error:
+                raise Failure(f"the member's response is invalid: {error}") from None
+        if response.status != 200:
+            raise Failure(f"the member responds {response.status} {response.reason}")
+        return list(json.loads(body)["members"])
+
+    def trust(self, authorities: str) -> None:
+        """Replace the CAs that the member trusts, without a restart."""
+        _replace(self._etc / "ca.crt", authorities)
+        if self.is_running():
+            self._run("systemctl", "kill", "--signal=HUP", "kvdb.service")
 
     def why_down(self) -> str:
         """Say why the member has ended for good or keeps crashing; empty otherwise."""
@@ -469,6 +505,15 @@ def _text(path: Path, errors: str = "strict") -> str:
         return path.read_text(encoding="utf-8-sig", errors=errors)
     except FileNotFoundError:
         return ""
+
+
+def _replace(path: Path, text: str) -> None:
+    new = path.with_name(f".{path.name}.new")
+    with new.open("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(path)
 
 
 def respond(agent: Agent, line: str) -> str:

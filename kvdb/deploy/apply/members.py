@@ -44,6 +44,15 @@ class Members(Probe):
             return str(error)
         return "it has not become a voter yet"
 
+    def why_refusing(self, host: str) -> str:
+        """Say why the member on `host` does not accept the signing CA; else empty."""
+        admin = self._admin
+        try:
+            self._get(host, admin.record.port, "/_/live", admin.authority())
+        except NoAnswer as error:
+            return str(error)
+        return ""
+
     def listed(self, hosts: list[str]) -> list[dict[str, Any]]:
         """Return the members as the first of `hosts` that responds lists them."""
         for host in hosts:
@@ -70,6 +79,10 @@ class Members(Probe):
             fields = {"name": user, "options": {"no_password": True}}
             self._call(host, "/v3/auth/user/add", fields)
         self._call(host, "/v3/auth/user/grant", {"user": user, "role": "root"})
+
+    def set_password(self, host: str, user: str, password: str) -> None:
+        """Replace the password of `user`."""
+        self._call(host, "/v3/auth/user/changepw", {"name": user, "password": password})
 
     def delete_user(self, host: str, user: str) -> None:
         """Delete `user`, whose certificates then log in no more."""

@@ -14,6 +14,7 @@ from kvdb.deploy.administrator import RECORD_FILE, VERSIONS_FILE, Administrator
 from kvdb.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.deploy.apply.plan import Choices, Target
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.rotation import is_adopting
 from kvdb.deploy.versions import is_known, listed_versions
 
 
@@ -30,6 +31,27 @@ def check_version(admin: Administrator, targets: Sequence[Target]) -> None:
                     ' changes there. If it is lost, "kvdbctl init --from-machines"'
                     " makes a new one, and --overwrite undoes its changes"
                 )
+
+
+def check_adoption(
+    admin: Administrator, targets: Sequence[Target], choices: Choices
+) -> None:
+    """Refuse the CA from `init --from-machines` until members and clients trust it."""
+    if not is_adopting(admin):
+        return
+    own = admin.authority().certificate_pem
+    for target in targets:
+        if not target.is_new and own not in target.survey["trusted"]:
+            raise DeployError(
+                f"{target.host} does not trust this directory's CA yet: run"
+                ' "init --from-machines" again, with the same --output-dir'
+            )
+    if not choices.clients_updated:
+        raise DeployError(
+            "this directory has a new CA, to which the members would move: give clients"
+            ' its ca.crt, or their directories from "cert issue", and then add'
+            " --clients-updated"
+        )
 
 
 def check_all_recorded(admin: Administrator, listed: list[dict[str, Any]]) -> None:

@@ -99,6 +99,7 @@ class Rollout:
         self._survey()
         if not self._choices.overwrite:
             refusals.check_version(self._admin, self.targets)
+        refusals.check_adoption(self._admin, self.targets, self._choices)
         healthy = self._healthy()
         listed = self._listed(healthy)
         refusals.check_all_recorded(self._admin, listed)
@@ -539,7 +540,8 @@ class Rollout:
         has_installed = any(one.action is not Action.NONE for one in self.targets)
         if has_installed and rotation.current_step(admin) is Step.PRESENT:
             # This may repeat an interrupted run, whose confirmation was for step 1.
-            is_confirmed = False
+            # Clients of a directory from the machines get all their files at once.
+            is_confirmed = is_confirmed and rotation.is_adopting(admin)
         while (step := rotation.current_step(admin)) is not Step.NONE:
             refusals.check_all_recorded(admin, self._listed(self._healthy()))
             what = f"step {int(step)} of 3 of the CA's rotation"

@@ -53,6 +53,7 @@ def forward(*words):
 
 Agent._run = lambda self, *command: forward("execute", *command)
 Agent.connect = lambda self, host: forward("connect")
+Agent.list_members = lambda self, host: forward("list_members")
 Agent.relay = lambda self, data: forward("relay", data)
 root = Path(os.environ["SITE"], os.environ["MACHINE"])
 serve(Agent(root), str(root / "run/lock"))
@@ -169,8 +170,15 @@ class Machine(FakeSystem):
             self.tls.write(head.encode() + body)
         return agent.encoded(self.buffers[1].read())
 
+    def list_members(self):
+        self.connect()
+        return json.loads(self.respond("/_/members", {})[1])["members"]
+
     def respond(self, url, fields):
         site = self.site
+        if url.endswith("/changepw"):
+            site.step()
+            site.password = fields["password"]
         if url.endswith("/add"):
             site.users.add(fields["name"])
         elif url.endswith("/delete"):
@@ -203,7 +211,7 @@ class Site:
         hosts = [one.host for one in self.admin().record.machines]
         self.machines = {host: Machine(self, host) for host in hosts}
         self.users, self.restarts, self.fewest = {"root"}, [], len(hosts)
-        self.steps_left = None
+        self.steps_left = self.password = None
         self.strangers = []  # further entries in the list of members
         self._connections = {}
         tools = path / "tools"
@@ -256,6 +264,14 @@ class Site:
     def running(self):
         return [one.running for one in self.machines.values() if one.running]
 
+    def connect(self, host):
+        if host not in self._connections:
+            program = Path(agent.__file__).read_text().partition("\nif __name__")[0]
+            self._connections[host] = Connection(
+                host, lambda _, n: "p $w" if n else "typo", print, program + FORWARDING
+            )
+        return self._connections[host]
+
     def rollout(self, release="first", **choices):
         """A run of `apply` for a wheel with the text `release`; None deletes it."""
         wheel = self.path / "kvdb_raft-1.0-py3-none-any.whl"
@@ -265,11 +281,8 @@ class Site:
             with zipfile.ZipFile(wheel, "w") as archive:
                 archive.writestr(zipfile.ZipInfo("release"), release)
                 archive.writestr(zipfile.ZipInfo(record), f"release,,\n{record},,\n")
-        program = Path(agent.__file__).read_text().partition("\nif __name__")[0]
-        for host in self.machines.keys() - self._connections.keys():
-            self._connections[host] = Connection(
-                host, lambda _, n: "p $w" if n else "typo", print, program + FORWARDING
-            )
+        for host in self.machines:
+            self.connect(host)
         choices = Choices(**{"source": str(wheel), "wait": 0, **choices})
         return Rollout(self.admin(), self._connections, choices, self.step)
 
