@@ -355,6 +355,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.http.compression": {
         "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",
     },
+    "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {
         "NO_LEADER": "kvdb.node.explanations:NO_LEADER",
         "NOT_ADDED": "kvdb.node.explanations:NOT_ADDED",
@@ -418,5 +419,6 @@ has also moved is listed under today's path, so that it stays one object under b
 
 VALUES: Final[dict[str, dict[str, object]]] = {
     "kvdb.cli.import_target": {"MAX_DELETE_KEYS": 50},
+    "kvdb.node.storage.compaction": {"FULL_SECONDS": 10.0},
 }
 """By module, the last value of each constant that kvdb no longer uses."""

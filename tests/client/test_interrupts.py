@@ -7,7 +7,10 @@ from itertools import count
 import pytest
 
 from kvdb.client import sync
-from tests.client.test_plain_calls import PATIENT, serving
+from tests.client.network.web_server import serving
+from tests.support.processes import PATIENCE
+
+PATIENT = {"timeout": PATIENCE, "attempt_timeout": PATIENCE}
 
 
 def raising_at(line, error):
