@@ -67,6 +67,7 @@ class Survey:
     @ivar applied: the last entry in its store on the disk.
     @ivar committed: the last entry that it knows to be committed.
     @ivar last: the last entry of its log, with term `last_term`.
+    @ivar voters: the peer URLs of the voters among `members`.
     @ivar uncertain_changes: membership changes in entries that may not be committed.
     @ivar role: its last known role in the cluster.
     @ivar newest_ms: when its newest write was proposed, in ms since 1970; None if
@@ -86,12 +87,18 @@ class Survey:
     last_term: int
     revision: int
     members: tuple[Member, ...]
+    voters: tuple[str, ...]
     uncertain_changes: tuple[str, ...]
     role: str
     newest_ms: int | None
     lacks_log: bool
     repaired: TornEnd | None
     power_was_lost: bool
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the files are in a state from which the member cannot start."""
+        return self.lacks_log
 
     @property
     def uncertain(self) -> int:
@@ -225,6 +232,7 @@ def _survey(
     apply_until(log, store, committed)
     node = identity.node_id
     own = store.members.get(node)
+    voters = {*store.conf_state.voters, *store.conf_state.voters_outgoing}
     voter = node in store.conf_state.voters
     role = "no member" if own is None else "voter" if voter else "learner"
     return Survey(
@@ -236,6 +244,7 @@ def _survey(
         last_term=last_term,
         revision=store.revision,
         members=tuple(store.members.values()),
+        voters=tuple(one.url for one in store.members.values() if one.id in voters),
         uncertain_changes=tuple(_membership_changes(log, committed + 1, last)),
         role=role,
         newest_ms=_newest_ms(log) if is_log else None,

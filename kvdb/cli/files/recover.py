@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import Any
 
 import click
 
@@ -11,11 +12,11 @@ from kvdb.cli.runtime.console import DONE, FAILED, utc
 from kvdb.cli.runtime.offline_command import (
     NODE_ID,
     accounts_option,
-    cluster_option,
     is_json,
     json_option,
     note,
     offline_command,
+    optional_cluster_option,
     print_result,
     progress_bar,
     step_option,
@@ -39,8 +40,8 @@ from kvdb.wal.unsynced import this_boot
     type=FILE_NAME,
     help="The new data directory; by default, the old name with -recovered appended.",
 )
-@click.option("--id", "node", type=NODE_ID, required=True, help="Id of the new member.")
-@cluster_option
+@click.option("--id", "node", type=NODE_ID, help="Id of the new member.")
+@optional_cluster_option()
 @step_option
 @accounts_option
 @click.option(
@@ -48,17 +49,24 @@ from kvdb.wal.unsynced import this_boot
     is_flag=True,
     help="Discard entries that are not known to be committed.",
 )
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Only show the survivor's state and the possible losses; needs no --id or"
+    " --cluster.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @offline_command
 def recover(
     data_dir: str,
     target: str | None,
-    node: int,
-    cluster: dict[int, str],
+    node: int | None,
+    cluster: dict[int, str] | None,
     revision_step: int,
     without_accounts: bool,
     discard_uncommitted: bool,
+    dry_run: bool,
     yes: bool,
     as_json: bool,
 ) -> int:
@@ -70,6 +78,14 @@ def recover(
     The old directory is not changed, and possible losses are listed before anything is
     done.
     """
+    if dry_run:
+        with opened(data_dir, this_boot()) as survivor:
+            _tell(data_dir, survivor.survey)
+            _print(_survey_result(survivor.survey), survivor.survey, as_json)
+        return DONE
+    if node is None or cluster is None:
+        missing = "--id" if node is None else "--cluster"
+        raise click.UsageError(f"Missing option '{missing}'.")
     if list(cluster) != [node]:
         raise click.UsageError(
             f"--cluster requires exactly the new member: {node}=http://HOST:PORT; add"
@@ -95,7 +111,7 @@ def recover(
                 without_accounts=without_accounts,
                 discard_uncommitted=discard_uncommitted,
             )
-    print_result(
+    _print(
         {
             "data_dir": to,
             "cluster_id": f"{made.cluster_id:016x}",
@@ -104,11 +120,32 @@ def recover(
             "keys": made.keys,
             "digest": made.digest,
         },
-        is_json(as_json),
+        survivor.survey,
+        as_json,
     )
     warn_unlocked(made.was_locked, without_accounts)
     warn_owner(to, owner)
     return DONE
+
+
+def _survey_result(found: Survey) -> dict[str, Any]:
+    return {
+        "cluster_id": f"{found.identity.cluster_id:016x}",
+        "id": found.identity.node_id,
+        "role": found.role,
+        "revision": found.revision,
+        "last_index": found.last,
+        "last_term": found.last_term,
+        "is_damaged": found.is_damaged,
+        "voters": list(found.voters),
+    }
+
+
+def _print(result: dict[str, Any], found: Survey, as_json: bool) -> None:
+    """Print the result.  Only JSON repeats the warnings, which a person has seen."""
+    if is_json(as_json):
+        result = result | {"warnings": list(found.warnings())}
+    print_result(result, is_json(as_json))
 
 
 def _tell(directory: str, found: Survey) -> None:

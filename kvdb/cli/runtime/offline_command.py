@@ -292,18 +292,19 @@ step_option = click.option(
 
 
 def _cluster(
-    context: click.Context, parameter: click.Parameter, text: str
-) -> dict[int, str]:
+    context: click.Context, parameter: click.Parameter, text: str | None
+) -> dict[int, str] | None:
     try:
-        return parse_cluster(text)
+        return None if text is None else parse_cluster(text)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
 
-cluster_option = click.option(
+optional_cluster_option = functools.partial(
+    click.option,
     "--cluster",
-    required=True,
     metavar="ID=URL,...",
     callback=_cluster,
     help="All members, and their new peer URLs.",
 )
+cluster_option = optional_cluster_option(required=True)

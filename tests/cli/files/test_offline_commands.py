@@ -179,6 +179,26 @@ def test_recover_requires_confirmation(member: Path, tmp_path: Path) -> None:
     assert (tmp_path / "other" / "log").is_dir()
 
 
+def test_recover_dry_run_creates_nothing(member: Path, tmp_path: Path) -> None:
+    result = run("recover", "--data-dir", member, "--dry-run", "--json")
+    assert status(result) == 0
+    found = json.loads(result.stdout)
+    assert "the other members [2, 3] are discarded" in found.pop("warnings")[0]
+    assert found == {
+        "cluster_id": "0000000001234567",
+        "id": 1,
+        "role": "voter",
+        "revision": 67,
+        "last_index": 68,
+        "last_term": 1,
+        "is_damaged": False,
+        "voters": [f"http://127.0.0.1:{number}" for number in (1, 2, 3)],
+    }
+    assert os.listdir(tmp_path) == ["member"]
+    with pytest.raises(click.UsageError, match="Missing option '--id'"):
+        status(run("recover", "--data-dir", member))
+
+
 @pytest.mark.parametrize("agrees", [True, False])
 def test_recover_on_a_terminal(
     member: Path, monkeypatch: pytest.MonkeyPatch, agrees: bool
