@@ -20,7 +20,7 @@ from attrs import frozen
 from kvdb.deploy.administrator import VERSIONS_FILE, Administrator
 from kvdb.deploy.files import PUBLIC_MODE, read_text, write_file
 from kvdb.deploy.record import record_text
-from kvdb.deploy.templates import CA_FILE, MEMBER_PAIR
+from kvdb.deploy.templates import CA_FILE, MEMBER_PAIR, UNIT_FILES
 
 MAX_LISTED_VERSIONS: Final = 1000
 """The most versions that the administrator's directory lists; the oldest go first."""
@@ -36,7 +36,7 @@ class Version:
 
     @ivar author: the user and the computer that applied it.
     @ivar has_served: whether the cluster may have acknowledged writes by then.
-    @ivar digest: a hash of the record and the certificates.
+    @ivar digest: a hash of the record, the certificates and the units.
     """
 
     number: int
@@ -91,7 +91,8 @@ def record_version(
 
 def _digest(admin: Administrator) -> str:
     machines = map(admin.machine_path, admin.record.machines)
-    paths = [admin.path / CA_FILE, *(one / MEMBER_PAIR[0] for one in machines)]
+    names = (MEMBER_PAIR[0], *UNIT_FILES)
+    paths = [admin.path / CA_FILE, *(one / name for one in machines for name in names)]
     texts = [record_text(admin.record), *(read_text(p) for p in paths if p.exists())]
     return hashlib.sha256("".join(texts).encode()).hexdigest()[:16]
 

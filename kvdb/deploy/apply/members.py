@@ -60,6 +60,14 @@ class Members(Probe):
                 return list(self._call(host, "/_/members")["members"])
         return []
 
+    def why_unlisted(self, host: str) -> str:
+        """Return the reason why the member on `host` does not list the members."""
+        try:
+            self._call(host, "/_/members")
+        except NoAnswer as error:
+            return str(error)
+        return "it did not respond for a moment"
+
     def users(self, host: str) -> list[str]:
         """
         Return the names of the cluster's users.

@@ -144,7 +144,7 @@ def check_no_empty_founder(targets: Sequence[Target]) -> None:
     empty = [
         one.host
         for one in targets
-        if one.host not in holders and not one.machine.joined_as
+        if one.host not in holders and not (holders and one.machine.joined_as)
     ]
     if not empty:
         return

@@ -30,7 +30,12 @@ from typing import Any, Final, NoReturn
 from attrs import evolve
 
 from kvdb.deploy import machine_users, options, rotation, templates
-from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE, Administrator
+from kvdb.deploy.administrator import (
+    ADMIN_NAME,
+    PASSWORD_FILE,
+    RECORD_FILE,
+    Administrator,
+)
 from kvdb.deploy.apply import refusals, renewal
 from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
 from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
@@ -121,6 +126,13 @@ class Rollout:
                 )
                 return self._plan_certificates(draft, notes)
             self._choose_installations(listed)
+            if self._has_served and not listed:
+                try:
+                    refusals.check_no_empty_founder(self.targets)
+                except DeployError as error:
+                    # The others may be down only because their certificates expired.
+                    self._unreachable = str(error)
+                    return self._plan_certificates(draft, notes)
             for target in self.targets:
                 self._plan_machine(draft, target)
             steps = [*draft.notes, *self._plan_cluster(draft, healthy)]
@@ -218,7 +230,11 @@ class Rollout:
         """Return the cluster's members; none only if no member is healthy."""
         listed = self._members.listed(healthy)
         if healthy and not listed:
-            raise DeployError(f"{healthy[0]} is healthy, but does not list the members")
+            raise DeployError(
+                f"{healthy[0]} is healthy, but does not list the members"
+                f" ({self._members.why_unlisted(healthy[0])}): where a certificate does"
+                f" not log in, {ADMIN_NAME}/{PASSWORD_FILE} must have root's password"
+            )
         return listed
 
     def _publish_version(self) -> None:
@@ -305,8 +321,6 @@ class Rollout:
                 )
             outage = refusals.choose_installation(target, member, self._choices)
             self._replacement = self._replacement or outage
-        if self._has_served and not listed:
-            refusals.check_no_empty_founder(self.targets)
 
     def _plan_machine(self, draft: Administrator, target: Target) -> None:
         survey = target.survey

@@ -236,3 +236,46 @@ def test_a_member_that_keeps_crashing_ends_the_wait_with_its_reason(site):
     machine.shown = "SubState=auto-restart\nNRestarts=2\nStatusText=no such host\n"
     with pytest.raises(DeployError, match="has crashed 3 times: no such host"):
         rollout.execute(False)
+
+
+def test_an_older_copy_does_not_undo_the_edit_of_a_unit(site):
+    admin, second = site.admin(), copy_directory(site, "second")
+    unit = admin.machine_path(admin.record.machines[0]) / "kvdb.service"
+    unit.write_text(unit.read_text().replace("[Service]\n", "[Service]\nNice=-5\n"))
+    site.apply()
+    site.admin_path = second
+    with pytest.raises(DeployError, match="older than the machines"):
+        site.apply()
+
+
+def test_members_that_all_have_joined_are_not_started_without_any_data(site):
+    admin = site.admin()
+    machines = [evolve(m, joined_as=n) for n, m in enumerate(admin.record.machines, 4)]
+    admin.change(evolve(admin.record, machines=machines))
+    for one in site.machines.values():
+        one.reinstall()
+    with pytest.raises(DeployError, match=r"has served before.*--restore"):
+        site.apply()
+
+
+def test_a_reinstalled_machine_does_not_keep_expired_certificates_on_the_others(site):
+    issue_certificates(site, age=31, days=30)
+    admin = site.admin()
+    for one in admin.record.machines:
+        for name in ("member.crt", "member.key", "client.crt", "client.key"):
+            shutil.copy(admin.machine_path(one) / name, site.machines[one.host].etc)
+    site.machines[HOSTS[2]].reinstall()
+    with pytest.raises(DeployError, match="has served before"):
+        site.apply()
+    assert site.restarts == []
+    with pytest.raises(DeployError, match="member replace 3"):
+        site.apply()
+
+
+def test_a_member_that_does_not_list_the_members_is_quoted(site, monkeypatch):
+    def respond(self, url, fields):
+        return (401, b"wrong password") if url == "/_/members" else (200, b"{}")
+
+    monkeypatch.setattr(type(site.machines[HOSTS[0]]), "respond", respond)
+    with pytest.raises(DeployError, match=r"401 wrong password.*admin/password"):
+        site.apply()
