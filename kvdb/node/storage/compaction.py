@@ -31,6 +31,7 @@ from attrs import define, field
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.former_names import keep_former_names
 from kvdb.node.health.disk_health import TREND_TICKS
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
@@ -73,6 +74,8 @@ delete keys after the disk has stopped being full."""
 
 READ_FAILURE_LOG_SECONDS: Final = 10.0
 """The least time between two log messages about failed reads of the store."""
+
+keep_former_names(__name__)
 
 
 @define(slots=True, eq=False)
