@@ -70,6 +70,7 @@ RECORD_FILE: Final = "cluster.toml"
 CA_KEY_FILE: Final = "ca.key"
 PASSWORD_FILE: Final = "password"
 VERSIONS_FILE: Final = "versions.txt"
+UNFINISHED_FILE: Final = "unfinished.toml"
 
 IGNORE_FILE: Final = ".gitignore"
 

@@ -114,7 +114,7 @@ class Probe:
             login = base64.b64encode(f"{ADMIN_USER}:{self._password}".encode()).decode()
             request["headers"] = {"Authorization": f"Basic {login}"}
             status, data = self._exchange(host, port, authority, request)
-        if status != 200:
+        if status not in (200, 201):
             text = data.decode(errors="replace").strip()[:MAX_QUOTED_CHARACTERS]
             raise NoAnswer(f"it responds to {path} with {status} {text}".rstrip())
         return data

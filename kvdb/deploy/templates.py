@@ -127,6 +127,12 @@ def service_path(option: str, value: object) -> str:
     return str(path)
 
 
+def data_directory(record: Record, machine: Machine) -> str:
+    """Return the absolute path of the data directory on `machine`."""
+    named = member_options(record, machine).get("data-dir", DATA_NAME)
+    return service_path("data-dir", named)
+
+
 def written_directories(options: Mapping[str, Any]) -> list[str]:
     """
     Return the directories to which a member with `options` writes, other than those in

@@ -18,7 +18,7 @@ from tests.support.console_docs import Shell, Step, steps_of
 from tests.support.processes import until
 
 BACKUP = "docs/guides/backup.md"
-RESTORE = "docs/guides/restore.md"
+RESTORE = "docs/guides/run-by-hand.md"
 REFERENCE = "docs/reference/backups.md"
 
 
@@ -48,7 +48,8 @@ def restore(cluster: GuideCluster) -> None:
     cluster.run("rm -r kvdb-cluster/kvdb-db1/data")
     for number in MACHINES:
         cluster.type_on(number, RESTORE, "Restore a file", "Start the members")
-    cluster.type(RESTORE, "Update the machines' users")
+    cluster.run("kvdbctl apply")
+    assert "blue" in cluster.run("kvdbctl get /config/colour")
 
 
 def recover(cluster: GuideCluster) -> None:
@@ -58,7 +59,8 @@ def recover(cluster: GuideCluster) -> None:
     cluster.type_on(1, REFERENCE, "Inspect a data directory")
     cluster.type_on(1, RESTORE, "Recover its data")
     cluster.run("kvdbctl health --wait 30 --endpoints https://db1:12380")
-    cluster.type(RESTORE, "Add members again")
+    for host in ("db2", "db3"):
+        cluster.run(f"kvdbctl member add https://{host}:12379", "kvdbctl apply")
     assert "blue" in cluster.run("kvdbctl get /config/colour")
 
 

@@ -17,7 +17,8 @@ CHANGE_OPTIONS = "docs/guides/change-options.md"
 
 
 def test_running_members_by_hand(shell: Shell) -> None:
-    type_page(shell, "docs/guides/run-by-hand.md")
+    # test_operations.py types the rest, on a cluster that has a backup.
+    type_page(shell, "docs/guides/run-by-hand.md", before="Stop all members")
 
 
 def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import click
 
 from kvdb.cli.runtime.console import DONE, FAILED
+from kvdb.cli.runtime.moments import Moment, MomentType
 from kvdb.cli.runtime.offline_command import (
     is_json,
     json_line,
@@ -20,7 +23,7 @@ from kvdb.cli.runtime.offline_command import (
     note,
     offline_command,
 )
-from kvdb.cli.runtime.options import Amount, profile_path
+from kvdb.cli.runtime.options import FILE_NAME, Amount, profile_path
 from kvdb.deploy.administrator import (
     ADMIN_NAME,
     RECORD_FILE,
@@ -30,11 +33,16 @@ from kvdb.deploy.administrator import (
 )
 from kvdb.deploy.apply.connection import Connection
 from kvdb.deploy.apply.plan import Choices, Plan
+from kvdb.deploy.apply.recovery import Recovery
+from kvdb.deploy.apply.refounding import Refounding
+from kvdb.deploy.apply.restore import Backup, Restore
 from kvdb.deploy.apply.rollout import Rollout
 from kvdb.deploy.apply.source import is_git_url, own_source
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.hosts import parse_host
 from kvdb.deploy.install import Action
 from kvdb.deploy.instructions import USUAL_OUTPUT_DIR
+from kvdb.deploy.probe import NoAnswer, Probe
 
 _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
 """Where the administrator's directory is looked for, if no profile is named."""
@@ -94,6 +102,46 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
     help="Begin again without any keys, after all machines have lost their data.",
 )
 @click.option(
+    "--restore",
+    "backup",
+    type=FILE_NAME,
+    metavar="BACKUP",
+    help="Replace the cluster's data with that of this file or continuous backup.",
+)
+@click.option(
+    "--time",
+    "moment",
+    type=MomentType(),
+    help="With --restore: restore this time, such as 2026-12-17T09:30:00Z.",
+)
+@click.option(
+    "--revision",
+    type=click.IntRange(1, 2**63 - 1),
+    metavar="N",
+    help="With --restore: restore this revision.",
+)
+@click.option(
+    "--without-accounts",
+    is_flag=True,
+    help="With --restore: leave out the users and roles of the backup.",
+)
+@click.option(
+    "--recover",
+    is_flag=True,
+    help="Found a new cluster from the best survivor, after the majority is lost.",
+)
+@click.option(
+    "--lost",
+    multiple=True,
+    metavar="HOST",
+    help="With --recover: a machine whose member will never run again.  Repeatable.",
+)
+@click.option(
+    "--skip-damaged",
+    is_flag=True,
+    help="With --recover: give up the keys in damaged blocks, and save all others.",
+)
+@click.option(
     "--write-only",
     is_flag=True,
     help='Only write the directories of the machines, for your own calls of "install".',
@@ -116,6 +164,13 @@ def apply(
     start_empty: bool = False,
     no_upgrade: bool = False,
     rebuild: bool = False,
+    backup: str | None = None,
+    moment: Moment | None = None,
+    revision: int | None = None,
+    without_accounts: bool = False,
+    recover: bool = False,
+    lost: tuple[str, ...] = (),
+    skip_damaged: bool = False,
 ) -> int:
     """
     Make the machines match the administrator's directory, over ssh.
@@ -123,6 +178,10 @@ def apply(
     This installs or upgrades kvdb, and installs the options in cluster.toml, the
     certificates and the systemd units.  It shows the changes and asks, and then
     restarts one member at a time where needed.  After a failure, run it again.
+
+    With --restore or --recover, it first gives the machines the data of a new cluster,
+    and upgrades only if --source is given.  For an encrypted backup, set
+    KVDB_BACKUP_IDENTITY_FILE to the file with its key.
     """
     if replace and keep_data:
         raise click.UsageError("--replace and --keep-data exclude each other")
@@ -132,6 +191,24 @@ def apply(
         raise click.UsageError("--write-only and --rebuild exclude each other")
     if write_only and (dry_run or source is not None):
         raise click.UsageError("--write-only excludes --dry-run and --source")
+    if backup is None and (moment or revision or without_accounts):
+        raise click.UsageError(
+            "--time, --revision and --without-accounts need --restore"
+        )
+    if moment is not None and revision is not None:
+        raise click.UsageError("--revision and --time exclude each other")
+    if not recover and (lost or skip_damaged):
+        raise click.UsageError("--lost and --skip-damaged need --recover")
+    modes = (
+        backup is not None,
+        recover,
+        write_only or replace or keep_data or start_empty,
+    )
+    if sum(modes) > 1:
+        raise click.UsageError(
+            "--restore and --recover exclude each other, and also --write-only,"
+            " --replace, --keep-data and --start-empty"
+        )
     with ExitStack() as stack:
         admin = stack.enter_context(open_administrator(_find(), datetime.now(UTC)))
         if write_only:
@@ -157,7 +234,24 @@ def apply(
             one.host: stack.enter_context(closing(Connection(one.host, password, note)))
             for one in admin.record.machines
         }
-        rollout = Rollout(admin, remotes, choices, note)
+        rollout: Rollout | Refounding
+        if backup is not None:
+            chosen = Backup(
+                place=backup,
+                revision=revision,
+                time_ms=None if moment is None else moment.past_ms(time.time()),
+                without_accounts=without_accounts,
+                environment=os.environ,
+            )
+            rollout = Restore(admin, remotes, choices, note, chosen)
+        elif recover:
+            hosts = [parse_host(one) for text in lost for one in text.split(",")]
+            serves = partial(_serves, admin)
+            rollout = Recovery(
+                admin, remotes, choices, note, hosts, serves, skip_damaged
+            )
+        else:
+            rollout = Rollout(admin, remotes, choices, note)
         note(f"checking {', '.join(remotes)}")
         try:
             plan = rollout.plan()
@@ -195,6 +289,17 @@ def _find() -> Path:
     return path
 
 
+def _serves(admin: Administrator, host: str) -> bool:
+    """Whether this cluster's member on `host` responds to this computer directly."""
+    try:
+        Probe(admin.trusted(), admin.now, admin.password()).peer_urls(
+            host, admin.record.port, admin.authority()
+        )
+    except NoAnswer:
+        return False
+    return True
+
+
 def _source(admin: Administrator, given: str | None) -> str:
     if given:
         return given if is_git_url(given) else str(Path(given).expanduser().absolute())
@@ -228,7 +333,7 @@ def confirm(question: str, flag: str) -> bool:
     return click.confirm(question, err=True)
 
 
-def _show(rollout: Rollout, plan: Plan) -> bool:
+def _show(rollout: Rollout | Refounding, plan: Plan) -> bool:
     """Print the plan, and return whether it changes anything."""
     targets = rollout.targets
     for text in plan.notes:
@@ -255,7 +360,7 @@ def _show(rollout: Rollout, plan: Plan) -> bool:
     )
 
 
-def _execute(rollout: Rollout, allow_outage: bool) -> int:
+def _execute(rollout: Rollout | Refounding, allow_outage: bool) -> int:
     try:
         remaining = rollout.execute(allow_outage)
     except BaseException as error:

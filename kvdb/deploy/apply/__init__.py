@@ -18,6 +18,7 @@ Begin with `rollout`.
     adoption    makes a new directory for a running cluster: `init --from-machines`
     installed   derives the record from the files on the machines
     source      the wheel, checkout or git URL from which kvdb is installed
+    refounding  what `restore` and `recovery` share: data for a new cluster
     members     asks the members, from their own machines
     tunnel      a TLS connection to a member, through the agent
     connection  one ssh session with the agent on a machine

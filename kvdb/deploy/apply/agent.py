@@ -21,10 +21,12 @@ import hashlib
 import http.client
 import importlib.util
 import io
+import itertools
 import json
 import os
 import pwd
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -69,6 +71,24 @@ APT_LOCK_SECONDS: Final = 600
 EXTRA_MODULES: Final = {"age": "pyrage", "s3": "obstore"}
 """The module that each of kvdb's optional dependencies installs."""
 
+PROGRESS_SECONDS: Final = 15.0
+"""Seconds between two reports that a long step is still working."""
+
+ADD_USER_COMMAND: Final = (
+    *("useradd", "--system", "--user-group", "--home-dir", "/var/lib/kvdb"),
+    *("--shell", "/usr/sbin/nologin", "kvdb"),
+)
+"""Creates the service's user as `install` does, for data that precedes the member."""
+
+_WORKSPACE_NAME: Final = ".kvdb-incoming"
+
+_OWN_FILES: Final = (
+    *("kvdb.toml", "ca.crt", "member.crt", "member.key", "client.crt", "client.key"),
+    *("initial-accounts.toml", "profile.toml", "unfinished-update.json"),
+    *("before-update.json", VERSION_FILE, "machine.toml"),
+)
+"""The files in /etc/kvdb that belong to one member, and not to the operator."""
+
 _PROGRESS: Final = re.compile(
     r"\s*(Collecting|Downloading|Using cached|Processing|Requirement already|━|$)"
 )
@@ -92,6 +112,7 @@ class Agent:
         self._releases = root / "opt/kvdb/releases"
         self._links = root / LINK_DIRECTORY.lstrip("/")
         self._member: socket.socket | None = None
+        self._workspace: Path | None = None
 
     def survey(self, directory: str, data: str) -> dict[str, Any]:
         """
@@ -111,7 +132,7 @@ class Agent:
                 for name in ("member", "client")
                 if (self._etc / f"{name}.key").exists()
             },
-            "variables": self._variables(),
+            "variables": sorted(self._environment()),
             "has_data": any(map(self._has_data, places)),
             "is_running": self.is_running(),
             "builds": [one.parent.name for one in self._releases.glob("*/complete")],
@@ -310,6 +331,103 @@ class Agent:
         for path in self._copied_keys(directory):
             path.unlink()
 
+    def new_workspace(self, data: str) -> str:
+        """
+        Return an empty directory on the file system of the data directory `data`.  It
+        may come to hold a decrypted store, so it ends with the session.
+        """
+        self._workspace = _beside(self._data_path(data)) / _WORKSPACE_NAME
+        shutil.rmtree(self._workspace, ignore_errors=True)
+        self._workspace.mkdir(0o700, parents=True)
+        return str(self._workspace)
+
+    def discard(self) -> None:
+        """Delete the workspace, if there is one."""
+        if self._workspace is not None:
+            shutil.rmtree(self._workspace, ignore_errors=True)
+            self._workspace = None
+
+    def receive(self, name: str, data: str) -> None:
+        """Append bytes, given in base64, to a file in the workspace."""
+        if self._workspace is None:
+            raise Failure("there is no workspace")
+        path = self._workspace / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("ab") as file:
+            file.write(base64.b64decode(data))
+
+    def offline(
+        self,
+        release: str,
+        words: list[str],
+        identity: str | None = None,
+        variables: dict[str, str] | None = None,
+    ) -> dict[str, Any]:
+        """
+        Run an offline command of a release's `kvdbctl`, with the service's variables.
+
+        @param identity: the private key of an encrypted backup, in base64.
+        @param variables: a login for S3, in place of the service's.
+        @return: its `output`, the `result` in it, its `notes`, and its `error` if any.
+        """
+        own = self._environment()
+        left_out = ("KVDB_", "AWS_") if variables else ("KVDB_",)
+        environment = {n: own[n] for n in own if not n.startswith(left_out)}
+        program = str(self._releases / release / "bin/kvdbctl")
+        with self._unpacked({"key": identity} if identity else {}) as directory:
+            if identity:
+                environment["KVDB_BACKUP_IDENTITY_FILE"] = str(directory / "key")
+            command = [program, *words, "--json"]
+            status, output, log = self._capture(
+                command, environment | (variables or {})
+            )
+        results, remarks = _objects(output), _objects(log)
+        errors = [one["error"] for one in (*results, *remarks) if "error" in one]
+        error = errors[0] if errors else _reason(log) or f"status {status}"
+        return {
+            "output": output,
+            "result": next((one for one in results if "error" not in one), None),
+            "notes": [one["note"] for one in remarks if "note" in one],
+            "error": error if status else "",
+        }
+
+    def stop(self) -> None:
+        """Stop the member, so that not even a boot starts it before `install` does."""
+        if self._unit.exists():
+            self._run("systemctl", "disable", "kvdb.service")
+            self._run("systemctl", "stop", "kvdb.service")
+
+    def switch(self, data: str, uninstall: bool) -> str:
+        """
+        Move the data directory aside, and put the workspace's `data` in its place.
+
+        @param uninstall: whether to move the member's configuration aside too.
+        @return: where the old data is now; empty if there was none.
+        """
+        path = self._data_path(data)
+        new = None if self._workspace is None else self._workspace / "data"
+        if new is not None and new.exists():
+            try:
+                pwd.getpwnam("kvdb")
+            except KeyError:
+                self._run(*ADD_USER_COMMAND)
+            self._run("chown", "--recursive", "kvdb:kvdb", str(new))
+        aside = _unused(_beside(path) / path.name) if _data_files(path) else None
+        if aside is not None:
+            _move_data(path, aside)
+        if new is not None and new.exists():
+            _move_data(new, path)
+            path.chmod(0o700)
+        self.discard()
+        if uninstall and any((self._etc / one).exists() for one in _OWN_FILES):
+            kept = _unused(self._etc / "member")
+            kept.mkdir(0o700)
+            paths = [self._unit, *map(self._etc.joinpath, _OWN_FILES)]
+            for file in filter(Path.exists, paths):
+                shutil.move(file, kept)
+        self._run("sync")
+        return str(aside or "")
+
     def connect(self, host: str) -> None:
         """Connect to this machine's member, in place of any earlier connection."""
         if self._member is not None:
@@ -332,23 +450,29 @@ class Agent:
         return ""
 
     def _has_data(self, directory: str) -> bool:
-        path = self._root / str(Path("/var/lib/kvdb", directory)).lstrip("/")
-        return path.is_dir() and any(one.name != "lost+found" for one in path.iterdir())
+        return bool(_data_files(self._data_path(directory)))
 
-    def _variables(self) -> list[str]:
-        """Return the names of the variables that the operator gives to the service."""
+    def _data_path(self, directory: str) -> Path:
+        return (
+            self._root / str(Path("/var/lib/kvdb", directory)).lstrip("/")
+        ).resolve()
+
+    def _environment(self) -> dict[str, str]:
+        """Return the variables that the operator gives to the service."""
         files = [self._etc / "kvdb.env"]
-        names = []
+        pairs = []
         for path in (self._unit, *self._unit.parent.glob("kvdb.service.d/*.conf")):
             text = _text(path)
             for line in re.findall(r"^\s*Environment=(.*)", text, re.MULTILINE):
-                names += re.findall(r"""(?:^|\s)["']?([A-Z_][A-Z0-9_]*)=""", line)
+                with suppress(ValueError):
+                    pairs += [one.partition("=")[::2] for one in shlex.split(line)]
             named = re.findall(r"^\s*EnvironmentFile=-?/(.*\S)", text, re.MULTILINE)
             files += [self._root / one for one in named]
         for path in files:
             text = _text(path, errors="replace")  # a secret may have any bytes
-            names += re.findall(r"^\s*(\w+)\s*=", text, re.MULTILINE)
-        return sorted(set(names))
+            line = r"""^\s*(\w+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*$"""
+            pairs += [one[::2] for one in re.findall(line, text, re.MULTILINE)]
+        return dict(pairs)
 
     def _used_build(self) -> str:
         """Return the build that the member's unit runs; empty if `apply` made none."""
@@ -443,6 +567,75 @@ class Agent:
 
     def _run(self, *command: str) -> str:
         return run_program(*command)
+
+    def _capture(
+        self, command: list[str], variables: dict[str, str]
+    ) -> tuple[int, str, str]:
+        """Run a program that may take long; return its status, output and errors."""
+        began, pipe = time.monotonic(), subprocess.PIPE
+        with subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=pipe,
+            stderr=pipe,
+            text=True,
+            errors="replace",
+            env=os.environ | variables,
+        ) as process:
+            while True:
+                try:
+                    output, log = process.communicate(timeout=PROGRESS_SECONDS)
+                except subprocess.TimeoutExpired:
+                    note = f"still working after {time.monotonic() - began:.0f} seconds"
+                    with suppress(OSError):
+                        _send(RESPONSE_MARK + json.dumps({"note": note}))
+                else:
+                    return process.returncode, output, log
+
+
+def _objects(text: str) -> list[dict[str, Any]]:
+    """Return the JSON objects among the lines of a program's output."""
+    found = []
+    for line in text.splitlines():
+        with suppress(ValueError):
+            if line.startswith("{"):
+                found.append(json.loads(line))
+    return found
+
+
+def _beside(data: Path) -> Path:
+    """Return where data can be moved from the data directory without being copied."""
+    return data if data.is_mount() else data.parent
+
+
+def _data_files(data: Path) -> list[Path]:
+    """Return the entries of a data directory that belong to its member."""
+    others = ("lost+found", _WORKSPACE_NAME, f"{data.name}.old-")
+    entries = data.iterdir() if data.is_dir() else ()
+    return [one for one in entries if not one.name.startswith(others)]
+
+
+def _move_data(source: Path, target: Path) -> None:
+    """Move a member's data, in one step unless a mount point prevents that."""
+    if (
+        source.is_mount()
+        or (target.is_dir() and any(target.iterdir()))
+        or target.is_mount()
+    ):
+        owner = source.stat()
+        target.mkdir(0o700, exist_ok=True)
+        os.chown(target, owner.st_uid, owner.st_gid)
+        for one in _data_files(source):
+            one.rename(target / one.name)
+    else:
+        source.replace(target)
+
+
+def _unused(path: Path) -> Path:
+    """Return a free name, with today's date, under which `path` can be set aside."""
+    stem = f"{path.name}.old-{time.strftime('%Y%m%d', time.gmtime())}"
+    names = (path.with_name(f"{stem}-{number}") for number in itertools.count(1))
+    return next(one for one in names if not os.path.lexists(one))
 
 
 def run_program(*command: str) -> str:
@@ -539,8 +732,11 @@ def serve(agent: Agent, lock: str = "/run/kvdb-apply.lock") -> None:
     except BlockingIOError:
         _send(RESPONSE_MARK + '{"note": "waiting for another apply to end"}')
         fcntl.flock(descriptor, fcntl.LOCK_EX)
-    for line in sys.stdin:
-        _send(respond(agent, line))
+    try:
+        for line in sys.stdin:
+            _send(respond(agent, line))
+    finally:
+        agent.discard()
 
 
 def _send(line: str) -> None:

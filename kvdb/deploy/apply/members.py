@@ -68,6 +68,20 @@ class Members(Probe):
             return str(error)
         return "it did not respond for a moment"
 
+    def status(self, host: str) -> dict[str, Any]:
+        """
+        Return the status of the member on `host`, which needs no majority.
+
+        @raise NoAnswer: the member does not give it.
+        """
+        return self._call(host, "/_/status")
+
+    def add_member(self, host: str, url: str) -> int:
+        """Add a member at the peer URL `url`, and return its id."""
+        member_id = int(self.status(host)["free_member_id"])
+        self._call(host, "/_/members", {"id": member_id, "url": url})
+        return member_id
+
     def users(self, host: str) -> list[str]:
         """
         Return the names of the cluster's users.
@@ -87,6 +101,14 @@ class Members(Probe):
             fields = {"name": user, "options": {"no_password": True}}
             self._call(host, "/v3/auth/user/add", fields)
         self._call(host, "/v3/auth/user/grant", {"user": user, "role": "root"})
+
+    def has_password(self, host: str, user: str, password: str) -> bool:
+        """Whether `user` is known to log in with `password`."""
+        fields = {"name": user, "password": password}
+        try:
+            return "token" in self._call(host, "/v3/auth/authenticate", fields)
+        except NoAnswer:
+            return False
 
     def set_password(self, host: str, user: str, password: str) -> None:
         """Replace the password of `user`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tomllib
+from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -36,6 +37,8 @@ class Choices:
     @ivar clients_updated: whether clients have the files of the rotation's last step.
     @ivar overwrite: whether to go on although another copy of the directory is newer.
     @ivar start_empty: whether a cluster that has lost all its data may begin again.
+    @ivar extras: optional dependencies to install besides those that the options need.
+    @ivar is_refounding: whether the run is part of a restore or a recovery.
     """
 
     source: str
@@ -49,6 +52,8 @@ class Choices:
     clients_updated: bool = False
     overwrite: bool = False
     start_empty: bool = False
+    extras: Sequence[str] = ()
+    is_refounding: bool = False
 
 
 @define

@@ -10,10 +10,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from kvdb.deploy.administrator import RECORD_FILE, VERSIONS_FILE, Administrator
+from kvdb.deploy.administrator import (
+    RECORD_FILE,
+    UNFINISHED_FILE,
+    VERSIONS_FILE,
+    Administrator,
+)
 from kvdb.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.deploy.apply.plan import Choices, Target
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.record import read_toml
 from kvdb.deploy.rotation import is_adopting
 from kvdb.deploy.versions import is_known, listed_versions
 
@@ -51,6 +57,17 @@ def check_adoption(
             "this directory has a new CA, to which the members would move: give clients"
             ' its ca.crt, or their directories from "cert issue", and then add'
             " --clients-updated"
+        )
+
+
+def check_finished(admin: Administrator) -> None:
+    """Refuse to start members that an interrupted restore or recovery has stopped."""
+    path = admin.path / UNFINISHED_FILE
+    if path.exists():
+        raise DeployError(
+            f'"apply {read_toml(path).get("flag", "--restore")}" was interrupted: run'
+            f" that command again. To give it up, delete {path}, and make sure that"
+            " all machines have the data of one cluster"
         )
 
 

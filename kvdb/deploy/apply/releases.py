@@ -68,7 +68,8 @@ class Releases:
         @param draft: the directory with the options that the members will have.
         @raise DeployError: a release is needed, and is nowhere to be found.
         """
-        self._targets, self._extras = targets, _extras(draft)
+        self._targets = targets
+        self._extras = sorted({*_extras(draft), *self._choices.extras})
         members = [one for one in targets if not one.is_new]
         used = [_release_of(one.survey["build"]) for one in members]
         # After an upgrade that has failed, the record is ahead of the machines.

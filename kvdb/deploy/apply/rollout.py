@@ -50,7 +50,6 @@ from kvdb.deploy.rotation import Step
 from kvdb.deploy.templates import (
     CLIENT_PAIR,
     CONFIG_FILE,
-    DATA_NAME,
     ETC_DIRECTORY,
     MACHINE_FILE,
     MEMBER_PAIR,
@@ -72,9 +71,10 @@ class Rollout:
     """
     One run of `apply`: call `plan`, and then `execute`.
 
-    @param remotes: the agents of the recorded machines, by host.
+    @param remotes: the agents of the recorded machines that take part, by host.
     @param report: called with a sentence about each step.
     @ivar targets: the machines, and after `plan` those that can be reached.
+    @ivar has_served: whether the cluster may have acknowledged writes.
     """
 
     def __init__(
@@ -84,7 +84,8 @@ class Rollout:
         choices: Choices,
         report: Callable[[str], None],
     ) -> None:
-        self.targets = [Target(one, remotes[one.host]) for one in admin.record.machines]
+        machines = [one for one in admin.record.machines if one.host in remotes]
+        self.targets = [Target(one, remotes[one.host]) for one in machines]
         self._admin = admin
         self._members = Members(admin, remotes)
         self._choices = choices
@@ -92,7 +93,7 @@ class Rollout:
         self._releases = Releases(admin, choices, report)
         self._unreachable = ""  # says which machines cannot be reached, and why
         self._replacement = ""  # says which serving member is replaced
-        self._has_served = False
+        self.has_served = False
 
     def plan(self) -> Plan:
         """
@@ -101,19 +102,22 @@ class Rollout:
         @raise DeployError: a machine is unreachable or unsuitable, or the directory
             contradicts the machines.
         """
-        self._survey()
-        if not self._choices.overwrite:
-            refusals.check_version(self._admin, self.targets)
+        if not self._choices.is_refounding:
+            refusals.check_finished(self._admin)
+        self.survey()
         refusals.check_adoption(self._admin, self.targets, self._choices)
         healthy = self._healthy()
         listed = self._listed(healthy)
         refusals.check_all_recorded(self._admin, listed)
-        self._has_served = bool(healthy) or (
+        self.has_served = bool(healthy) or (
             refusals.has_served(self._admin, self.targets) and not self._starts_empty()
         )
         with _draft_of(self._admin) as draft:
             self._update_directories(draft)
-            notes = [*_environment_notes(self.targets), *renewal.reminders(self._admin)]
+            notes = [
+                *_environment_notes(draft, self.targets),
+                *renewal.reminders(self._admin),
+            ]
             if self._unreachable:
                 return self._plan_certificates(draft, notes)
             self._releases.choose(draft, self.targets)
@@ -126,7 +130,7 @@ class Rollout:
                 )
                 return self._plan_certificates(draft, notes)
             self._choose_installations(listed)
-            if self._has_served and not listed:
+            if self.has_served and not listed:
                 try:
                     refusals.check_no_empty_founder(self.targets)
                 except DeployError as error:
@@ -177,7 +181,7 @@ class Rollout:
         for target in starting:
             self._install(target)
             if 2 * sum(one.is_ours for one in self.targets) > len(self.targets):
-                self._has_served = True
+                self.has_served = True
             self._publish_version()
             if self._healthy():
                 self._await_health(target)
@@ -187,26 +191,31 @@ class Rollout:
         for target in self.targets:
             self._call_for(target, "tidy", release=target.build)
         admin.change(evolve(admin.record, bin_dir=LINK_DIRECTORY))
-        self._has_served = True
+        self.has_served = True
         self._publish_version()
         try:
             self._add_users()
             self._delete_users()
         except NoAnswer as error:
             raise DeployError(f"the machines' users cannot be set: {error}") from None
-        return self._rotate()
+        # A recovery starts some machines first, and a rotation needs them all.
+        return self._rotate() if len(self.targets) == len(admin.record.machines) else ""
 
     def _call_for(self, target: Target, call: str, **more: object) -> Any:
         directory = self._admin.machine_path(target.machine).name
         return target.remote.call(call, directory=directory, **more)
 
-    def _survey(self) -> None:
-        """Survey all machines, and keep only those in `targets` that respond."""
+    def survey(self) -> str:
+        """
+        Survey all machines, and keep only those in `targets` that respond.
+
+        @return: which machines cannot be reached, and why; empty if all can.
+        @raise DeployError: the directory is older than the machines.
+        """
         admin, problems, advice = self._admin, [], ""
         own = admin.authority().certificate_pem
         for target in list(self.targets):
-            chosen = templates.member_options(admin.record, target.machine)
-            data = templates.service_path("data-dir", chosen.get("data-dir", DATA_NAME))
+            data = templates.data_directory(admin.record, target.machine)
             try:
                 target.survey = self._call_for(target, "survey", data=data)
             except DeployError as error:
@@ -220,6 +229,36 @@ class Rollout:
                 )
         if problems:
             self._unreachable = "; ".join(problems) + advice
+        if not self._choices.overwrite:
+            refusals.check_version(admin, self.targets)
+        return "; ".join(problems)
+
+    def plan_releases(self) -> list[str]:
+        """
+        Plan nothing but the releases of the surveyed machines, and return the notes.
+
+        @raise DeployError: a machine cannot get a release.
+        """
+        self.has_served = refusals.has_served(self._admin, self.targets)
+        with _draft_of(self._admin) as draft:
+            self._update_directories(draft)
+            self._releases.choose(draft, self.targets)
+        if by_hand := [one.host for one in self.targets if not one.build]:
+            raise DeployError(
+                f"kvdb was installed by hand on {by_hand[0]}: add --source"
+            )
+        return [*_environment_notes(self._admin, self.targets), *self._releases.notes]
+
+    def install_releases(self) -> None:
+        """Carry out `plan_releases`, and let each machine check its files."""
+        self._releases.keep_wheels()
+        self._update_directories(self._admin)
+        for target in self.targets:
+            if target.needs_build:
+                self._releases.build(target)
+            target.flags = ["--update", *["--replace"] * target.is_new]
+            self._check_files(self._admin, target, has_keys=True)
+        self._publish_version()
 
     def _starts_empty(self) -> bool:
         """Whether the operator gives up a cluster of which no machine has any data."""
@@ -240,7 +279,7 @@ class Rollout:
     def _publish_version(self) -> None:
         """Tell this cluster's machines which version of the directory they get."""
         inherited = [version for one in self.targets for version in one.versions]
-        version = str(record_version(self._admin, inherited, self._has_served))
+        version = str(record_version(self._admin, inherited, self.has_served))
         for target in self.targets:
             if target.is_ours and target.survey["version"] != version:
                 target.remote.call("remember", version=version)
@@ -584,7 +623,7 @@ class Rollout:
         return ""
 
 
-def _environment_notes(targets: list[Target]) -> list[str]:
+def _environment_notes(admin: Administrator, targets: list[Target]) -> list[str]:
     """Say which machines differ in their variables, which `apply` does not copy."""
     notes = []
     everywhere = {name for one in targets for name in one.survey["variables"]}
@@ -604,6 +643,13 @@ def _environment_notes(targets: list[Target]) -> list[str]:
                 f" {', '.join(lacking)}. Put them into {templates.ENV_PATH} there, and"
                 ' run "apply --no-upgrade --restart" if its member has started'
                 " without them"
+            )
+        url = templates.member_options(admin.record, target.machine).get("backup-url")
+        has_login = any(name.startswith("AWS_") for name in everywhere)
+        if target.is_new and str(url).startswith("s3://") and not has_login:
+            notes.append(
+                f"warning: {target.host} cannot back up to S3 without the AWS_*"
+                f" variables in {templates.ENV_PATH}, unless its cloud gives it a role"
             )
     return notes
 

@@ -52,6 +52,7 @@ def forward(*words):
     return result
 
 Agent._run = lambda self, *command: forward("execute", *command)
+Agent._capture = lambda self, *arguments: forward("capture", *arguments)
 Agent.connect = lambda self, host: forward("connect")
 Agent.list_members = lambda self, host: forward("list_members")
 Agent.relay = lambda self, data: forward("relay", data)
@@ -121,7 +122,7 @@ class Machine(FakeSystem):
         programs = Path(program).parent
         if program == "systemctl":
             return self.run(program, *words)
-        if program == "journalctl":
+        if program in ("journalctl", "useradd", "chown", "sync"):
             return ""
         if words[:2] == ("-m", "venv"):
             Path(words[2], "bin").mkdir(parents=True)

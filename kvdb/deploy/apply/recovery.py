@@ -1,0 +1,289 @@
+"""
+`apply --recover`: runs `kvdbctl recover` on the best survivor of a lost majority, and
+adds the other machines to the new cluster as new members.
+
+Rule: two clusters must never serve under one CA.  So every machine is either stopped by
+this run, or named as lost by the operator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from attrs import evolve
+
+from kvdb.deploy.administrator import RECORD_FILE, UNFINISHED_FILE, Administrator
+from kvdb.deploy.apply.connection import Remote
+from kvdb.deploy.apply.plan import Choices, Plan, Target
+from kvdb.deploy.apply.refounding import Refounding
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Action
+from kvdb.deploy.probe import NoAnswer
+from kvdb.deploy.record import read_toml
+
+
+class Recovery(Refounding):
+    """
+    The recovery of a cluster whose members on the hosts `lost` will never come back.
+
+    @param serves: says whether a host's member responds to this computer directly.
+    @param skip_damaged: as for `kvdbctl recover`.
+    """
+
+    def __init__(
+        self,
+        admin: Administrator,
+        remotes: Mapping[str, Remote],
+        choices: Choices,
+        report: Callable[[str], None],
+        lost: Collection[str],
+        serves: Callable[[str], bool],
+        skip_damaged: bool = False,
+    ) -> None:
+        super().__init__(admin, remotes, choices, report)
+        self._lost = set(lost)
+        self._serves = serves
+        self._flags = ["--skip-damaged"] * skip_damaged
+        self._preparation = self._rollout(remotes)
+        self._founder: Target | None = None  # the machine that has the recovered data
+
+    def plan(self) -> Plan:
+        self._survey()
+        notes = self._preparation.plan_releases()
+        logs = {one.host: self._ask(one) for one in self.targets}
+        self._founder = self._earlier_founder(logs)
+        if self._founder is not None:
+            steps = [
+                f"go on with the cluster that was recovered on {self._founder.host}"
+            ]
+        else:
+            self._check_no_majority(logs)
+            steps = self._plan_survivors(logs)
+        for target in self.targets:
+            is_running = target.survey["is_running"]
+            target.action = Action.RESTART if is_running else Action.START
+        steps.append("add the other machines as new members, one at a time")
+        steps += [
+            f"remove {host} from {RECORD_FILE}; its old member must never start again"
+            for host in self._absent()
+        ]
+        return Plan(notes, steps, "")
+
+    def _survey(self) -> None:
+        """Find the machines that respond, and have no member of another cluster."""
+        unreachable = self._preparation.survey()
+        self.targets = self._preparation.targets
+        if unnamed := [one for one in self._absent() if one not in self._lost]:
+            raise DeployError(
+                f"{unreachable}. A member may still run there: repair the connection,"
+                f" or make sure that it never starts again and add --lost {unnamed[0]}"
+            )
+        for target in list(self.targets):
+            if target.marker and not target.is_ours:
+                self.targets.remove(target)
+
+    def _absent(self) -> list[str]:
+        """Return the recorded hosts that take no part."""
+        present = [one.host for one in self.targets]
+        return [m.host for m in self._admin.record.machines if m.host not in present]
+
+    def _ask(self, target: Target) -> dict[str, Any]:
+        """
+        Return what a machine's member or data says about its log, with the fields of
+        `recover --dry-run`.  If nothing can be read, only `error` is set.
+        """
+        if not target.survey["has_data"]:
+            return {"error": "it has no data"}
+        if not target.survey["is_running"]:
+            return self._read_log(target)
+        try:
+            status = self._members.status(target.host)
+        except NoAnswer as error:
+            raise DeployError(
+                f"the member on {target.host} may belong to a majority, and cannot be"
+                f' asked ({error}): repair it, or run "systemctl stop kvdb" there'
+            ) from None
+        members = status["members"]
+        own = [one["last_index"] for one in members if one["id"] == status["id"]]
+        return {
+            **status,
+            "last_index": own[0] if own else status["commit_index"],
+            "voters": [one["url"] for one in members if one["role"] != "learner"],
+            "is_damaged": False,
+            "warnings": [],
+        }
+
+    def _read_log(self, target: Target) -> dict[str, Any]:
+        words = [*self._recover_words(target), *self._flags, "--dry-run"]
+        done = self._try_offline(target, *words)
+        return dict(done["result"] or {"error": done["error"]})
+
+    def _earlier_founder(self, logs: Mapping[str, dict[str, Any]]) -> Target | None:
+        """Return the machine on which an interrupted run has recovered the data."""
+        path = self._admin.path / UNFINISHED_FILE
+        noted = read_toml(path) if path.exists() else {}
+        for target in self.targets:
+            found = target.host, logs[target.host].get("cluster_id")
+            if found == (noted.get("host"), noted.get("cluster-id", "")):
+                return target
+        return None
+
+    def _check_no_majority(self, logs: Mapping[str, dict[str, Any]]) -> None:
+        """Refuse a recovery that is not needed, or that would leave two clusters."""
+        admin = self._admin
+        for target in self.targets:
+            if self._members.is_healthy(target.host):
+                raise DeployError(
+                    f"the member on {target.host} reaches a majority, so no recovery is"
+                    ' needed: replace a lost machine with "member replace"'
+                )
+        hosts = [one.host for one in admin.record.machines]
+        if unknown := sorted(self._lost.difference(hosts)):
+            raise DeployError(f"--lost: {unknown[0]} is not in {RECORD_FILE}")
+        known = [one for one in logs.values() if "voters" in one]
+        urls = [one.peer_url for one in admin.record.machines]
+        if known:
+            urls = max(known, key=lambda one: one["revision"])["voters"]
+        if strangers := [one for one in urls if not admin.machines_among([one])]:
+            raise DeployError(
+                f"the cluster has a voter at {strangers[0]}, which is not in"
+                f" {RECORD_FILE}, and may still run: use the newest copy of that file"
+            )
+        voters = [one.host for one in admin.machines_among(urls)]
+        able = [one for one in self._absent() if one in voters and self._serves(one)]
+        able += [
+            one.host
+            for one in self.targets
+            if one.host in voters
+            and not logs[one.host].get("is_damaged", True)
+            and (one.survey["is_running"] or one.host not in self._lost)
+        ]
+        if 2 * len(able) > len(voters):
+            raise DeployError(
+                f"the members on {', '.join(able)} are a majority, and lose no write:"
+                ' start them with "apply --no-upgrade", and let them reach each other.'
+                " If one cannot work again, stop it and name it with --lost"
+            )
+
+    def _survivors(self) -> list[Target]:
+        return [
+            one
+            for one in self.targets
+            if one.survey["has_data"] and one.host not in self._lost
+        ]
+
+    def _plan_survivors(self, logs: Mapping[str, dict[str, Any]]) -> list[str]:
+        """Describe the survivors' logs, and return what becomes of them."""
+        usable = []
+        for target in self.targets:
+            log = logs[target.host]
+            if target in self._survivors() and not target.needs_build:
+                self._check_release(target)
+            if target in self._survivors() and (
+                "error" not in log or target.needs_build
+            ):
+                usable.append(target.host)
+                if "error" not in log:
+                    target.details.append(
+                        f"its log ends at index {log['last_index']}, and its revision"
+                        f" is {log['revision']}"
+                    )
+                    target.details += log["warnings"]
+            elif target in self._survivors():
+                target.details.append(f"its data cannot be used: {log['error']}")
+            if target.survey["has_data"]:
+                target.details.append("move its data aside")
+        if not usable:
+            raise DeployError(_no_survivor(logs, self._survivors()))
+        origin = "" if len(usable) == 1 else "the newest log among "
+        return [
+            f"stop all members, and found a cluster from {origin}{', '.join(usable)}",
+            "lose the history, and the writes that only the lost members had",
+        ]
+
+    def _check_release(self, target: Target) -> None:
+        if "--dry-run" not in self._try_offline(target, "recover", "--help")["output"]:
+            raise DeployError(
+                f"kvdb {target.build} on {target.host} is too old to compare the logs:"
+                " add --source with kvdb 0.5.0 or later, or recover by hand"
+            )
+
+    def _execute(self) -> str:
+        admin = self._admin
+        self._preparation.install_releases()
+        founder = self._founder or self._recover()
+        noted = read_toml(admin.path / UNFINISHED_FILE)
+        if not noted.get("recorded"):
+            # The ids of the old cluster mean nothing in the new one.
+            admin.refound(admin.record.machines)
+            admin.change(evolve(admin.record, founders=[founder.machine.peer_url]))
+            self._note_unfinished(**noted, recorded=True)
+        joined = [founder.host, *(m.host for m in admin.record.machines if m.joined_as)]
+        joined = [one.host for one in self.targets if one.host in joined]
+        self._start(joined)
+        for target in self.targets:
+            if target.host not in joined:
+                self._add(target, founder.host)
+                joined.append(target.host)
+                self._start(joined)
+        absent = self._absent()
+        admin.keep_machines([one.machine.peer_url for one in self.targets])
+        remaining = self._start(joined)
+        if absent and not remaining:
+            self._report(
+                f"the cluster lacks {', '.join(absent)}: add a machine for each with"
+                ' "member add https://HOST:PORT" and "apply --no-upgrade"'
+            )
+        return remaining
+
+    def _recover(self) -> Target:
+        """Stop all members, put the recovered data in place, and return its machine."""
+        workspaces = {one.host: self._workspace(one) for one in self._survivors()}
+        self._stop("--recover")
+        logs = {one.host: self._read_log(one) for one in self._survivors()}
+        # A longer log that ends in an earlier term can lack acknowledged writes.
+        ranked = sorted(
+            (one for one in self._survivors() if "error" not in logs[one.host]),
+            key=lambda one: _rank(logs[one.host]),
+        )
+        if not ranked:
+            raise DeployError(_no_survivor(logs, self._survivors()))
+        best = ranked[-1]
+        self._report(f"{best.host} has the newest log, and is recovered")
+        target = f"--to={workspaces[best.host]}/data"
+        made = self._offline(
+            best, *self._recover_words(best), *self._flags, target, "--yes"
+        )
+        self._report(f"recovered {made['keys']} keys, at revision {made['revision']}")
+        self._note_unfinished(
+            "--recover", host=best.host, cluster_id=made["cluster_id"]
+        )
+        self._switch(best, uninstall=best.is_new)
+        return best
+
+    def _add(self, target: Target, founder: str) -> None:
+        """Empty a machine, and record it as a member that has been added."""
+        url = target.machine.peer_url
+        target.remote.call("stop")
+        self._switch(target, uninstall=True)
+        # An interrupted run may have added the member without recording it.
+        known = target.entry(self._admin, self._members.listed([founder]))
+        try:
+            member_id = known.get("id") or self._members.add_member(founder, url)
+        except NoAnswer as error:
+            raise DeployError(f"{target.host} cannot be added: {error}") from None
+        others = [m.peer_url for m in self._admin.record.machines if m.peer_url != url]
+        self._admin.add_machine(member_id, url, others)
+
+
+def _rank(log: Mapping[str, Any]) -> tuple[bool, int, int]:
+    """Order logs as an election does, but a store with holes after every whole one."""
+    return not log.get("lost_keys"), log["last_term"], log["last_index"]
+
+
+def _no_survivor(logs: Mapping[str, dict[str, Any]], survivors: list[Target]) -> str:
+    reasons = "".join(f" ({t.host}: {logs[t.host]['error']})" for t in survivors)
+    return (
+        f'no survivor has data that can be used{reasons}: see "apply --restore BACKUP"'
+    )

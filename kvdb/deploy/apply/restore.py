@@ -1,0 +1,328 @@
+"""
+`apply --restore`: runs `kvdbctl snapshot restore` on every machine, and starts the
+members with the result.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+from attrs import evolve, field, frozen
+
+from kvdb.backup.encryption import IDENTITY_VARIABLE
+from kvdb.backup.file_directory import newest_backup
+from kvdb.backup.names import split_selector
+from kvdb.backup.storage.destination import is_continuous
+from kvdb.common.recorded_times import exact_utc
+from kvdb.deploy import machine_users, templates
+from kvdb.deploy.administrator import (
+    ADMIN_NAME,
+    ADMIN_USER,
+    PASSWORD_FILE,
+    RECORD_FILE,
+    Administrator,
+    new_machine,
+)
+from kvdb.deploy.apply.agent import PROGRESS_SECONDS, encoded
+from kvdb.deploy.apply.connection import Remote
+from kvdb.deploy.apply.plan import Choices, Plan, Target
+from kvdb.deploy.apply.refounding import Refounding
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.install import Action
+from kvdb.deploy.probe import NoAnswer
+from kvdb.store.commands import REVISION_STEP
+
+UPLOAD_PIECE_BYTES: Final = 4 << 20
+"""The most bytes of a backup that one request takes to a machine."""
+
+_S3_VARIABLES: Final = (
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+)
+
+
+@frozen(kw_only=True)
+class Backup:
+    """
+    What is restored.
+
+    @ivar place: a path here or on the machines, or a URL, perhaps with `#HISTORY`.
+    @ivar revision, time_ms: the state of a continuous backup; neither for its newest.
+    @ivar environment: the operator's variables, with the key and the login for S3.
+    """
+
+    place: str
+    revision: int | None = None
+    time_ms: int | None = None
+    without_accounts: bool = False
+    environment: Mapping[str, str] = field(factory=dict, repr=False)
+
+
+class Restore(Refounding):
+    """The restore of `backup` onto all recorded machines."""
+
+    def __init__(
+        self,
+        admin: Administrator,
+        remotes: Mapping[str, Remote],
+        choices: Choices,
+        report: Callable[[str], None],
+        backup: Backup,
+    ) -> None:
+        self._backup = backup
+        self._place, self._history = split_selector(backup.place)
+        self._upload = _local_path(self._place, admin)
+        self._secrets = _secrets(self._place, backup.environment)
+        is_in_s3 = self._place.startswith("s3://")
+        extras = ["s3"] * is_in_s3 + ["age"] * ("identity" in self._secrets)
+        super().__init__(admin, remotes, evolve(choices, extras=extras), report)
+        self._preparation = self._rollout(remotes)
+
+    def plan(self) -> Plan:
+        if unreachable := self._preparation.survey():
+            raise DeployError(
+                f"{unreachable}. A restore needs every machine in {RECORD_FILE}, so"
+                " remove a lost one there, or change its host to that of a new one"
+            )
+        self.targets = self._preparation.targets
+        notes = self._preparation.plan_releases()
+        for target in self.targets:
+            is_running = target.survey["is_running"]
+            target.action = Action.RESTART if is_running else Action.START
+            if self._upload is not None:
+                target.details.append(f"copy {self._upload} to it")
+            if target.survey["has_data"]:
+                target.details.append("move its data aside")
+            target.details.append("give it the restored data")
+        return Plan(notes, self._steps(), self._outage())
+
+    def _steps(self) -> list[str]:
+        backup = self._backup
+        if backup.time_ms is not None:
+            state = f"the state at {exact_utc(backup.time_ms)}"
+        else:
+            state = (
+                f"revision {backup.revision}" if backup.revision else "the newest state"
+            )
+        steps = [f"restore {state} from {backup.place}, as a new cluster"]
+        if "identity" in self._secrets:
+            steps.append(f"lend the machines the key in {IDENTITY_VARIABLE}")
+        if "variables" in self._secrets:
+            steps.append("lend the machines your AWS_* variables")
+        if any(one.survey["has_data"] for one in self.targets):
+            steps.append("stop all members: writes after the restored state are lost")
+        if backup.without_accounts:
+            steps.append("leave out the users and roles of the backup")
+        return [*steps, f"give root the password in {ADMIN_NAME}/{PASSWORD_FILE}"]
+
+    def _execute(self) -> str:
+        self._preparation.install_releases()
+        made = self._restore_all()
+        restored = made.get("restored_revision")
+        self._report(
+            f"restored {made['keys']} keys"
+            + ("" if restored is None else f" as of revision {restored}")
+            + f"; the new cluster begins at revision {made['revision']}"
+        )
+        self._stop("--restore")
+        for target in self.targets:
+            self._switch(target, uninstall=target.is_new)
+        self._record_founders()
+        remaining = self._start(self._remotes)
+        self._set_password()
+        return remaining
+
+    def _restore_all(self) -> dict[str, Any]:
+        """Prepare the new data on every machine, and return the command's result."""
+        backup, first = self._backup, self.targets[0]
+        words = [f"--cluster-token={secrets.token_hex(8)}"]
+        words += ["--without-accounts"] * backup.without_accounts
+        if backup.time_ms is not None:
+            words.append(f"--time={exact_utc(backup.time_ms)}")
+        elif backup.revision is not None:
+            words.append(f"--revision={backup.revision}")
+        places = self._deliver(first)
+        highest = self._highest_revision(places[0])
+        # Data from etcd keeps its revisions unless they have been used here.
+        step = [f"--revision-step={REVISION_STEP}"] * bool(highest)
+        made = self._restore(first, places, words + step)
+        # The old cluster may still be writing, so a narrow lead is not enough.
+        if highest and made["revision"] < highest + REVISION_STEP // 2:
+            self._report(f"revision {highest} has been used, so the step is raised")
+            step = [f"--revision-step={highest - made['revision'] + 2 * REVISION_STEP}"]
+            made = self._restore(first, self._deliver(first), words + step)
+        if (
+            backup.time_ms is None
+            and not backup.revision
+            and "restored_revision" in made
+        ):
+            words.append(f"--revision={made['restored_revision']}")
+        self._history = made.get("history", self._history)
+        for target in self.targets[1:]:
+            other = self._restore(target, self._deliver(target), words + step)
+            if other["cluster_id"] != made["cluster_id"]:
+                raise DeployError(
+                    f"{first.host} and {target.host} have restored different data: name"
+                    " a backup that is the same for all, or a --time that has passed"
+                )
+        return made
+
+    def _restore(
+        self, target: Target, places: tuple[str, str], words: list[str]
+    ) -> dict[str, Any]:
+        self._report(f"{target.host}: restoring, beside the present data")
+        place, workspace = places
+        urls = ",".join(one.machine.peer_url for one in self.targets)
+        made: dict[str, Any] = self._offline(
+            target,
+            *("snapshot", "restore", f"--data-dir={workspace}/data", *words),
+            *(f"--id={self.targets.index(target) + 1}", f"--cluster={urls}"),
+            f"{place}#{self._history}" if self._history else place,
+            **self._secrets,
+        )
+        return made
+
+    def _deliver(self, target: Target) -> tuple[str, str]:
+        """Return where a machine finds the backup, and its empty workspace."""
+        workspace, top = self._workspace(target), self._upload
+        if top is None:
+            return self._place, workspace
+        self._report(f"{target.host}: copying {top}")
+        try:
+            paths = [one for one in (top, *top.rglob("*")) if one.is_file()]
+            total, sent = sum(one.stat().st_size for one in paths), 0
+            shown = time.monotonic()
+            for path in paths:
+                name = str("backup" / path.relative_to(top.parent))
+                target.remote.call("receive", name=name, data="")
+                with path.open("rb") as file:
+                    for piece in iter(partial(file.read, UPLOAD_PIECE_BYTES), b""):
+                        target.remote.call("receive", name=name, data=encoded(piece))
+                        sent += len(piece)
+                        if time.monotonic() - shown >= PROGRESS_SECONDS:
+                            shown = time.monotonic()
+                            self._report(f"copied {sent >> 20} of {total >> 20} MiB")
+        except OSError as error:
+            raise DeployError(f"{error.filename}: {error.strerror}") from None
+        return f"{workspace}/backup/{top.name}", workspace
+
+    def _highest_revision(self, place: str) -> int:
+        """Return the highest revision that the machines or the backups show."""
+        revisions = [self._revision_on(one) for one in self.targets]
+        first = self.targets[0]
+        own = templates.member_options(self._admin.record, first.machine)
+        for url in {place, split_selector(str(own.get("backup-url", place)))[0]}:
+            lent = self._secrets if url == place else {}
+            done = self._try_offline(first, "snapshot", "list", url, **lent)
+            histories = (done["result"] or {}).get("histories", [])
+            revisions += [p["last_revision"] for h in histories for p in h["periods"]]
+            if url != place and not histories:
+                self._report(f"warning: {url} shows no revision: {done['error']}")
+        return max(revisions)
+
+    def _revision_on(self, target: Target) -> int:
+        """Return the revision of a machine's old member; 0 if it shows none."""
+        if not target.survey["has_data"]:
+            return 0
+        with suppress(NoAnswer):
+            return int(self._members.status(target.host)["revision"])
+        if target.survey["is_running"]:
+            # It holds the lock of its data, and this directory cannot log in at it.
+            why = self._members.why_unhealthy(target.host)
+        else:
+            # Without --yes, every release only describes the data, in these words.
+            done = self._try_offline(target, *self._recover_words(target))
+            if found := re.search(r"be committed is (\d+)", " ".join(done["notes"])):
+                return int(found[1])
+            why = done["error"]
+        self._report(f"warning: the old data on {target.host} shows no revision: {why}")
+        return 0
+
+    def _record_founders(self) -> None:
+        admin = self._admin
+        # A lost machine may have left the operator's control, with its user's key.
+        lost = [
+            t.host for t in self.targets if t.is_new and self._preparation.has_served
+        ]
+        machines = [
+            evolve(new_machine(one.host, one.peer_port), options=one.options)
+            if one.host in lost
+            else one
+            for one in admin.record.machines
+        ]
+        admin.change(evolve(admin.record, machines=machines))
+        admin.refound(machines)
+
+    def _set_password(self) -> None:
+        """Let the administrator's profile log in, whatever password the backup has."""
+        password, host = self._admin.password(), self.targets[0].host
+        if password is None or not machine_users.uses_accounts(self._admin.record):
+            return
+        try:
+            if not self._members.has_password(host, ADMIN_USER, password):
+                self._members.set_password(host, ADMIN_USER, password)
+                self._report("replaced the password that root had in the backup")
+        except NoAnswer as error:
+            raise DeployError(f"root's password cannot be set: {error}") from None
+
+
+def _local_path(place: str, admin: Administrator) -> Path | None:
+    """
+    Return the file or directory that is copied to the machines; None if they read
+    `place` themselves.
+
+    @raise DeployError: `place` is neither a URL nor a path here or on the machines.
+    """
+    if place.startswith("s3://"):
+        if re.search(r"[@?\s]", place):  # which is not repeated, as it may be a login
+            raise DeployError(
+                "an S3 URL has the form s3://BUCKET/PREFIX, without a login"
+            )
+        return None
+    path = Path(
+        unquote(re.sub("^file://(localhost)?", "", place)) if "://" in place else place
+    )
+    shared = {
+        templates.backup_directory(str(url))
+        for machine in admin.record.machines
+        if (url := templates.member_options(admin.record, machine).get("backup-url"))
+    }
+    if str(path) in shared or (path.is_absolute() and not path.exists()):
+        return None
+    if path.is_dir() and not is_continuous(str(path)):
+        path = newest_backup(path) or path
+    if not (path.is_file() or path.is_dir()):
+        raise DeployError(
+            f"{place} is not a file, a directory or a URL like s3://BUCKET"
+        )
+    return path.resolve()
+
+
+def _secrets(place: str, environment: Mapping[str, str]) -> dict[str, object]:
+    """Return what `Agent.offline` needs from the operator to read the backup."""
+    found: dict[str, object] = {}
+    if name := environment.get(IDENTITY_VARIABLE):
+        try:
+            found["identity"] = encoded(Path(name).expanduser().read_bytes())
+        except OSError as error:
+            raise DeployError(
+                f"the file in {IDENTITY_VARIABLE} cannot be read: {error.strerror}"
+            ) from None
+    if place.startswith("s3://") and _S3_VARIABLES[0] in environment:
+        found["variables"] = {
+            n: environment[n] for n in _S3_VARIABLES if n in environment
+        }
+    return found

@@ -1,0 +1,247 @@
+"""`apply --restore` and `--recover`, on machines whose data is one small file."""
+
+import json
+import shutil
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvdb.deploy.apply.plan import Choices
+from kvdb.deploy.apply.recovery import Recovery
+from kvdb.deploy.apply.restore import Backup, Restore
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.machine_users import needed_users
+from kvdb.deploy.record import read_toml
+from kvdb.store.commands import REVISION_STEP
+from tests.deploy.apply import site as simulated
+from tests.deploy.conftest import HOSTS
+
+pytestmark = pytest.mark.slow
+
+
+class Machine(simulated.Machine):
+    """A machine whose member belongs to the cluster that its data names."""
+
+    @property
+    def state(self):
+        path = self.data / "log/state"
+        return json.loads(path.read_text()) if path.exists() else None
+
+    @property
+    def url(self):
+        return read_toml(self.etc / "kvdb.toml")["peer-url"]
+
+    def store(self, state, data=None):
+        path = Path(data or self.data, "log")
+        path.mkdir(parents=True, exist_ok=True)
+        (path / "state").write_text(json.dumps(state))
+
+    def peers(self):
+        running = (one for one in self.site.machines.values() if one.running)
+        return [m for m in running if m.state["cluster_id"] == self.state["cluster_id"]]
+
+    def run(self, *command):
+        if command[1] == "restart" and self.state is None:
+            options = read_toml(self.etc / "kvdb.toml")
+            empty = {"cluster_id": "empty", "voters": options["cluster"], "keys": 0}
+            known = [m.state for m in self.site.machines.values() if m.running]
+            log = {"revision": 1, "last_index": 1, "last_term": 1}
+            self.store(known[0] if options["join"] else empty | log)
+        return super().run(*command)
+
+    def respond(self, url, fields):
+        if url == "/_/members" and fields:
+            for one in self.peers():
+                one.store(one.state | {"voters": [*one.state["voters"], fields["url"]]})
+        body = json.loads(super().respond(url, fields)[1])
+        state, urls = self.state, [one.url for one in self.peers()]
+        # A member that has just been added is a learner, and counts for no majority.
+        is_joining = state["cluster_id"].startswith("recovered")
+        members = [
+            {
+                "id": n,
+                "url": one,
+                "role": "follower",
+                "started": not is_joining or one in urls,
+                "last_index": state["last_index"],
+            }
+            for n, one in enumerate(state["voters"], 1)
+        ]
+        own = {"id": state["voters"].index(self.url) + 1, "members": members}
+        body |= state | own | {"free_member_id": len(members) + 1}
+        is_healthy = is_joining or 2 * len(urls) > len(members)
+        status = 503 if url.startswith("/health") and not is_healthy else 200
+        return status, json.dumps(body).encode()
+
+    def capture(self, command, variables):
+        """Stands in for the offline commands."""
+        words = dict(one.partition("=")[::2] for one in command)
+        if "--help" in words:
+            return 0, "--dry-run", ""
+        if "list" in words:
+            return 1, "", json.dumps({"error": "it is no continuous backup"})
+        if "restore" in words:
+            try:
+                state = json.loads(Path(command[-2]).read_text())
+            except ValueError:
+                return 1, "", json.dumps({"error": "the backup is damaged"})
+            state["revision"] += int(words.get("--revision-step", REVISION_STEP))
+            state["cluster_id"], target = words["--cluster-token"], words["--data-dir"]
+        elif "--yes" in words:
+            assert not self.running
+            state, target = (
+                self.state | {"cluster_id": f"recovered on {self.host}"},
+                words["--to"],
+            )
+        elif "--dry-run" in words:
+            return 0, json.dumps(self.state | {"is_damaged": False, "warnings": []}), ""
+        else:
+            note = f"known to be committed is {self.state['revision']}"
+            return 1, "", json.dumps({"note": note})
+        state["voters"] = words["--cluster"].split(",")
+        self.store(state, target)
+        return 0, json.dumps(state), ""
+
+
+@pytest.fixture(autouse=True)
+def machines_with_data(monkeypatch):
+    monkeypatch.setattr(simulated, "Machine", Machine)
+
+
+@pytest.fixture
+def site(site):
+    for one in site.machines.values():
+        one.store(one.state | {"cluster_id": "old", "keys": 5, "revision": 10})
+    return site
+
+
+def prepared(site, kind, *arguments):
+    remotes = {m.host: site.connect(m.host) for m in site.admin().record.machines}
+    choices = Choices(source=site.admin().record.source, wait=0)
+    return kind(site.admin(), remotes, choices, site.step, *arguments)
+
+
+def restore(site, text=None):
+    path = site.path / "it's $(a) backup"
+    saved = {"keys": 3, "revision": 4, "last_index": 1, "last_term": 1}
+    path.write_text(text or json.dumps(saved))
+    run = prepared(site, Restore, Backup(place=str(path)))
+    run.plan()
+    run.execute(allow_outage=False)
+
+
+def recover(site, *lost, serving=()):
+    run = prepared(site, Recovery, lost, serving.__contains__)
+    run.plan()
+    run.execute(allow_outage=False)
+
+
+def power_off(site, host):
+    site.disconnect()
+    site.machines[host].running = None
+    (site.path / host / "down").touch()
+
+
+def served(site, name):
+    return [one.state[name] for one in site.machines.values() if one.running]
+
+
+def interrupt_ever_later(site, run):
+    """Repeat `run` until it ends; no empty member, and no two clusters, may run."""
+    for steps in count(1, 3):
+        site.steps_left = steps
+        try:
+            run()
+        except (simulated.PowerCut, DeployError) as error:
+            assert "interrupted" in str(error)
+        else:
+            assert steps > 6
+            return
+        finally:
+            site.steps_left = None
+        assert len(set(served(site, "cluster_id"))) <= 1
+        assert 0 not in served(site, "keys")
+        if not site.running():
+            with pytest.raises(DeployError, match="run that command again"):
+                site.apply()
+
+
+def test_a_restore_is_interrupted_and_keeps_the_old_data(site):
+    interrupt_ever_later(site, lambda: restore(site))
+    assert served(site, "keys") == [3] * 3
+    for one in site.machines.values():
+        kept = one.data.parent.glob("data.old-*/log/state")
+        assert "old" in [json.loads(path.read_text())["cluster_id"] for path in kept]
+    assert not list(site.path.glob("*/var/lib/kvdb/.kvdb-incoming"))
+    assert site.password == site.admin().password()
+    assert site.rollout().plan().steps == []
+
+
+def test_a_damaged_backup_stops_no_member(site):
+    with pytest.raises(DeployError, match="the backup is damaged"):
+        restore(site, "torn")
+    assert served(site, "cluster_id") == ["old"] * 3
+    assert not list(site.path.glob("*/var/lib/kvdb/.kvdb-incoming"))
+    site.apply()
+
+
+def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(site):
+    *lost, survivor = site.machines.values()
+    before = set(needed_users(site.admin().record))
+    survivor.running = None
+    survivor.store(survivor.state | {"revision": 7 * REVISION_STEP})
+    for one in lost:
+        one.reinstall()
+    restore(site)
+    assert served(site, "revision") == [8 * REVISION_STEP] * 3
+    assert site.users == {"root", *needed_users(site.admin().record)}
+    assert len(site.users & before) == 1
+
+
+def test_a_recovery_is_interrupted_and_brings_back_what_responds(site):
+    site.machines[HOSTS[0]].reinstall()
+    power_off(site, HOSTS[1])
+    interrupt_ever_later(site, lambda: (site.disconnect(), recover(site, *HOSTS[:2])))
+    assert served(site, "cluster_id") == [f"recovered on {HOSTS[2]}"] * 2
+    assert {one.host for one in site.admin().record.machines} == {HOSTS[0], HOSTS[2]}
+    assert site.users == {"root", *needed_users(site.admin().record)}
+
+
+def test_the_later_term_beats_the_longer_log(site):
+    lost, longer, later = site.machines.values()
+    # Of five voters, these two survive.
+    admin = site.admin()
+    for number in (4, 5):
+        urls = [one.peer_url for one in admin.record.machines]
+        admin.add_machine(number, f"https://gone{number}:12379", urls)
+        (site.path / f"gone{number}").mkdir()
+        (site.path / f"gone{number}/down").touch()
+        site.machines[f"gone{number}"] = Machine(site, f"gone{number}")
+    voters = {"voters": [one.peer_url for one in admin.record.machines]}
+    longer.store(longer.state | voters | {"last_index": 9, "last_term": 1})
+    later.store(later.state | voters | {"last_index": 5, "last_term": 2})
+    lost.reinstall()
+    recover(site, lost.host, "gone4", "gone5")
+    assert served(site, "cluster_id") == [f"recovered on {later.host}"] * 3
+
+
+def test_a_recovery_that_could_leave_two_clusters_is_refused(site):
+    with pytest.raises(DeployError, match="reaches a majority"):
+        recover(site, *HOSTS[:2])
+    site.machines[HOSTS[1]].running = None
+    power_off(site, HOSTS[0])
+    with pytest.raises(DeployError, match="are a majority"):
+        recover(site, HOSTS[0])
+    power_off(site, HOSTS[1])
+    with pytest.raises(DeployError, match=f"add --lost {HOSTS[1]}"):
+        recover(site, HOSTS[0])
+    site.disconnect()
+    with pytest.raises(DeployError, match="are a majority"):
+        recover(site, *HOSTS[:2], serving=HOSTS[:2])
+    assert served(site, "cluster_id") == ["old"]
+    site.disconnect()
+    site.machines[HOSTS[2]].running = None
+    shutil.rmtree(site.machines[HOSTS[2]].data)
+    with pytest.raises(DeployError, match=r"no survivor.*--restore"):
+        recover(site, *HOSTS[:2])
