@@ -1,6 +1,8 @@
 """`kvdbctl history`, and times on the command line."""
 
 import json
+import sys
+import zoneinfo
 
 import click
 import pytest
@@ -107,3 +109,56 @@ def test_a_time_of_today_that_has_not_come_is_not_taken_for_yesterday():
     with pytest.raises(click.UsageError, match="in the future"):
         MomentType()("09:30 UTC").time_ms(now=86_400 + 3600)
     assert MomentType()("yesterday 09:30 UTC").time_ms(now=86_400) == 34_200_000
+
+
+OCTOBER_25_NOON = 1_792_929_600
+"""2026-10-25T12:00:00Z"""
+
+
+@pytest.mark.parametrize(
+    ("text", "utc"),
+    [
+        ("2026-01-17 09:30 Europe/Berlin", "2026-01-17T08:30:00.000Z"),
+        ("2026-07-17T9:30 pm europe/berlin", "2026-07-17T19:30:00.000Z"),
+        ("2026-07-17 09:30 America/Port-au-Prince", "2026-07-17T13:30:00.000Z"),
+        # The clocks were put back in the night before.
+        ("09:30 Europe/Berlin", "2026-10-25T08:30:00.000Z"),
+        ("01:30 Europe/Berlin", "2026-10-24T23:30:00.000Z"),
+        ("yesterday 09:30 Europe/Berlin", "2026-10-24T07:30:00.000Z"),
+        ("00:30 Pacific/Auckland", "2026-10-25T11:30:00.000Z"),
+        ("1790000000", "2026-09-21T14:13:20.000Z"),
+        ("1790000000.123456", "2026-09-21T14:13:20.123Z"),
+        ("@90", "1970-01-01T00:01:30.000Z"),
+    ],
+)
+def test_zone_names_and_seconds(text, utc):
+    assert exact_utc(MomentType()(text).time_ms(OCTOBER_25_NOON)) == utc
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("2026-10-25 02:30 Europe/Berlin", r"twice .* \+0200 \(before .* \+0100"),
+        ("02:30 Europe/Berlin", "occurs twice"),
+        ("2026-03-29 02:30 Europe/Berlin", r"does not exist .* \+0100 \(before"),
+        ("09:30 Europe/Bonn", "no time zone Europe/Bonn"),
+        ("09:30 America/Indiana", "no time zone"),
+        ("09:30 +01:00 Europe/Berlin", "is neither"),
+        ("2026102509", "in the future"),
+        ("20261025", "is neither"),
+        ("1790000000000", "ten digits"),
+    ],
+)
+def test_unclear_zone_names_and_numbers_are_refused(text, message):
+    with pytest.raises(click.UsageError, match=message):
+        MomentType()(text).time_ms(OCTOBER_25_NOON)
+
+
+def test_a_system_without_zone_data_is_told_what_to_install(monkeypatch):
+    monkeypatch.setitem(sys.modules, "tzdata", None)
+    zoneinfo.reset_tzpath([])
+    try:
+        with pytest.raises(click.UsageError, match="install the package tzdata"):
+            MomentType()("09:30 Asia/Thimphu")
+    finally:
+        zoneinfo.reset_tzpath()
