@@ -182,6 +182,7 @@ class BackupStatus:
         restored.
     @ivar error: why the last attempt to back up failed; None if it succeeded.
     @ivar warning: another problem of the backup, such as a loss; None if there is none.
+    @ivar history: the name of the history that the cluster writes; None if unknown.
     """
 
     url: str
@@ -191,6 +192,7 @@ class BackupStatus:
     gaps: int = 0
     error: str | None = None
     warning: str | None = None
+    history: str | None = None
 
 
 @frozen(slots=True)

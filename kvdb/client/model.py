@@ -338,6 +338,7 @@ class BackupStatus:
         restored.
     @ivar error: why the last attempt to back up failed; None if it succeeded.
     @ivar warning: another problem of the backup, such as a loss; None if there is none.
+    @ivar history: the name of the history that the cluster writes; None if unknown.
     """
 
     url: str
@@ -347,6 +348,7 @@ class BackupStatus:
     gaps: int
     error: str | None
     warning: str | None = None
+    history: str | None = None
 
 
 @frozen(slots=True)
@@ -755,6 +757,7 @@ def _backup_status_of(value: Any, endpoint: str) -> BackupStatus | None:
         gaps=fields.number("gaps"),
         error=fields.maybe_text("error"),
         warning=fields.maybe_text("warning") if "warning" in value else None,
+        history=fields.maybe_text("history") if "history" in value else None,
     )
 
 

@@ -87,6 +87,7 @@ class BackupReport:
     @ivar gaps: the number of gaps between the retained backups.
     @ivar error: why the last attempt failed; empty if it succeeded.
     @ivar notice: a lasting warning, such as that of a second writer; empty if none.
+    @ivar history: the name of the history that the cluster writes; empty if unknown.
     """
 
     url_digest: int
@@ -97,6 +98,7 @@ class BackupReport:
     gaps: int
     error: str
     notice: str = ""
+    history: str = ""
 
 
 @frozen(slots=True)
@@ -208,6 +210,9 @@ def encode_report(report: MemberReport) -> bytes:
             ]
         if history is not None:
             parts += [_HISTORY.pack(history.limit, history.cut_revision)]
+            if report.backup is not None:
+                name = report.backup.history
+                parts += [bytes([len(name)]), name.encode("ascii", "replace")]
     return b"".join(parts)
 
 
@@ -279,6 +284,9 @@ def decode_report(body: bytes) -> MemberReport:
     history = None
     if has_options and len(body) - offset >= _HISTORY.size:
         history = HistoryReport(*_HISTORY.unpack(read(_HISTORY.size)))
+        if backup is not None and offset < len(body):
+            written = read(read(1)[0]).decode("ascii", "replace")
+            backup = evolve(backup, history=written)
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(

@@ -356,7 +356,7 @@ def test_status_shows_alarms(shell: Shell) -> None:
         "alarms": ["it burns"],
         "warnings": ["even"],
         "backup": {"url": "/b", "age_seconds": 2.2, "revision": 1}
-        | {"full_age_seconds": 7200, "gaps": 1, "error": None},
+        | {"full_age_seconds": 7200, "gaps": 1, "error": None, "history": "c1"},
     }
     members = [
         {"id": 1, "url": "http://h:1", "role": "follower", "applied_index": 5}
@@ -373,7 +373,10 @@ def test_status_shows_alarms(shell: Shell) -> None:
     code, out = shell.run("status", *one)
     assert code == 1
     assert b"alarm, member 1: it burns\nwarning, member 1: even\n" in out
-    assert b"backup: 2 s old, revision 1, full backup 2 h old, 1 gap, in /b\n" in out
+    assert (
+        b"backup: 2 s old, revision 1, full backup 2 h old, 1 gap, history c1, in /b\n"
+        in out
+    )
     assert [row[5] for row in lines(out)[1:3]] == ["-", "-"], "the lag is unknown"
     assert "2.0 KiB" in out.decode()
     assert "there is no leader" in shell.error

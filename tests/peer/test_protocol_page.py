@@ -147,6 +147,7 @@ def test_report():
             gaps=21,
             error="why",
             notice="lost",
+            history="ours",
         ),
     )
     values = {
@@ -180,6 +181,7 @@ def test_report():
         "CRC-32": 23,
         "bytes of history": 24,
         "where a leader": 25,
+        "length of the name of the backup's history": b"ours",
     }
     assert laid_out("Reports", values) == encode_report(report)
 

@@ -158,6 +158,8 @@ def _backup_line(backup: BackupStatus) -> str:
         parts.append(f"full backup {_age_text(backup.full_age_seconds)} old")
     if backup.gaps:
         parts.append("1 gap" if backup.gaps == 1 else f"{backup.gaps} gaps")
+    if backup.history:
+        parts.append(f"history {printable(backup.history)}")
     return f"backup: {', '.join(parts)}, in {printable(backup.url)}"
 
 

@@ -51,6 +51,7 @@ class BackupProgress(PumpObserver):
     @ivar gaps: the number of gaps between the retained chains.
     @ivar error: why the leader's last attempt failed; empty if it succeeded.
     @ivar notice: a lasting warning that is recorded in the storage; empty if none is.
+    @ivar history: the name of the history that the cluster writes; empty if unknown.
     @ivar is_unshared: whether this member, on becoming the leader, did not find what an
         earlier leader had stored at the same URL.
     """
@@ -65,6 +66,7 @@ class BackupProgress(PumpObserver):
     error: str = ""
     is_unshared: bool = False
     notice: str = ""
+    history: str = ""
     _digest: int | None = field(init=False)
     _started_at: float = field(init=False)
 
@@ -91,6 +93,8 @@ class BackupProgress(PumpObserver):
             if report is None or report.url_digest != self._digest:
                 continue
             is_leader = member == self.pump.leader
+            if report.history and (is_leader or not self.history):
+                self.history = report.history
             if is_leader:
                 self.error, self.notice = report.error, report.notice
                 if report.notice and report.age_ms is None:  # the backups have vanished
@@ -134,6 +138,7 @@ class BackupProgress(PumpObserver):
             gaps=self.gaps,
             error=self.error,
             notice=self.notice,
+            history=self.history,
         )
 
     def status(self) -> BackupStatus | None:
@@ -148,6 +153,7 @@ class BackupProgress(PumpObserver):
             gaps=self.gaps,
             error=self.error or None,
             warning=next(self._other_warnings(), None),
+            history=self.history or None,
         )
 
     def unprotected_seconds(self) -> float:

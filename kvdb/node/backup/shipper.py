@@ -341,7 +341,7 @@ class BackupShipper(PumpObserver):
             self._history = found.history
             if not self._link and self._cursor is not None:
                 self._link = self._first_link(UPGRADED_CHAIN, self._cursor)
-        self.progress.notice = found.notice
+        self.progress.notice, self.progress.history = found.notice, found.history
         if term != self._claimed_term:
             self._claimed_term = term
             is_short = self.progress.index > (end.index if end else 0)

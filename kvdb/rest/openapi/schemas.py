@@ -414,6 +414,7 @@ _STATUS: Final[dict[str, Json]] = {
             "gaps": integer("The number of periods that cannot be restored."),
             "error": nullable(string("Why the last attempt failed, if it did.")),
             "warning": nullable(string("Another problem of the backup, if any.")),
+            "history": nullable(string("The history that it writes, if known.")),
         },
     ),
     "Identity": record(

@@ -229,3 +229,11 @@ def test_a_segment_that_a_crashing_server_has_truncated_is_sent_again(key):
     cluster.back_up(b"truncated")
     cluster.back_up(b"later")
     assert restored(cluster.readable) == cluster.state()
+
+
+def test_every_member_shows_the_history_of_its_cluster():
+    cluster = BackedUp(3)
+    cluster.back_up()
+    cluster.wait(5)
+    [history] = read_histories(cluster.place)
+    assert {node.status().backup.history for node in cluster.nodes()} == {history.name}
