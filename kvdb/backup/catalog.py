@@ -56,6 +56,15 @@ class Period:
         objects: list[Full | Segment] = [*self.fulls, *self.segments]
         return sum(one.size for one in objects)
 
+    @property
+    def end_ms(self) -> int:
+        """
+        The time of its last state.  Unlike `time_ms`, the latest time of any object,
+        it ignores earlier objects whose clock was ahead.
+        """
+        objects: list[Full | Segment] = [*self.fulls, *self.segments]
+        return max(one.time_ms for one in objects if one.last == self.last)
+
     def add(self, one: Full | Segment) -> None:
         """Extend the period by an object that overlaps or continues it."""
         if isinstance(one, Full):

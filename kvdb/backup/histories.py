@@ -13,7 +13,8 @@ The history that was begun in layout 1 stays at the top of the place, and its na
 its cluster's id.
 
 Rule: no clock decides which history is the latest.  One history succeeds another if its
-cluster has seen the other, and the other's cluster has never seen it.
+cluster has seen the other, and the other's cluster has never seen it.  Times only make
+a choice more cautious.
 """
 
 from __future__ import annotations
@@ -23,16 +24,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final
 
-from attrs import frozen
+from attrs import define, field, frozen
 
-from kvdb.backup.catalog import Catalog, list_fulls, read_marker
+from kvdb.backup.catalog import Catalog, Period, list_fulls, read_marker
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.names import HISTORIES, HISTORY_NAME, OLDEST_MARKER, Full
 from kvdb.backup.owner import read_owner
 from kvdb.backup.storage.interface import MissingObject, Storage
 from kvdb.common.escaping import shell_word
+from kvdb.common.recorded_times import exact_utc
 
 _FORK_MARK: Final = "fork"
+_CLUSTER_ID_DIGITS: Final = 16
 
 
 class Notice(Enum):
@@ -184,36 +187,106 @@ def named_histories(place: Storage) -> tuple[list[History], str]:
 
 
 def choose_history(
-    place: Storage, revision: int | None = None, time_ms: int | None = None
+    place: Storage,
+    revision: int | None = None,
+    time_ms: int | None = None,
+    own: str = "",
 ) -> tuple[History, str, list[str]]:
     """
     Choose the history with the state at `revision` or at `time_ms`, or else with the
     newest state.  Return it, the branch that the user named, and the other histories.
 
+    @param own: the history, or else the id, of the cluster for which the state is
+        wanted.  Another history is then chosen only for a state from before it began.
     @raise BadBackup: the choice is unclear; the message says how to make it.
     """
     found, branch = named_histories(place)
-    fitting = found
-    if len(found) > 1 and revision is not None:
-        fitting = [one for one in found if _has_revision(one, revision)]
-    elif len(found) > 1 and time_ms is not None:
-        fitting = [one for one in found if one.fulls[0].time_ms <= time_ms]
-    if revision is None or not fitting:
-        fitting = fitting or found
-        fitting = [
-            one for one in fitting if not any(new.succeeds(one) for new in fitting)
-        ] or fitting
+    if len(found) == 1:
+        return found[0], branch, []
+    search = _Search(revision, time_ms)
+    fitting = search.candidates(found, own)
     if len(fitting) > 1:
-        urls = " or ".join(selector(place, one.name) for one in fitting)
+        choices = "; ".join(
+            f"{selector(place, one.name)} ({search.describe(one)})" for one in fitting
+        )
         raise BadBackup(
             f"{place.url} has {len(fitting)} histories that may be meant, because"
-            " several clusters have written to it.  Compare them with `kvdbctl snapshot"
-            f" list`, and use one of these as the URL: {urls}"
+            f" several clusters have written to it.  Use one of these as the URL:"
+            f" {choices}.  `kvdbctl status` shows the history of a running cluster"
         )
     [chosen] = fitting
-    if time_ms is not None and len(found) > 1:
-        _check_not_pruned(place, chosen, found, time_ms)
+    if time_ms is not None:
+        _check_not_pruned(place, chosen, found, search, time_ms)
     return chosen, branch, [one.name for one in found if one is not chosen]
+
+
+@define(slots=True)
+class _Search:
+    """The search for the history with `revision`, `time_ms`, or the newest state."""
+
+    revision: int | None
+    time_ms: int | None
+    _periods: dict[str, list[Period]] = field(factory=dict)
+
+    def candidates(self, found: list[History], own: str) -> list[History]:
+        """Return those of `found` that may be meant; see `choose_history`."""
+        cluster = own[:_CLUSTER_ID_DIGITS]
+        mine = [one for one in found if own and one.name == own] or [
+            one for one in found if own and one.name.startswith(cluster)
+        ]
+        if fitting := [one for one in mine if self.surely_fits(one)]:
+            return fitting
+        if any(map(_was_pruned, mine)):
+            # The cluster may have been running then, beside a drill that has the state.
+            found = [h for h in found if any(h is m or m.succeeds(h) for m in mine)]
+        fitting = [one for one in found if self.fits(one)]
+        if fitting and self.revision is not None:
+            return fitting
+        if not fitting and mine:
+            return mine
+        if not fitting and self.time_ms is not None:
+            return found[:1]  # its reader says that the backup begins later
+        fitting = fitting or found
+        return [
+            one
+            for one in fitting
+            if not any(new.succeeds(one) for new in fitting) or self.goes_on(one)
+        ] or fitting
+
+    def surely_fits(self, history: History) -> bool:
+        """Whether `history` has the revision, or begins at or before the time."""
+        if self.revision is not None:
+            return _has_revision(history, self.revision)
+        return self.time_ms is None or history.fulls[0].time_ms <= self.time_ms
+
+    def fits(self, history: History) -> bool:
+        """Like `surely_fits`, but allow for a first full backup with a clock ahead."""
+        return self.surely_fits(history) or (
+            self.time_ms is not None and min(self._times(history)) <= self.time_ms
+        )
+
+    def goes_on(self, history: History) -> bool:
+        """Whether `history` has an object from after the wanted time."""
+        return self.time_ms is not None and max(self._times(history)) > self.time_ms
+
+    def describe(self, history: History) -> str:
+        """Tell the user which times and revisions `history` spans."""
+        first, last = history.fulls[0], self.periods(history)[-1]
+        return (
+            f"from {exact_utc(first.time_ms)} to {exact_utc(last.end_ms)}, revisions"
+            f" {first.revision} to {last.revision}"
+        )
+
+    def periods(self, history: History) -> list[Period]:
+        """Return all periods of `history`, which are listed only once."""
+        if history.name not in self._periods:
+            self._periods[history.name] = Catalog.read(history.storage).periods()
+        return self._periods[history.name]
+
+    def _times(self, history: History) -> Iterator[int]:
+        for period in self.periods(history):
+            yield from (one.time_ms for one in period.fulls)
+            yield from (one.time_ms for one in period.segments)
 
 
 def selector(place: Storage, name: str, branch: str = "") -> str:
@@ -221,17 +294,22 @@ def selector(place: Storage, name: str, branch: str = "") -> str:
     return shell_word(f"{place.url}#{name}{branch and '.'}{branch}")
 
 
+def _was_pruned(history: History) -> bool:
+    return read_marker(history.storage, OLDEST_MARKER) is not None
+
+
 def _check_not_pruned(
-    place: Storage, chosen: History, found: Iterable[History], time_ms: int
+    place: Storage,
+    chosen: History,
+    found: Iterable[History],
+    search: _Search,
+    time_ms: int,
 ) -> None:
     """Refuse a time after the end of `chosen` that another history may have covered."""
     for other in found:
-        if other.fulls[0].time_ms <= time_ms or other is chosen:
+        if other is chosen or search.fits(other) or not _was_pruned(other):
             continue
-        if read_marker(other.storage, OLDEST_MARKER) is None:
-            continue  # it really began later
-        catalog = Catalog.read(chosen.storage)
-        if catalog.periods(catalog.newest_base())[-1].time_ms < time_ms:
+        if search.periods(chosen)[-1].end_ms < time_ms:
             raise BadBackup(
                 f"{place.url}: the history {chosen.name} ends before that time, and the"
                 f" history {other.name} was pruned beyond it.  `kvdbctl snapshot list`"

@@ -30,11 +30,14 @@ class BackupSource:
 
     @ivar notes: what the user must be told about the source.
     @ivar _file: identifies the file that was read; None for a continuous backup.
+    @ivar ends_early: whether a continuous backup ends before the requested time.  The
+        keys are then those of its last state.
     """
 
     _store: Store
     notes: Sequence[str] = ()
     _file: os.stat_result | None = None
+    ends_early: bool = False
 
     @property
     def revision(self) -> int:
@@ -79,6 +82,7 @@ def backup_source(
     of_etcd: bool | None = None,
     progress: Progress = lambda done: None,
     time_ms: int | None = None,
+    own: str = "",
 ) -> Iterator[BackupSource]:
     """
     Open any source of `kvdb.offline.sources`, at `revision`, at `time_ms`, or else at
@@ -88,9 +92,11 @@ def backup_source(
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
     @param of_etcd: whether the source must come from etcd or from kvdb; None for any.
     @param progress: called with the number of bytes that have been read.
+    @param own: the history to prefer; see `kvdb.backup.histories.choose_history`.
     @raise Refused: the source cannot be read, is damaged or incomplete, or lacks that
         state.
     """
+    ends: list[int] = []
     with ExitStack() as cleanup:
         try:
             source = cleanup.enter_context(open_source(location, name))
@@ -99,7 +105,13 @@ def backup_source(
                 raise Refused(f"{name or location}: it is not {wanted}")
             store, notes = cleanup.enter_context(
                 temporary_store(
-                    source, revision, time_ms, progress, skip_hash_check=skip_hash_check
+                    source,
+                    revision,
+                    time_ms,
+                    progress,
+                    skip_hash_check=skip_hash_check,
+                    own=own,
+                    on_early_end=ends.append,
                 )
             )
         except (
@@ -116,4 +128,4 @@ def backup_source(
             what = error.filename or location
             raise Refused(f"{what}: {error.strerror or error}") from error
         file = os.fstat(source.file.fileno()) if isinstance(source, Source) else None
-        yield BackupSource(store, notes, file)
+        yield BackupSource(store, notes, file, bool(ends))

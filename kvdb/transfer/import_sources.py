@@ -18,6 +18,7 @@ from kvdb.backup.file_directory import has_only_backups
 from kvdb.backup.storage.destination import is_continuous
 from kvdb.client.errors import Refused
 from kvdb.common.escaping import escaped, printable
+from kvdb.transfer.backup_target import check_time_reached, is_of_cluster, own_history
 from kvdb.transfer.caller import Caller, Readable
 from kvdb.transfer.file_source import (
     Selection,
@@ -165,6 +166,9 @@ async def open_stored(
                 # Imported here, because it loads RocksDB.
                 from kvdb.transfer.backup_source import backup_source
 
+                status = None
+                if is_continuous(stored.location):
+                    status = await session.client.status()
                 opening = backup_source(
                     stored.location,
                     at_revision,
@@ -173,10 +177,16 @@ async def open_stored(
                     skip_hash_check=skip_hash_check,
                     of_etcd=stored.kind is Format.ETCD,
                     progress=progress,
+                    own="" if status is None else own_history(status),
                 )
                 backup = reading.enter_context(opening)
                 for text in backup.notes:
                     session.note(text)
+                # A mere copy into another cluster undoes no writes of the backup's.
+                if status is not None and (delete or is_of_cluster(backup, status)):
+                    await check_time_reached(
+                        session, backup, status, selection.dest_prefix, time_ms
+                    )
                 revision = backup.revision
                 entries = backup.keys(selection.prefix)
                 if stored.kind is Format.ETCD:

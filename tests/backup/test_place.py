@@ -5,7 +5,7 @@ from attrs import evolve
 
 from kvdb.backup.catalog import Catalog
 from kvdb.backup.file_format import BadBackup
-from kvdb.backup.histories import choose_history
+from kvdb.backup.histories import choose_history, read_history
 from kvdb.backup.link import first_link, next_link
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import ForeignBackup, Owner
@@ -110,3 +110,59 @@ def test_fetching_ahead_is_bounded(size, ahead):
     for done, one in enumerate(segments):
         assert len(started) == min(done + ahead, 100)
         assert fetcher.get(one) == b"%d" % one.last
+
+
+def with_times(storage, name, *times):
+    """Add a full backup for each of `times` to the history `name`."""
+    for index, time_ms in enumerate(times, 2):
+        full = Full(index, int(name[:16], 16) * 100 + index, time_ms, link=START)
+        storage.put(f"{name}/{full.name}", b"")
+
+
+def after_a_drill():
+    """Production has backups at 1 and 50 ms, and a drill at 2 and 3 ms."""
+    storage = MemoryStorage()
+    production, drill = back_up(storage, 1), back_up(storage, 2, 1)
+    with_times(storage, production, 50)
+    with_times(storage, drill, 3)
+    return storage, production, drill
+
+
+@pytest.mark.parametrize("point", [{}, {"time_ms": 2}, {"time_ms": 99}])
+@pytest.mark.parametrize("has_seen_the_drill", [False, True])
+def test_a_cluster_gets_its_own_history(point, has_seen_the_drill):
+    storage, production, drill = after_a_drill()
+    if has_seen_the_drill:
+        back_up(storage, 1)
+    for own in production, production[:16]:
+        assert choose_history(storage, own=own, **point)[0].name == production
+    assert choose_history(storage, own=drill, **point)[0].name == drill
+    assert choose_history(storage, time_ms=1, own=drill)[0].name == production
+
+
+def test_a_drill_does_not_stand_in_for_what_a_cluster_has_pruned():
+    storage, production, _ = after_a_drill()
+    back_up(storage, 1)
+    first, kept = read_history(storage, production).fulls
+    storage.delete([f"{production}/{first.name}"])
+    storage.put(f"{production}/oldest", kept.name.encode())
+    for point in {"time_ms": 3}, {"revision": 200}:
+        assert choose_history(storage, own=production, **point)[0].name == production
+
+
+def test_a_refusal_shows_the_periods_even_before_the_drill_is_noticed():
+    storage, production, drill = after_a_drill()
+    periods = (
+        rf"{production}' \(from \S+001Z to \S+050Z, revisions 100 to 102\).*"
+        rf"{drill}' \(from \S+002Z to \S+003Z, revisions 200 to 202\)"
+    )
+    with pytest.raises(BadBackup, match=periods):
+        choose_history(storage, time_ms=10)
+
+
+def test_a_history_that_began_with_a_clock_ahead_is_not_overlooked():
+    storage = MemoryStorage()
+    back_up(storage, 1)
+    restored_one = back_up(storage, 9000, 1)
+    with_times(storage, restored_one, 20)
+    assert choose_history(storage, time_ms=30)[0].name == restored_one

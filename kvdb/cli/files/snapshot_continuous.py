@@ -33,6 +33,7 @@ from kvdb.common.recorded_times import describe_choice, exact_utc
 from kvdb.offline.backups.continuous_restore import restore_point
 from kvdb.offline.backups.continuous_verify import verify_periods
 from kvdb.offline.backups.point_in_time import (
+    describe_end,
     describe_fork,
     describe_history,
     open_catalog,
@@ -234,7 +235,7 @@ def restore_continuous(
         },
         as_json,
     )
-    if time_ms is not None:
+    if time_ms is not None and made.backup_end_ms is None:
         note(describe_choice(time_ms, made.restored_revision))
     if made.other_histories:
         note(describe_history(made.history, made.other_histories))
@@ -242,10 +243,7 @@ def restore_continuous(
         note(f"WARNING: {text}")
     if made.backup_end_ms is not None:
         # The backup may have stopped long before the cluster did.
-        note(
-            f"the backup ends at {exact_utc(made.backup_end_ms)}: if the cluster had"
-            " later writes, they are not restored"
-        )
+        note(describe_end(made.backup_end_ms, made.restored_revision, time_ms))
     if len(cluster.members) > 1 and revision is None:
         same = f"--revision {made.restored_revision}"
         if time_ms is not None and time_ms < time.time() * 1000:

@@ -29,6 +29,7 @@ from kvdb.client.errors import Compacted, OutcomeUnknown
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped, printable, shell_word
 from kvdb.common.json_fields import text_field
+from kvdb.transfer.backup_target import check_time_reached, is_of_cluster, own_history
 from kvdb.transfer.key_source import SourceKey
 from kvdb.transfer.rollback_plan import LeasePolicy, Plan, Planner, current_revision
 from kvdb.transfer.sorted_keys import sorted_keys
@@ -225,12 +226,16 @@ async def _compare_with_backup(
 
     # An unreachable cluster or a missing permission shows before the long download.
     await current_revision(session.client, prefix)
-    own_id = (await session.client.status()).cluster_id
-    progress = reading_progress(session, backup)
-    with backup_source(backup, revision, progress=progress, time_ms=time_ms) as source:
+    status = await session.client.status()
+    progress, own = reading_progress(session, backup), own_history(status)
+    with backup_source(
+        backup, revision, progress=progress, time_ms=time_ms, own=own
+    ) as source:
         for note in source.notes:
             session.note(note)
-        if (other_id := f"{source.cluster_id:016x}") != own_id:
+        await check_time_reached(session, source, status, prefix, time_ms)
+        if not is_of_cluster(source, status):
+            other_id, own_id = f"{source.cluster_id:016x}", status.cluster_id
             session.note(
                 f"WARNING: the backup is of another cluster ({other_id}) than this one"
                 f" ({own_id}).  Unless this one was restored or recovered from it,"

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from kvdb.backup.file_format import BadBackup
-from kvdb.common.recorded_times import describe_choice, exact_utc
+from kvdb.common.recorded_times import describe_choice
 from kvdb.offline.backups.archive import read_through
-from kvdb.offline.backups.point_in_time import Rebuilt, describe_history, rebuilt
+from kvdb.offline.backups.point_in_time import (
+    Rebuilt,
+    describe_end,
+    describe_history,
+    rebuilt,
+)
 from kvdb.offline.backups.replay import write_all
 from kvdb.offline.directory import OneEngine, Progress, real_disk
 from kvdb.offline.etcd.restore import data_warnings, etcd_store
@@ -25,6 +30,8 @@ def temporary_store(
     progress: Progress = lambda done: None,
     *,
     skip_hash_check: bool = False,
+    own: str = "",
+    on_early_end: Callable[[int], None] = lambda end_ms: None,
 ) -> Iterator[tuple[Store, Sequence[str]]]:
     """
     Yield the store that `source` has at `revision` or at `time_ms`, or else its newest,
@@ -32,6 +39,9 @@ def temporary_store(
     files, with the checks of a restore, and removed afterwards.
 
     @param skip_hash_check: accept a database of etcd with neither checksum nor log.
+    @param own: the history to prefer; see `kvdb.backup.histories.choose_history`.
+    @param on_early_end: called with the time at which a continuous backup ends, if that
+        is before `time_ms`.  The store then has the backup's last state.
     @raise BadBackup: the source is damaged or incomplete, or does not have that state.
     @raise OSError, StorageError: the source cannot be read.
     """
@@ -51,7 +61,11 @@ def temporary_store(
     with tempfile.TemporaryDirectory(prefix="kvdb-") as scratch:
         engines = disk.engines(f"{scratch}/store")
         if isinstance(source, ContinuousSource):
-            with rebuilt(source.storage, engines, progress, revision, time_ms) as found:
+            with rebuilt(
+                source.storage, engines, progress, revision, time_ms, own=own
+            ) as found:
+                if time_ms is not None and found.backup_end_ms is not None:
+                    on_early_end(found.backup_end_ms)
                 yield found.store, list(_notes(found, time_ms))
             return
         with closing(engines.open()) as engine:
@@ -71,12 +85,8 @@ def _notes(found: Rebuilt, time_ms: int | None) -> Iterator[str]:
     yield from (f"WARNING: {text}" for text in found.warnings)
     if found.other_histories:
         yield describe_history(found.history, found.other_histories)
-    if time_ms is None:
-        return
     revision = found.store.revision
-    yield describe_choice(time_ms, revision, found.store.time_of(revision))
     if found.backup_end_ms is not None:
-        yield (
-            f"the backup ends at {exact_utc(found.backup_end_ms)}: if the cluster had"
-            " later writes, they are missing"
-        )
+        yield describe_end(found.backup_end_ms, revision, time_ms)
+    elif time_ms is not None:
+        yield describe_choice(time_ms, revision, found.store.time_of(revision))

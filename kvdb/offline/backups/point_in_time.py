@@ -28,6 +28,7 @@ from kvdb.backup.histories import History, choose_history, selector
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import read_owner
 from kvdb.backup.storage.interface import Storage
+from kvdb.common.recorded_times import exact_utc
 from kvdb.offline.backups.fetch_ahead import Start, in_thread
 from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
 from kvdb.offline.backups.time_choice import index_at
@@ -71,6 +72,17 @@ def describe_history(history: str, others: Sequence[str]) -> str:
     return (
         f"using the history {history}; the backup also has {', '.join(others)}, which"
         " you can choose as URL#HISTORY"
+    )
+
+
+def describe_end(end_ms: int, revision: int, time_ms: int | None) -> str:
+    """Tell the user that a backup ends at `end_ms`, before any wanted `time_ms`."""
+    text = f"the backup ends at {exact_utc(end_ms)}"
+    if time_ms is not None:
+        text = f"WARNING: {text}, before {exact_utc(time_ms)}"
+    return (
+        f"{text}, with revision {revision}: if the cluster had later writes, they are"
+        " missing"
     )
 
 
@@ -121,6 +133,7 @@ def rebuilt(
     time_ms: int | None = None,
     start: Start = in_thread,
     time_of_day: Callable[[], float] = time.time,
+    own: str = "",
 ) -> Iterator[Rebuilt]:
     """
     Rebuild, in the empty `engines`, the state at `revision` or at `time_ms`, or else
@@ -128,12 +141,13 @@ def rebuilt(
 
     @param start: starts the download of a segment ahead of its use.
     @param time_of_day: returns the current time, in seconds since 1970.
+    @param own: the history to prefer; see `kvdb.backup.histories.choose_history`.
     @raise BadBackup: that state cannot be restored; the message says what can.
     @raise StorageError: the storage cannot be read.
     """
     assert revision is None or time_ms is None, "both a revision and a time"
     place = storage
-    history, branch, others = choose_history(place, revision, time_ms)
+    history, branch, others = choose_history(place, revision, time_ms, own)
     storage = history.storage
     catalog, cluster_id = open_catalog(storage, branch)
     reader = ObjectReader(storage, cluster_id, progress, start)
@@ -175,8 +189,11 @@ def rebuilt(
         if not is_reached:
             raise BadBackup(f"{storage.url}: {_why_not(store, periods, damage)}")
         warnings = [f"{text}, but this restore did not need it" for text in damage]
-        end_ms = periods[-1].time_ms
-        wants_end = revision is None and (time_ms is None or time_ms > end_ms)
+        end_ms = periods[-1].end_ms
+        is_at_end = until is None and store.applied_index == periods[-1].last
+        wants_end = revision is None and (
+            time_ms is None or (is_at_end and time_ms > end_ms)
+        )
         yield Rebuilt(
             replay, warnings, end_ms if wants_end else None, history.name, others
         )
@@ -293,10 +310,16 @@ def _index_at(catalog: Catalog, reader: ObjectReader, time_ms: int, now_ms: int)
     # as a time that is out of order, except perhaps in the newest.
     ordered = [f for f in _in_time_order(catalog.fulls, now_ms) if f in early]
     start = ordered[-2] if len(ordered) > 1 else catalog.fulls[0]
-    # Likewise, a full backup may only seem late.
-    after = early[-1] if early else start
-    late = [
-        f for f in catalog.fulls if f > after and f.time_ms > time_ms + CLOCK_SKEW_MS
-    ]
-    periods = catalog.periods(start, late[1] if len(late) > 1 else None)
-    return index_at(catalog.storage.url, periods, reader.read_segment, time_ms, now_ms)
+    late = [f for f in catalog.fulls if f.time_ms > time_ms + CLOCK_SKEW_MS]
+    late = [one for one in late if one > start]
+
+    def is_relevant(one: Full | Segment) -> bool:
+        if one.last <= start.last:
+            return isinstance(one, Full) and one.last == start.last
+        # Any number of full backups may only seem late, until a clock is corrected.
+        # But no correction leads to a time before that of the trusted start.
+        is_far = len(late) > 1 and one.last > late[1].last
+        return not (is_far and one.time_ms < start.time_ms <= time_ms)
+
+    url, periods = catalog.storage.url, catalog.periods()
+    return index_at(url, periods, reader.read_segment, time_ms, now_ms, is_relevant)

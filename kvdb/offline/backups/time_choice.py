@@ -4,6 +4,10 @@ Finds the log entry that a continuous backup had reached at a time, by the rule 
 
 The name of each object has a time, so the rule sees the whole stretch without a
 download.  Only the segments around the wanted time are read, for their entries' times.
+
+A clock that was wrong for longer than it was off leaves times that are in order, far
+from any contradiction.  So the answer must also hold without the errors that
+`clock_errors` suspects.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from kvdb.backup.file_format import BadBackup
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.segment import entry_time_ms
 from kvdb.common.recorded_times import choose
+from kvdb.offline.backups.clock_errors import with_clock_errors
 from kvdb.offline.backups.replay import BadObject
 from kvdb.raft.messages import Entry
 
@@ -29,21 +34,28 @@ def index_at(
     read: Callable[[Segment], Sequence[Entry]],
     time_ms: int,
     now_ms: int | None = None,
+    is_relevant: Callable[[Full | Segment], bool] = lambda one: True,
 ) -> int:
     """
     Return the index of the last entry of the state at `time_ms`.
 
-    @param periods: the periods from a full backup well before that time to the end.
+    @param periods: all periods of the history.
     @param read: returns the entries of a segment, or raises `BadObject`.
     @param now_ms: the current time, if known.
+    @param is_relevant: whether an object may decide the result.  The others only help
+        to find a clock that was wrong for long.
     @raise BadBackup: the time is ambiguous, or its state cannot be restored.
     """
-    records = [(full.last, full.time_ms) for one in periods for full in one.fulls]
+    fulls = [full for one in periods for full in one.fulls]
+    records = [(one.last, one.time_ms) for one in filter(is_relevant, fulls)]
     times: dict[int, int] = {}  # of the entries that were read; 0 if they have none
     damage: dict[Segment, str] = {}
-    near = _near(sorted(s for one in periods for s in one.segments), time_ms)
+    segments = sorted(s for one in periods for s in one.segments)
+    objects: list[Full | Segment] = [*fulls, *segments]
+    named = sorted((one.last, one.time_ms) for one in objects)
+    near = _near([*filter(is_relevant, segments)], time_ms)
     for period in periods:
-        for segment in period.segments:
+        for segment in filter(is_relevant, period.segments):
             if segment in near:
                 try:
                     entries = read(segment)
@@ -56,8 +68,9 @@ def index_at(
     records += [(index, time) for index, time in times.items() if time]
     choice = choose(-1, sorted(records), time_ms, now_ms)
     index = choice.place
+    choice = with_clock_errors(choice, named, time_ms)
     if choice.is_ambiguous:
-        low, high = _revisions_around(periods, index, choice.latest)
+        low, high = _revisions_around(periods, choice.place, choice.latest)
         if low != high:
             raise BadBackup(f"{url}: {choice.doubt(low, high)}: choose with --revision")
     if index < 0:
@@ -73,7 +86,7 @@ def index_at(
         problem = "; ".join(
             text for one, text in damage.items() if one.first <= index + 1 <= one.last
         )
-    elif index == period.last and time_ms > period.time_ms:
+    elif index == period.last and time_ms > period.end_ms:
         if period.missing:
             problem = f"{period.missing} is missing"
         elif period is not periods[-1]:

@@ -2,10 +2,14 @@
 
 import pytest
 
+from kvdb.backup.owner import Owner
 from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.backup.writer import Writer
+from kvdb.cli.runtime.console import REFUSED
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.recorded_times import exact_utc
-from kvdb.store.commands import Delete, GrantLease, Put
+from kvdb.node.backup.online import Backups
+from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from tests.backup.shipped import HOUR_MS, OWNER, START_MS, Shipped
 from tests.support.shell import Shell
 
@@ -76,3 +80,46 @@ def test_a_state_that_the_backup_lacks_changes_nothing(shell, url):
 def test_rollback_says_that_the_backup_is_of_another_cluster(shell, url):
     assert shell.run("rollback", "/a/", "--from", url, "--dry-run")[0] == 0
     assert f"is of another cluster ({OWNER.cluster_id:016x})" in shell.error
+
+
+@pytest.fixture
+def stopped(tmp_path, shell):
+    """The URL of a backup of the cluster that ended ten seconds ago, at revision 3."""
+    writer = Writer(DirectoryStorage(str(tmp_path / "stopped")))
+    writer.claim(Owner(shell.cluster.store.cluster_id, frozenset({1})))
+    backups = Backups(shell.cluster.store, shell.cluster.reactor.seconds)
+    writer.put_full(backups.open_backup().pieces)
+    shell.cluster.advance(10)
+    return writer.storage.url
+
+
+WRITERS = [("rollback", "/a/", "--yes", "--from"), ("import", "--prefix", "/a/")]
+
+
+@pytest.mark.parametrize("command", WRITERS)
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_writes_after_the_end_are_not_undone(shell, stopped, command, is_compacted):
+    shell.cluster.apply(Put(b"/a/new", b"good"))
+    shell.cluster.advance(10)
+    shell.cluster.apply(Put(b"/a/new", b"mistake"))
+    if is_compacted:
+        shell.cluster.apply(Compact(5))
+    assert shell.run(*command, stopped, "--time", "5s")[0] == REFUSED
+    assert "pass --revision 3" in shell.error
+    assert ("--revision 4` without --from" in shell.error) != is_compacted
+    assert contents(shell)[b"/a/new"] == b"mistake"
+    assert shell.run(*command, stopped, "--revision", "3")[0] == 0
+
+
+@pytest.mark.parametrize("command", WRITERS)
+def test_a_cluster_confirms_that_it_was_idle_after_the_end(shell, stopped, command):
+    shell.cluster.apply(Put(b"/a/new", b"mistake"))
+    assert shell.run(*command, stopped, "--time", "5s")[0] == 0
+    assert contents(shell)[b"/a/new"] == b""
+
+
+@pytest.mark.parametrize("command", [WRITERS[0], (*WRITERS[1], "--delete")])
+def test_nothing_is_deleted_for_the_end_of_another_cluster(shell, url, command):
+    before = contents(shell)
+    assert shell.run(*command, url, "--time", "1s")[0] == REFUSED
+    assert contents(shell) == before
