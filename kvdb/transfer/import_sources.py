@@ -7,6 +7,7 @@ import re
 import shutil
 import stat
 import tempfile
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -35,7 +36,8 @@ from kvdb.transfer.formats.detection import (
     unknown_format_hint,
 )
 from kvdb.transfer.formats.directory import is_skipped_file, read_directory
-from kvdb.transfer.formats.entries import InvalidInput, Located
+from kvdb.transfer.formats.entries import InvalidInput, Located, read_document
+from kvdb.transfer.formats.env_file import read_env
 from kvdb.transfer.importer import Named
 from kvdb.transfer.key_source import KeySource, in_pages
 from kvdb.transfer.sorted_keys import sorted_keys
@@ -200,6 +202,8 @@ async def open_stored(
                 found = (Located(escaped(one.key), one) for one in entries)
             elif stored.file is None:
                 found = _read_tree(session, stored)
+            elif stored.kind is Format.ENV:
+                found = _read_env(session, stored.file)
             else:
                 deleting = selection.prefix if delete else None
                 found = read_text_file(stored.kind, stored.file, deleting)
@@ -212,6 +216,17 @@ async def open_stored(
         what = error.filename or stored.name
         raise ValueError(f"{what} cannot be read: {error.strerror}") from None
     return ValidatedKeys(keys, revision)
+
+
+def _read_env(session: Caller, file: BinaryIO) -> Iterator[Located]:
+    """Yield the keys of a .env file, and then name the lines that may be misread."""
+    lines: dict[str, Named] = defaultdict(Named)
+    yield from read_env(
+        read_document(file), lambda what, line: lines[what].add(b"%d" % line)
+    )
+    for what, named in lines.items():
+        word = "line" if named.count == 1 else "lines"
+        session.note(f"{what} is kept as it is written in {word} {named}")
 
 
 def _read_tree(session: Caller, stored: Stored) -> Iterator[Located]:

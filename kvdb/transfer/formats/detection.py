@@ -14,6 +14,7 @@ from typing import Final
 
 from kvdb.backup.encryption import AGE_MAGIC
 from kvdb.backup.file_format import BACKUP_MAGIC
+from kvdb.backup.names import parse_name
 from kvdb.common.json_fields import parse_json
 from kvdb.common.saved_text import marked_encoding
 from kvdb.transfer.formats.json_lines import EXPORT_FIELD, describes_key
@@ -111,7 +112,9 @@ def detect_format(path: str, start: bytes) -> Format | None:
 def is_backup(path: str, start: bytes) -> bool:
     """Whether `path`, which begins with `start`, is kvdb's or etcd's backup."""
     if start.startswith(b"age-encryption.org/"):
-        return path.endswith(".backup")  # any other may be a secret to store
+        # A file with any other name may be a secret to store.
+        is_continuous = parse_name("/".join(path.split("/")[-2:])) is not None
+        return is_continuous or path.lower().endswith((".backup", ".backup.age"))
     return start.startswith((BACKUP_MAGIC, AGE_MAGIC)) or start[16:20] == _BOLT_MAGIC
 
 

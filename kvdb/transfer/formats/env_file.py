@@ -1,15 +1,17 @@
 """
 Reads the keys in a .env file, without expanding variables.
 
-A value in single quotes is taken as it is written, as in a shell.  The quantifiers of
-the patterns are possessive, so that matching a long value needs no memory.
+A value in single quotes is taken as it is written, as in a shell.  But if it contains
+an escaped quote, which no shell allows, its quotes and backslashes are unescaped as by
+python-dotenv.  The quantifiers of the patterns are possessive, so that matching a long
+value needs no memory.
 """
 
 from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvdb.common.saved_text import lookalike_hint
@@ -22,7 +24,12 @@ _STATEMENT: Final = re.compile(
         (?:export[^\S\n]++)?
         (?: '(?P<quoted_name>[^'\n]++)' | (?P<name>[^=\#\s'][^=\#\s]*+) )
         [^\S\n]*+ =
-        (?: [^\S\n]*+ '(?P<literal>[^']*+)'
+        # As python-dotenv writes it: each backslash escapes, and no comment follows.
+        # The quote that opens a later line's value does not close this one.
+        (?: [^\S\n]*+ (?!'[^']*+(?<=\\)'[^\S\n]*+\n[^']*+(?<==)')
+            '(?P<paired>(?:[^'\\]++|\\.)*+)' (?=[^\S\n]*+(?:\n|\Z))
+          # Otherwise a quote after a backslash closes the value if it ends the line.
+          | [^\S\n]*+ '(?P<single>(?:[^'\\]++|\\'(?=[^\S\n]*+[^\#\s])|\\)*+)'
           | [^\S\n]*+ "(?P<escaped>(?:[^"\\]++|\\.)*+)"
           | (?![^\S\n]*+['"]) (?P<bare>[^\n]*+)
         )
@@ -36,28 +43,52 @@ _STATEMENT: Final = re.compile(
 _ESCAPE: Final = re.compile(r"""\\[\\'"abfnrtv]""")
 
 
-def read_env(text: str) -> Iterator[Located]:
-    """Yield the key `/NAME` for each `NAME=VALUE`."""
+_SINGLE_QUOTE_ESCAPE: Final = re.compile(r"\\([\\'])")
+
+_VARIABLE: Final = re.compile(r"\$\{\w")
+
+
+def read_env(
+    text: str, kept: Callable[[str, int], None] = lambda what, line: None
+) -> Iterator[Located]:
+    """
+    Yield the key `/NAME` for each `NAME=VALUE`.
+
+    @param kept: called with a notation that other readers of such files would replace,
+        and the number of the line whose value keeps it as it is written.
+    """
     position, line = 0, 1
     while position < len(text):
         found = _STATEMENT.match(text, position)
         if found is None:
             written = text[position:].partition("\n")[0]
-            hint = "; a backslash escapes nothing in single quotes"
             raise InvalidInput(
                 f"line {line}: write NAME=VALUE, and close every quote"
-                + (hint if "\\'" in written else lookalike_hint(written))
+                + lookalike_hint(written)
             )
         if name := found["name"] or found["quoted_name"]:
-            yield text_entry(line, child_key("", name), _value_of(found))
+            value, is_literal = _value_of(found)
+            if is_literal and "\\\\" in value:
+                kept("\\\\", line)
+            if _VARIABLE.search(value):
+                kept("${NAME}", line)
+            yield text_entry(line, child_key("", name), value)
         line += text.count("\n", position, found.end())
         position = found.end()
 
 
-def _value_of(statement: re.Match[str]) -> str:
-    if (literal := statement["literal"]) is not None:
-        return literal
+def _value_of(statement: re.Match[str]) -> tuple[str, bool]:
+    """Return the value of an assignment, and whether its backslashes escape nothing."""
     if (escaped := statement["escaped"]) is not None:
-        return _ESCAPE.sub(lambda one: codecs.decode(one[0], "unicode-escape"), escaped)
-    # A comment begins only after a space, so COLOUR=#fff has a value.
-    return re.split(r"\s#", statement["bare"], maxsplit=1)[0].strip()
+        return _ESCAPE.sub(_unescaped, escaped), False
+    if (bare := statement["bare"]) is not None:
+        # A comment begins only after a space, so COLOUR=#fff has a value.
+        return re.split(r"\s#", bare, maxsplit=1)[0].strip(), True
+    quoted = statement["paired"] or statement["single"] or ""
+    if "'" in quoted:
+        return _SINGLE_QUOTE_ESCAPE.sub(r"\1", quoted), False
+    return quoted, True
+
+
+def _unescaped(escape: re.Match[str]) -> str:
+    return codecs.decode(escape[0], "unicode-escape")

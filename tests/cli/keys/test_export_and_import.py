@@ -221,6 +221,12 @@ DOCUMENTS = {
         'A=\'\\\\host\\dir\\\'\nB= # c\nC=#fff\nD="\\\\\\"\\n" # c\nE = a b \n',
         {"/A": "\\\\host\\dir\\", "/B": "", "/C": "#fff", "/D": '\\"\n', "/E": "a b"},
     ),
+    "dotenv.env": (
+        "A='it\\'s'\nB='\\'a\\'\nb=\\\\\\''\nC='\\'c\\'' # c\nD='d:\\'\nE='#e'\nF=''",
+        {"/A": "it's", "/B": "'a'\nb=\\'", "/C": "'c'", "/D": "d:\\"}
+        | {"/E": "#e", "/F": ""},
+    ),
+    "shell.env": ("A='a:\\'\nB='\nb=1'\nC=", {"/A": "a:\\", "/B": "\nb=1", "/C": ""}),
     ".env.local": (
         '# c\nexport A=${HOME} # c\n\nB="x\né"\nC=\n',
         {"/A": "${HOME}", "/B": "x\né", "/C": ""},
@@ -296,7 +302,7 @@ INVALID = [
     ("a.env", b"A=1\nB=\xe9", "line 2: is not UTF-8"),
     ("a.env", f"A=1\nB={TOO_LONG}", "line 2: the value has 1572864 bytes"),
     ("a.env", f"A=1\n{'k' * 70_000}=1", "line 2: the key has 70001 bytes"),
-    ("a.env", "A='secret\\'s'", "line 1: write NAME=VALUE"),
+    ("a.env", "A='secret's'", "line 1: write NAME=VALUE"),
     ("a.toml", "x = 1\n" + "a." * 50_000 + "a = 1", "line 2: more than 100 objects"),
     ("a.toml", "[" + '"a" . ' * 50_000 + "a]", "line 1: more than 100 objects"),
     ("a.yaml", "a: 1\na: 2", 'line 2: the name "a" is also in line 1'),
@@ -493,8 +499,19 @@ def test_a_tree_with_a_backup_needs_its_format_named(shell, tree):
     assert shell.run("import", "tree", "--format=directory")[0] == 0
     (tree / "db/monday").write_text("age-encryption.org/v1\n")
     assert shell.run("import", "tree")[0] == 0
-    (tree / "db/monday").rename(tree / "db/monday.backup")
-    assert shell.run("import", "tree") == (4, b"")
+    file = tree / "db/monday"
+    (tree / "full").mkdir()
+    for name in "db/monday.backup", "db/monday.backup.age", f"full/{1:020}-r1-t1.kvdb":
+        file = file.rename(tree / name)
+        assert shell.run("import", ".")[0] == 4
+        assert f"{name}: is a backup" in shell.error
+
+
+def test_lines_of_an_env_file_that_others_read_differently_are_named(shell):
+    text = "A='a\\\\b'\nB=\"a\\\\b\"\nC=${A}\nD='\\\\ ${A:-x}'\nE=$5\n"
+    assert run_import(shell, "a.env", text)[0] == 0
+    assert "\\\\ is kept as it is written in lines 1, 4\n" in shell.error
+    assert "${NAME} is kept as it is written in lines 3, 4\n" in shell.error
 
 
 def test_a_syntax_error_in_yaml_names_its_likely_cause(shell):
