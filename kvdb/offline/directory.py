@@ -19,7 +19,6 @@ import fcntl
 import os
 import shutil
 import struct
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -30,6 +29,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.backup.member_notes import NoteFiles
+from kvdb.common.scratch_directory import scratch_directory
 from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import Overlay
 from kvdb.offline.files import (
@@ -209,7 +209,7 @@ def read_engine(directory: str) -> Iterator[RocksReader]:
     path = f"{store}/{name}"
     if "/" in name or not is_directory(path):
         raise EngineError(f"{store}/CURRENT names {name[:50]!r}, which does not exist")
-    with tempfile.TemporaryDirectory(prefix="kvdb-") as scratch:
+    with scratch_directory() as scratch:
         engine = RocksReader(path, scratch)
         try:
             yield engine

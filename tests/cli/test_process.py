@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.cli import entry
 from kvdb.cli.runtime.reactor_run import Input, Run
+from kvdb.cli.runtime.signals import ENDING_SIGNALS
 from tests.support.processes import PATIENCE
 
 
@@ -46,7 +47,7 @@ class Reactor:
 @pytest.fixture(autouse=True)
 def signals() -> Iterator[None]:
     """Check that the signal handlers are restored."""
-    kept = {n: signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)}
+    kept = {n: signal.getsignal(n) for n in ENDING_SIGNALS}
     yield
     for number, handler in kept.items():
         signal.signal(number, handler)
@@ -78,9 +79,10 @@ def test_a_signal_before_the_job_starts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)]
+    ("number", "status"), list(zip(ENDING_SIGNALS, [130, 143, 129, 131], strict=True))
 )
 def test_a_signal_cancels_the_job(number: int, status: int) -> None:
+    signal.signal(number, signal.SIG_DFL)  # it is ignored in a background job
     cleaned = []
 
     async def work() -> int:
@@ -121,6 +123,7 @@ def test_a_second_signal_ends_it_immediately(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr("kvdb.cli.main.os._exit", left.append)
     running = Run(Reactor(), Input(io.BytesIO()))
     running._signal(signal.SIGINT, None)
+    running._signal(signal.SIGHUP, None)  # which comes twice when a terminal closes
     assert left == []
     running._signal(signal.SIGINT, None)
     running._signal(signal.SIGTERM, None)

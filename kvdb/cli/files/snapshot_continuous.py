@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 import time
 from collections.abc import Sequence
 from itertools import pairwise
@@ -30,6 +29,7 @@ from kvdb.cli.runtime.offline_command import (
 )
 from kvdb.cli.runtime.options import FILE_NAME
 from kvdb.common.recorded_times import describe_choice, exact_utc
+from kvdb.common.scratch_directory import scratch_directory
 from kvdb.offline.backups.continuous_restore import restore_point
 from kvdb.offline.backups.continuous_verify import verify_periods
 from kvdb.offline.backups.point_in_time import (
@@ -176,7 +176,7 @@ def _verify_history(listing: _Listing, is_named: bool, as_json: bool) -> dict[st
     catalog, periods = listing.catalog, listing.periods
     with (
         progress_bar("verifying", sum(one.size for one in periods)) as progress,
-        tempfile.TemporaryDirectory(prefix="kvdb-") as scratch,
+        scratch_directory() as scratch,
     ):
         reader = ObjectReader(catalog.storage, listing.cluster_id, progress)
         engines = real_disk().engines(f"{scratch}/store")

@@ -60,8 +60,12 @@ NOT_WRITTEN: Final = 9
 The cluster has completed the request, but the output cannot be written, for example
 because the disk is full.
 """
+HUNG_UP: Final = 129
+"""The command was ended by SIGHUP, as when its terminal is closed."""
 INTERRUPTED: Final = 130
 """The command was interrupted with Ctrl-C."""
+QUIT: Final = 131
+"""The command was ended by SIGQUIT."""
 PIPE_CLOSED: Final = 141
 """The program that was reading the output closed the pipe."""
 TERMINATED: Final = 143

@@ -38,12 +38,12 @@ from kvdb.cli.runtime.console import (
     FAILED,
     NAME,
     PIPE_CLOSED,
-    TERMINATED,
     USAGE,
     error_json,
     note_json,
 )
 from kvdb.cli.runtime.progress import label_column
+from kvdb.cli.runtime.signals import status_of
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.escaping import json_escape, printable
 from kvdb.deploy.errors import DeployError
@@ -91,8 +91,8 @@ Work = Callable[..., int | None]
 
 def offline_command(work: Work) -> Work:
     """
-    Decorate an offline command so that its errors are printed as one line, and SIGTERM
-    cleans up as Ctrl-C does.
+    Decorate an offline command so that its errors are printed as one line, and
+    SIGTERM, SIGHUP and SIGQUIT clean up as Ctrl-C does.
     """
 
     @functools.wraps(work)
@@ -125,22 +125,32 @@ def _fail(status: int, text: str) -> int:
 @contextmanager
 def _in_order() -> Iterator[None]:
     """
-    Turn SIGTERM into `SystemExit` during the block, so that unfinished files are
-    removed.  A second SIGTERM kills the process.
+    Turn SIGTERM, SIGHUP and SIGQUIT into `SystemExit` during the block, so that
+    unfinished files are removed.  A second SIGTERM or SIGQUIT kills the process.
     """
+    numbers = [signal.SIGTERM] + [
+        number
+        for number in (signal.SIGHUP, signal.SIGQUIT)
+        if signal.getsignal(number) is not signal.SIG_IGN  # as under nohup
+    ]
 
     def end(number: int, frame: object) -> NoReturn:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        raise SystemExit(TERMINATED)
+        for one in numbers:
+            signal.signal(one, signal.SIG_DFL)
+        # Both the terminal and the shell send a hang-up.
+        if signal.SIGHUP in numbers:
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        raise SystemExit(status_of(number))
 
     if threading.current_thread() is not threading.main_thread():
         yield  # only the main thread can handle signals
         return
-    before = signal.signal(signal.SIGTERM, end)
+    before = {one: signal.signal(one, end) for one in numbers}
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for one, handler in before.items():
+            signal.signal(one, handler)
 
 
 def _why(error: OSError) -> str:

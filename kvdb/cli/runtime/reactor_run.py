@@ -5,6 +5,7 @@ Runs a job in a reactor, until it ends or a signal cancels it.
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -47,8 +48,8 @@ class Input:
 @define(slots=True, eq=False)
 class Run:
     """
-    Runs a job in the process's reactor.  SIGINT and SIGTERM cancel it, or are passed on
-    to the process that it runs.
+    Runs a job in the process's reactor.  The signals that end a command cancel it, or
+    are passed on to the process that it runs.
     """
 
     reactor: Any
@@ -117,6 +118,8 @@ class Run:
         if self._process is not None:
             self._process.pass_on(number)
             return
+        if self._signalled and number == signal.SIGHUP:
+            return  # both the terminal and the shell send one
         if self._signalled:
             os._exit(status_of(number))  # the second signal: exit immediately
         self._signalled = number

@@ -6,19 +6,20 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-from kvdb.cli.runtime.console import INTERRUPTED, TERMINATED
+ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+"""The signals by which a user, a terminal or a supervisor asks a command to end."""
 
 
 def handle_signals(handler: Callable[[int, Any], None]) -> None:
-    """Call `handler` at SIGINT and SIGTERM."""
-    for number in (signal.SIGINT, signal.SIGTERM):
-        # Shells start background jobs with SIGINT ignored.
+    """Call `handler` at each of the `ENDING_SIGNALS`."""
+    for number in ENDING_SIGNALS:
+        # Shells start background jobs with SIGINT ignored, and nohup ignores SIGHUP.
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, handler)
 
 
 def status_of(number: int) -> int:
     """Return the exit status of a command that the signal `number` has ended."""
-    return INTERRUPTED if number == signal.SIGINT else TERMINATED
+    return 128 + number  # as in shells

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from kvdb.backup.file_format import BadBackup
 from kvdb.common.recorded_times import describe_choice
+from kvdb.common.scratch_directory import scratch_directory
 from kvdb.offline.backups.archive import read_through
 from kvdb.offline.backups.point_in_time import (
     Rebuilt,
@@ -58,7 +58,7 @@ def temporary_store(
                 )
             yield store, list(data_warnings(contents, source.member is not None))
         return
-    with tempfile.TemporaryDirectory(prefix="kvdb-") as scratch:
+    with scratch_directory() as scratch:
         engines = disk.engines(f"{scratch}/store")
         if isinstance(source, ContinuousSource):
             with rebuilt(

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import hashlib
 import struct
-import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -43,6 +42,7 @@ from kvdb.bolt.records import (
     decode_etcd_lease,
 )
 from kvdb.common.api_limits import MAX_REVISION, MAX_TTL
+from kvdb.common.scratch_directory import scratch_directory
 from kvdb.offline.backups.archive import ContentDigest, is_key
 from kvdb.offline.directory import OfflineDisk, Progress, new_directory, write_log
 from kvdb.offline.etcd.accounts import read_accounts
@@ -213,7 +213,7 @@ def etcd_store(
     """
     copy = _Copy(source, progress, skip_hash_check, True, True)
     with (
-        tempfile.TemporaryDirectory(prefix="kvdb-") as scratch,
+        scratch_directory() as scratch,
         copy.store_in(disk.engines(f"{scratch}/store"), scratch) as store,
     ):
         yield store, copy.contents

@@ -397,6 +397,25 @@ def test_ctrl_c_on_a_terminal(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["backup"]
 
 
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGQUIT])
+def test_a_hang_up_cleans_up_unless_it_is_ignored(tmp_path: Path, number: int) -> None:
+    @offline_command.offline_command
+    def work() -> int:
+        with new_directory(real_filesystem(), str(tmp_path / "1")):
+            signal.raise_signal(number)
+        return 0
+
+    before = signal.signal(number, lambda *_: None)
+    try:
+        with pytest.raises(SystemExit) as ended:
+            work()
+        assert (ended.value.code, os.listdir(tmp_path)) == (128 + number, [])
+        signal.signal(number, signal.SIG_IGN)
+        assert work() == 0
+    finally:
+        signal.signal(number, before)
+
+
 def test_sigterm(tmp_path: Path) -> None:
     """No partial files remain."""
     before = signal.getsignal(signal.SIGTERM)
