@@ -340,7 +340,10 @@ class Installer:
             pattern = r"^ExecStart=.* snapshot save (/[\w/.-]+) "
             writable = re.findall(pattern, "".join(edited), re.MULTILINE)[-1:]
         needed = [sys.base_prefix, str(Path(__file__).resolve().parent)]
-        text = templates.unit_text(name, self._bin_dir, needed, writable=writable)
+        settings = templates.option_settings(name, wanted)
+        text = templates.unit_text(
+            name, self._bin_dir, needed, writable=writable, settings=settings
+        )
         if offered.exists():
             text = with_edits(text, name, edited[0])
         # The stamp comes before the machine's own edits, so that they remain edits.

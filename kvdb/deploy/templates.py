@@ -29,7 +29,8 @@ MEMBER_PAIR: Final = ("member.crt", "member.key")
 CLIENT_PAIR: Final = ("client.crt", "client.key")
 DATA_NAME: Final = "data"
 MEMBER_UNIT: Final = "kvdb.service"
-UNIT_FILES: Final = (MEMBER_UNIT, "kvdb-backup.service", "kvdb-backup.timer")
+BACKUP_UNIT: Final = "kvdb-backup.service"
+UNIT_FILES: Final = (MEMBER_UNIT, BACKUP_UNIT, "kvdb-backup.timer")
 
 ETC_DIRECTORY: Final = "/etc/kvdb"
 STATE_DIRECTORY: Final = "/var/lib/kvdb"
@@ -234,12 +235,22 @@ def check_bin_dir(path: str) -> str:
     return path.rstrip("/")
 
 
+def option_settings(name: str, options: Mapping[str, Any]) -> list[str]:
+    """Return the lines of the unit `name` that follow from the member's `options`."""
+    # The option is a list or a text.  Nothing but its words may get into a unit.
+    keys = re.findall(r"\w+", str(options.get("backup-recipient") or ""))
+    if name != BACKUP_UNIT or not keys:
+        return []
+    return [f"Environment=KVDB_BACKUP_RECIPIENT={','.join(keys)}"]
+
+
 def unit_text(
     name: str,
     bin_dir: str,
     needed: Sequence[str] = (),
     backups: str | None = None,
     writable: Sequence[str] = (),
+    settings: Sequence[str] = (),
 ) -> str:
     """
     Return the systemd unit `name`, for programs in `bin_dir`.
@@ -247,6 +258,7 @@ def unit_text(
     @param needed: further directories that the programs need, such as Python's.
     @param backups: the directory of the continuous backup, to which the member writes.
     @param writable: further directories to which the service writes.
+    @param settings: further lines for the section `[Service]`.
     """
     text = (files("kvdb.deploy") / "units" / name).read_text(encoding="utf-8")
     escaped = check_bin_dir(bin_dir).replace("%", "%%")
@@ -258,6 +270,7 @@ def unit_text(
         writable = [backups, *writable]
     lines = ["ProtectSystem=strict", *map(_writable_line, writable)]
     text = text.replace(lines[0], "\n".join(lines))
+    text = text.replace("\nUser=", "\n".join(["", *settings, "User="]))
     # The sandbox must not hide the installation from the service.
     directories = [f"{one}/" for one in (bin_dir, *needed, *writable)]
     if any(one.startswith(HOME_DIRECTORIES) for one in directories):

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import create_cluster
+from kvdb.deploy.apply.installed import Installed
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Installer
 from kvdb.deploy.record import read_toml
@@ -22,6 +23,7 @@ from kvdb.deploy.templates import (
 from kvdb.server.config.options import Options
 from tests.deploy.fake_system import FakeSystem
 from tests.support import ROOT
+from tests.support.age_keys import new_key
 
 
 @pytest.fixture
@@ -303,6 +305,23 @@ def test_edits_of_the_units_survive_updates(system, source):
         assert "=99999" in text and "=65536" not in text and "ProtectClock" not in text
         assert text.count("ExecStart=") == text.count('my kvdb/bin/kvdb" --tick') == 1
     assert "PrivateTmp=no" in unit.with_name("kvdb-backup.service").read_text()
+
+
+@pytest.mark.slow
+def test_the_nightly_job_follows_the_recipients(system, admin, source, tmp_path):
+    old, new = (new_key(tmp_path / name).public for name in ("old", "new"))
+    unit = system.root / "etc/systemd/system/kvdb-backup.service"
+    for value, keys in (old, old), ([old, new], f"{old},{new}"), (False, ""):
+        admin.change(evolve(admin.record, options={"backup-recipient": value}))
+        admin.refresh()
+        system.install(source, update=True)
+        lines = [one for one in unit.read_text().splitlines() if "RECIPIENT" in one]
+        assert lines == ([f"Environment=KVDB_BACKUP_RECIPIENT={keys}"] if keys else [])
+        # In a directory that is made from the machines, the line would pin the key.
+        files = {one.name: one.read_text() for one in system.root.glob("etc/**/*.*")}
+        described = {"files": files, "version": "", "bin_dir": "", "is_running": True}
+        found = Installed.parse(admin.record.machines[0].host, described)
+        assert "RECIPIENT" not in found.units(admin.record)[unit.name]
 
 
 def test_no_key_stays_in_the_home_of_the_user_who_installs(system, source):

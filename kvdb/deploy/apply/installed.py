@@ -100,11 +100,17 @@ class Installed:
             name: with_edits(
                 with_stamp(templates.unit_text(name, record.bin_dir)),
                 name,
-                without_stamp(self.files[name]),
+                self._own_unit_text(name),
             )
             for name in templates.UNIT_FILES
             if self.files[name]
         }
+
+    def _own_unit_text(self, name: str) -> str:
+        """Return a unit without the lines that must go on following the options."""
+        derived = templates.option_settings(name, self.options)
+        lines = without_stamp(self.files[name]).splitlines(keepends=True)
+        return "".join(line for line in lines if line.strip() not in derived)
 
 
 def common_authorities(found: Sequence[Installed]) -> list[x509.Certificate]:
