@@ -183,6 +183,7 @@ class BackupStatus:
     @ivar error: why the last attempt to back up failed; None if it succeeded.
     @ivar warning: another problem of the backup, such as a loss; None if there is none.
     @ivar history: the name of the history that the cluster writes; None if unknown.
+    @ivar encrypted: whether the member has a `--backup-recipient`.
     """
 
     url: str
@@ -193,6 +194,7 @@ class BackupStatus:
     error: str | None = None
     warning: str | None = None
     history: str | None = None
+    encrypted: bool = False
 
 
 @frozen(slots=True)

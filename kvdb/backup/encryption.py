@@ -23,6 +23,7 @@ from attrs import define, field
 
 from kvdb.backup.pieces import PieceFile, pieces_of
 from kvdb.backup.storage.interface import DamagedObject, MissingKey, StorageError
+from kvdb.common.saved_text import decode_text, unquoted
 
 AGE_MAGIC: Final = b"age-encryption.org/v1\n"
 
@@ -117,7 +118,11 @@ class Identities:
             raise MissingKey(
                 f"the file in {IDENTITY_VARIABLE} cannot be read: {error.strerror}"
             ) from None
-        lines = map(str.strip, data.decode(errors="replace").splitlines())
+        try:
+            lines = decode_text(data).splitlines()
+        except ValueError:  # a comment may have any encoding
+            lines = data.decode(errors="replace").splitlines()
+        lines = [unquoted(one) for one in lines]
         texts = [one for one in lines if one and not one.startswith("#")]
         try:
             keys = [age.x25519.Identity.from_str(one) for one in texts]

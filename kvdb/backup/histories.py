@@ -45,11 +45,13 @@ class Notice(Enum):
     @cvar LOST: the history was begun, or begun again, because the backups had vanished.
     @cvar FORKED: the history was begun because a copy of the cluster wrote to another.
     @cvar SHARED: a copy of the cluster has left this history.
+    @cvar PLAIN: the history continues an encrypted backup without encryption.
     """
 
     LOST = "lost"
     FORKED = "forked"
     SHARED = "shared"
+    PLAIN = "plain"
 
     def object_name(self, history: str) -> str:
         """The name of the object that attaches this notice to `history`."""

@@ -23,6 +23,9 @@ NEWEST_MARKER: Final = "newest"
 OLDEST_MARKER: Final = "oldest"
 """The object that names the oldest full backup that pruning has kept."""
 
+RECIPIENTS: Final = "recipients"
+"""The object that shows a change of the public keys (`kvdb.backup.recipients`)."""
+
 CLAIMS: Final = "claims"
 FULLS: Final = "full"
 SEGMENTS: Final = "log"

@@ -37,6 +37,14 @@ from kvdb.backup.owner import (
     read_owner,
     write_owner,
 )
+from kvdb.backup.recipients import (
+    UNENCRYPTED,
+    RecipientsRecord,
+    is_encrypted,
+    read_recipients,
+    recipients_digest,
+    write_recipients,
+)
 from kvdb.backup.retention import Retention
 from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.backup.writer import Position, Writer
@@ -57,6 +65,10 @@ _EXPLANATIONS: Final = {
         "two writers have used the backup in {url}: a copy of this cluster, such as a"
         " cloned machine, has parted from the history {history}, which is not pruned"
         " meanwhile.  Stop the other writer"
+    ),
+    Notice.PLAIN: (
+        "the backup in {url} was encrypted, but the history {history} is now stored"
+        " UNENCRYPTED: give every member --backup-recipient.  If this is intended"
     ),
 }
 
@@ -112,12 +124,17 @@ class Claimant:
     @ivar has_backed_up: whether the place is known to have held a backup.
     @ivar foreign: histories that the leader has found to hold another copy's entries.
     @ivar random_bits: 16 bits that name a new history, if one is needed.
+    @ivar recipients: the public keys to which the leader encrypts; None for a writer
+        that stores no segments, and so does not change the history's keys.
+    @ivar applied_index: the last entry that the leader has applied.
     """
 
     is_upgraded: bool = False
     has_backed_up: bool = False
     foreign: Collection[str] = ()
     random_bits: int = 0
+    recipients: Collection[str] | None = None
+    applied_index: int = 0
 
 
 @frozen(slots=True, kw_only=True)
@@ -129,12 +146,15 @@ class Claim:
     @ivar position: where to continue; None if it has no full backup.
     @ivar is_certain: whether the cluster has no other history that might be its own.
     @ivar notice: a warning for operators; empty if there is none.
+    @ivar recipients_index: a full backup before this index, or a segment after such a
+        backup, may have been stored for other public keys than the claimant's.
     """
 
     history: str
     position: Position | None
     is_certain: bool
     notice: str
+    recipients_index: int = 0
 
 
 @define(slots=True, eq=False)
@@ -152,6 +172,7 @@ class Place:
     writer: Writer = field(init=False)
     _history: str = field(default="", init=False)
     _entries: frozenset[str] = field(default=frozenset(), init=False)
+    _never_encrypted: str | None = field(default=None, init=False)  # a history
 
     def __attrs_post_init__(self) -> None:
         self.writer = Writer(self.storage, marks_segments=False)
@@ -183,6 +204,7 @@ class Place:
             self.notes.note_backed_up(storage.url)
         elif claimant.has_backed_up or self.notes.has_backed_up(storage.url):
             self._note_loss(name or f"{owner.cluster_id:016x}")
+        recipients_index = self._record_recipients(owner, claimant)
         self._entries = list_entries(storage)
         if name and history_names(self._entries) != {name}:
             self._record_seen(name)
@@ -194,6 +216,7 @@ class Place:
             position=position,
             is_certain=is_certain,
             notice=next(notices, ""),
+            recipients_index=recipients_index,
         )
 
     def is_unchanged(self) -> bool:
@@ -279,6 +302,49 @@ class Place:
             storage.put(Notice.SHARED.object_name(one.name), b"\n")
         register(storage, name, names, is_fork=bool(left))
         return name
+
+    def _record_recipients(self, owner: Owner, claimant: Claimant) -> int:
+        """Record the claimant's public keys, and return since which index they hold."""
+        if claimant.recipients is None:
+            return 0
+        digest = recipients_digest(claimant.recipients)
+        record = read_recipients(self.writer.storage)
+        is_same = record is not None and record.digest == digest
+        # A later index is from before the data was replaced by an older copy.  No full
+        # backup could reach it, so one would follow another.
+        if record and is_same and record.since_index <= claimant.applied_index:
+            return record.since_index
+        notice = Notice.PLAIN.object_name(self._history or f"{owner.cluster_id:016x}")
+        # The notice changes first, so that the next claim repeats an interrupted step.
+        if is_same:
+            pass
+        elif digest != UNENCRYPTED:
+            if notice in list_entries(self.storage):
+                self.storage.delete([notice])
+        elif record is not None or self._was_encrypted(owner):
+            self.storage.put(notice, b"\n")
+        else:
+            return 0
+        record = RecipientsRecord(digest, claimant.applied_index)
+        write_recipients(self.writer.storage, record)
+        return record.since_index
+
+    def _was_encrypted(self, owner: Owner) -> bool:
+        """Whether the history is encrypted, or is empty and follows one that is."""
+        if self._never_encrypted == self._history:
+            return False  # looking again would begin to download a full backup
+        storage = self.storage
+        found = is_encrypted(storage, self._history)
+        if found is None:
+            clusters = {owner.cluster_id, self.notes.origin()}
+            found = any(
+                is_encrypted(storage, name)
+                for name in sorted(history_names(list_entries(storage)))
+                if int(name[:16], 16) in clusters
+            )
+        if not found:
+            self._never_encrypted = self._history
+        return found
 
     def _note_loss(self, name: str) -> None:
         """Record that the backups have vanished, unless they were left on purpose."""

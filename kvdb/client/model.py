@@ -339,6 +339,7 @@ class BackupStatus:
     @ivar error: why the last attempt to back up failed; None if it succeeded.
     @ivar warning: another problem of the backup, such as a loss; None if there is none.
     @ivar history: the name of the history that the cluster writes; None if unknown.
+    @ivar encrypted: whether the member reports that it encrypts the backup.
     """
 
     url: str
@@ -349,6 +350,7 @@ class BackupStatus:
     error: str | None
     warning: str | None = None
     history: str | None = None
+    encrypted: bool = False
 
 
 @frozen(slots=True)
@@ -758,6 +760,7 @@ def _backup_status_of(value: Any, endpoint: str) -> BackupStatus | None:
         error=fields.maybe_text("error"),
         warning=fields.maybe_text("warning") if "warning" in value else None,
         history=fields.maybe_text("history") if "history" in value else None,
+        encrypted=value.get("encrypted") is True,
     )
 
 

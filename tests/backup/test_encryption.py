@@ -116,3 +116,11 @@ def test_bad_recipients_are_not_repeated(key):
         with pytest.raises(ValueError, match="public key") as raised:
             parse_recipients(text)
         assert not text or text not in str(raised.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("comment", ["", "# clé\r\n"])
+def test_a_key_file_as_windows_saves_it(storage, key, encoding, comment):
+    storage.put_stream("a", [b"data"])
+    key.path.write_bytes(f"{comment}{key.identity}\r\n".encode(encoding))
+    assert storage.get("a") == b"data"

@@ -431,6 +431,18 @@ def test_snapshot_save(shell: Shell, tmp_path: Path, on_terminal: bool) -> None:
     assert found == {"file": str(file), "bytes": 3036}
 
 
+def test_an_unencrypted_snapshot_is_not_taken_for_an_encrypted_one(shell, tmp_path):
+    file = tmp_path / "x.backup.age"
+    assert shell.run("snapshot", "save", str(file))[0] == 2
+    assert "would not be encrypted" in shell.error and not file.exists()
+    file.write_bytes(b"age-encryption.org/v1\n")
+    assert shell.run("snapshot", "save", str(tmp_path))[0] == 0
+    assert "not encrypted, unlike an earlier one in its directory" in shell.error
+    file = file.rename(tmp_path / "x")
+    assert shell.run("snapshot", "save", str(file))[0] == 0
+    assert "not encrypted, unlike the file that it has replaced" in shell.error
+
+
 def test_snapshot_to_standard_output(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

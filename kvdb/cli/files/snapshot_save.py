@@ -3,7 +3,8 @@
 
 Rules: the backup is written to `FILE.part`, and renamed to `FILE` only when it is
 complete and durable.  On standard output it is streamed, and only the exit status says
-whether it is complete.  In a directory, see `kvdb.cli.files.backup_directory`.
+whether it is complete.  In a directory, see `kvdb.cli.files.backup_directory`.  An
+unencrypted backup is refused, or gets a warning, wherever encryption seems intended.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import stat
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -26,7 +27,7 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-from kvdb.backup.encryption import encrypt, parse_recipients
+from kvdb.backup.encryption import AGE_MAGIC, encrypt, parse_recipients
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.pieces import pieces_of, read_by
 from kvdb.backup.storage.destination import is_continuous, is_url, open_storage
@@ -45,6 +46,7 @@ from kvdb.cli.runtime.progress import label_column
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.stale_reads import stale_option, stale_reads
 from kvdb.cli.runtime.whole_file import whole_or_not_at_all
+from kvdb.client.errors import ClientError
 from kvdb.store.store_state import StoreFormatError
 
 STANDARD_OUTPUT: Final = "-"
@@ -107,6 +109,11 @@ def save(
             return _save_in(file, keep, stale, recipients)
     if keep is not None:
         raise click.UsageError(f"--keep requires a directory that exists: {file}")
+    if not recipients and file.lower().endswith(".age"):
+        raise click.UsageError(
+            f"{file} would not be encrypted: give a public key with --recipient, or"
+            " choose a name without .age"
+        )
 
     async def job(session: Session) -> None:
         if file == STANDARD_OUTPUT:
@@ -117,8 +124,10 @@ def save(
             with _encrypting(session, recipients) as plain:
                 size = await _load(session, plain, "standard output", stale)
             session.note(f"standard output: {size_text(size)}", bytes=size)
+            await _warn_unencrypted(session, recipients)
             return
         path = Path(os.path.realpath(file))
+        precedent = _encrypted_precedent(path)
         part = path.with_name(path.name + ".part")
         with whole_or_not_at_all(part, lambda: path) as out:
             with _encrypting(out, recipients) as plain:
@@ -129,6 +138,7 @@ def save(
             _warn_later(session, path)
         fields = {"file": file, "bytes": size} | ({"stale": True} if stale else {})
         session.result(fields, f"{file}: {size_text(size)}")
+        await _warn_unencrypted(session, recipients, precedent)
 
     return job
 
@@ -140,6 +150,7 @@ def _save_in(
 
     async def job(session: Session) -> None:
         made: list[Verified] = []
+        precedent = _encrypted_precedent(Path(directory))
 
         def name() -> Path:
             if not recipients:
@@ -166,6 +177,7 @@ def _save_in(
             session.json(fields | ({"stale": True} if stale else {}))
         else:
             session.line(f"{path}: {size_text(size)}")
+        await _warn_unencrypted(session, recipients, precedent)
 
     return job
 
@@ -223,8 +235,45 @@ def _save_to_url(url: str, recipients: Sequence[str]) -> Job:
         name = f"{folders[0]}/{full.name}"
         fields = {"file": name, "bytes": size, "revision": full.revision}
         session.result(fields, f"{name}: {size_text(size)}")
+        await _warn_unencrypted(session, recipients)
 
     return job
+
+
+def _encrypted_precedent(path: Path) -> str:
+    """Describe an encrypted backup at or in `path`; empty if there is none."""
+    with suppress(OSError):
+        if path.is_dir():
+            if any(name.endswith(".backup.age") for name in os.listdir(path)):
+                return "an earlier one in its directory"
+        else:
+            with path.open("rb") as file:
+                if file.read(len(AGE_MAGIC)) == AGE_MAGIC:
+                    return "the file that it has replaced"
+    return ""
+
+
+async def _warn_unencrypted(
+    session: Session, recipients: Sequence[str], precedent: str = ""
+) -> None:
+    """
+    Warn of a backup that was saved without `recipients`, if others are encrypted.
+
+    @param precedent: describes such another backup, if the caller knows one.
+    """
+    if recipients:
+        return
+    if not precedent:
+        # The backup is saved, so a failure of this request must not fail the command.
+        with suppress(ClientError):
+            backup = (await session.client.status()).backup
+            if backup is not None and backup.encrypted:
+                precedent = "the cluster's continuous backup"
+    if precedent:
+        session.note(
+            f"WARNING: this backup is not encrypted, unlike {precedent}: give a public"
+            " key with --recipient or KVDB_BACKUP_RECIPIENT"
+        )
 
 
 def _warn_later(session: Session, path: Path) -> None:

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import io
 import threading
 from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
-from kvdb.backup.catalog import list_fulls
-from kvdb.backup.encryption import AGE_MAGIC
-from kvdb.backup.histories import folder_of
 from kvdb.backup.link import SAVED_CHAIN, first_link
 from kvdb.backup.names import Full
 from kvdb.backup.owner import Owner
-from kvdb.backup.pieces import PieceFile
 from kvdb.backup.place import Claimant, Place
+from kvdb.backup.recipients import is_encrypted
 from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
@@ -60,25 +56,15 @@ def upload(
         raise StorageError(
             f"{storage.url} has several histories of this cluster: save to a file"
         )
-    if isinstance(storage, EncryptedStorage) and not storage.recipients:
-        _check_unencrypted(folder_of(storage.inner, claim.history))
+    is_plain = isinstance(storage, EncryptedStorage) and not storage.recipients
+    if is_plain and is_encrypted(storage, claim.history):
+        raise StorageError(
+            f"nothing was stored, because the backup in {place.writer.storage.url} is"
+            " encrypted: give its public key with --recipient"
+        )
     link = first_link(SAVED_CHAIN, None) if claim.history else ""
     header = place.writer.put_full(pieces(), link)
     index, revision = header.applied_index, header.revision
     if stored_in is not None:
         stored_in(place.writer.storage.url)
     return Full(index, revision, header.time_ms, contents.size, link)
-
-
-def _check_unencrypted(history: Storage) -> None:
-    """Refuse to add readable data to a history whose owner has it encrypted."""
-    fulls = list_fulls(history)
-    fulls = [one for one in fulls if not one.is_saved_by_hand] or fulls
-    if not fulls:
-        return
-    with io.BufferedReader(PieceFile(history.stream(fulls[-1].name))) as file:
-        if file.read(len(AGE_MAGIC)) == AGE_MAGIC:
-            raise StorageError(
-                f"nothing was stored, because the backup in {history.url} is encrypted:"
-                " give its public key with --recipient"
-            )

@@ -1,6 +1,7 @@
 // Downloads a backup of the member that serves the page.
 
 import { ask, hasCredentials, Problem, url } from "./api.js";
+import { isBackupEncrypted } from "./continuous_backup.js";
 import { capital } from "./dialogs.js";
 import { announce, byId, make, offer, say } from "./dom.js";
 import { onRights, whyNot } from "./rights.js";
@@ -19,13 +20,16 @@ function save(address, name = "") {
 }
 
 async function download() {
-  if (isStale()) announce("This member's own data is being downloaded. The backup may lack the latest writes.");
+  const what = isStale()
+    ? "This member's own data is being downloaded. The backup may lack the latest writes."
+    : "The backup is being downloaded.";
+  if (isBackupEncrypted()) announce(`${what} Unlike the continuous backup, it is not encrypted.`);
+  else if (isStale() || hasCredentials()) announce(what);
   if (!hasCredentials()) {
     save(url(readPath(PATH)));
     return;
   }
   // The browser cannot add the credentials to a download of its own.
-  if (!isStale()) announce("The backup is being downloaded.");
   const answer = await ask(readPath(PATH), { timeout: TIMEOUT_MS, expect: 200 });
   if (answer.headers.get("content-type") !== TYPE) throw new Problem(0, "the response is not a backup");
   let whole;

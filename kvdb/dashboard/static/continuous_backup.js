@@ -7,10 +7,15 @@ import { count, duration, plural } from "./format.js";
 const ago = (seconds) => (typeof seconds !== "number" ? "none yet" : seconds < 1 ? "just now" : `${duration(seconds)} ago`);
 
 let shownError = null;
+let encrypted = false;
+
+/** Whether the member encrypts the continuous backup. */
+export const isBackupEncrypted = () => encrypted;
 
 /** `backup` is missing if continuous backup is off, or if the member's release lacks it. */
 export function showContinuousBackup(backup) {
   byId("continuous").hidden = !backup;
+  encrypted = backup?.encrypted === true;
   if (!backup) return;
   const error = backup.error ?? null;
   const exists = typeof backup.age_seconds === "number";

@@ -64,6 +64,7 @@ class Claimed:
     history: str = ""
     is_certain: bool = True
     notice: str = ""
+    recipients_index: int = 0
 
 
 class BackupDestination(Protocol):

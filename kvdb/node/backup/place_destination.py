@@ -63,6 +63,7 @@ class PlaceDestination:
                 history=claim.history,
                 is_certain=claim.is_certain,
                 notice=claim.notice,
+                recipients_index=claim.recipients_index,
             )
 
         return self._call(work)

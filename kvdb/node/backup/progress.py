@@ -50,8 +50,8 @@ class BackupProgress(PumpObserver):
     @ivar full_at: when the newest full backup was started; None if unknown.
     @ivar gaps: the number of gaps between the retained chains.
     @ivar error: why the leader's last attempt failed; empty if it succeeded.
-    @ivar notice: a lasting warning that is recorded in the storage; empty if none is.
     @ivar history: the name of the history that the cluster writes; empty if unknown.
+    @ivar notice: a warning about what the storage holds; empty if there is none.
     @ivar is_unshared: whether this member, on becoming the leader, did not find what an
         earlier leader had stored at the same URL.
     """
@@ -115,6 +115,13 @@ class BackupProgress(PumpObserver):
             if found := self.latest_report(member):
                 yield member, found[0], found[1].backup
 
+    def members_agree(self) -> bool:
+        """Whether all members that report a backup have the same URL and keys."""
+        return all(
+            report is None or report.url_digest == self._digest
+            for _, _, report in self._other_reports()
+        )
+
     def _age(self, since: float | None) -> float | None:
         if since is None:
             return None
@@ -154,6 +161,7 @@ class BackupProgress(PumpObserver):
             error=self.error or None,
             warning=next(self._other_warnings(), None),
             history=self.history or None,
+            encrypted=bool(self.pump.settings.backup_recipients),
         )
 
     def unprotected_seconds(self) -> float:

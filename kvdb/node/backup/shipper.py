@@ -20,6 +20,8 @@ Rules:
   A history that a copy of the cluster has continued is left for a new one.
 * Only applied entries are shipped.  They are the same on all members, so a deposed
   leader may finish its upload.
+* After a change of the recipients a full backup follows, and the status warns until it
+  is stored, because the new keys open nothing before it.
 * An error of a task is shown and retried, and never stops the member.
 """
 
@@ -105,6 +107,16 @@ PREDECESSOR_SECONDS: Final = 5.0
 """How long a new leader waits for its predecessor's last upload, if its own log begins
 after the end of the backup.  That is so on a member that has just joined."""
 
+DISAGREEMENT_SECONDS: Final = 600.0
+"""The least time between full backups that changes of the recipients cause while the
+members disagree about them.  Otherwise each change of leader could cause one."""
+
+_NEW_RECIPIENTS: Final = (
+    "the newest full backup may be for other keys than those in --backup-recipient:"
+    " keep the earlier private key, because a restore needs it until the next full"
+    " backup is stored"
+)
+
 
 def _doubled(pause: float) -> float:
     return min(2 * pause, MAX_RETRY_SECONDS)
@@ -164,6 +176,9 @@ class BackupShipper(PumpObserver):
     _was_upgraded: bool = False  # at the last claim
     # The index and revision at which it stopped leading, until they are shipped.
     _owed: tuple[int, int] | None = None
+    _led_until: tuple[int, int] = (0, 0)  # the same, but also after they are shipped
+    _notice: str = ""  # at the last claim
+    _recipients_index: int = 0  # see `kvdb.backup.place.Claim`
     _waits_until: float = -math.inf
     _next_check: float = -math.inf
     # The index of that chain's full backup; None until it is completely stored.
@@ -216,6 +231,7 @@ class BackupShipper(PumpObserver):
         """Forget the state of the storage, which another leader may change."""
         if self._claimed is not None:
             self._owed = self.pump.store.applied_index, self.pump.store.revision
+            self._led_until = self._owed
         self._waits_until = self.pump.clock.seconds() + PREDECESSOR_SECONDS
         self._claimed = None
         self._next_round = self._next_prune = -math.inf
@@ -249,8 +265,24 @@ class BackupShipper(PumpObserver):
         pump, now = self.pump, self.pump.clock.seconds()
         if self._full_index is None or self.progress.full_at is None:
             return True
-        is_old = now - self.progress.full_at >= pump.settings.backup_full_interval
+        age = now - self.progress.full_at
+        if self._has_new_recipients():
+            if self.progress.members_agree():
+                return True
+            # One member that lacks the option must not expose the whole store at once.
+            if pump.settings.backup_recipients and age >= DISAGREEMENT_SECONDS:
+                return True
+        is_old = age >= pump.settings.backup_full_interval
         return is_old and pump.store.applied_index > self._full_index
+
+    def _has_new_recipients(self) -> bool:
+        """Whether the recipients have changed since the chain's newest full backup."""
+        full = self._full_index
+        return full is not None and full < self._recipients_index
+
+    def _show_notice(self) -> None:
+        pending = _NEW_RECIPIENTS if self._has_new_recipients() else ""
+        self.progress.notice = self._notice or pending
 
     def _start(self, task: str, step: str, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` as the task `task`, and record its error under the name `step`."""
@@ -341,7 +373,11 @@ class BackupShipper(PumpObserver):
             self._history = found.history
             if not self._link and self._cursor is not None:
                 self._link = self._first_link(UPGRADED_CHAIN, self._cursor)
-        self.progress.notice, self.progress.history = found.notice, found.history
+        self.progress.history = found.history
+        if found.notice and found.notice != self._notice:
+            log.warn("{notice}", notice=found.notice)
+        self._notice, self._recipients_index = found.notice, found.recipients_index
+        self._show_notice()
         if term != self._claimed_term:
             self._claimed_term = term
             is_short = self.progress.index > (end.index if end else 0)
@@ -352,6 +388,7 @@ class BackupShipper(PumpObserver):
         # whose first full backup is still being uploaded.
         if upload is None or (upload is self._upload and self._full_index is not None):
             self._continue_at(end, is_own)
+            self._show_notice()
         if not self._needs_full():
             # An upload that has failed may have been stored, and then is not repeated.
             self._record("full backup", None)
@@ -366,6 +403,8 @@ class BackupShipper(PumpObserver):
                 has_backed_up=self.progress.index > 0,
                 foreign=frozenset(self._foreign),
                 random_bits=pump.random.getrandbits(16),
+                recipients=pump.settings.backup_recipients,
+                applied_index=pump.store.applied_index,
             )
             found = await self.destination.claim(
                 pump.store.cluster_id, instances, claimant
@@ -598,6 +637,7 @@ class BackupShipper(PumpObserver):
             self._claimed = None  # it was stored after all, which the next claim finds
             raise _Abandoned
         self._full_index, self.progress.full_at = index, begun
+        self._show_notice()
         self._known_since.setdefault(index, clock.seconds())
         self._full_retry_seconds = 1.0
         self._next_prune = -math.inf
@@ -688,7 +728,11 @@ class BackupShipper(PumpObserver):
         if "segments" in self._tasks:
             await self._tasks["segments"]
         self._check_running()
-        if self._instances():
+        if not self.pump.leading and not self.progress.members_agree():
+            # Later entries would follow the successor's full backup, but be encrypted
+            # to other keys.
+            self._start("segments", "segments", self._ship_last(self._led_until))
+        elif self._instances():
             self._start("segments", "segments", self._ship_round())
         # An aborted full backup needs a moment to remove its partial upload.
         await DeferredList([*self._tasks.values()])

@@ -27,10 +27,11 @@ from kvdb.backup.file_format import HEADER_BYTES, BadBackup, decode_header
 from kvdb.backup.histories import History, choose_history, selector
 from kvdb.backup.names import Full, Segment
 from kvdb.backup.owner import read_owner
-from kvdb.backup.storage.interface import Storage
+from kvdb.backup.storage.interface import MissingKey, Storage
 from kvdb.common.recorded_times import exact_utc
 from kvdb.offline.backups.fetch_ahead import Start, in_thread
 from kvdb.offline.backups.replay import BadObject, ObjectReader, Replay
+from kvdb.offline.backups.saved_fallback import load_saved
 from kvdb.offline.backups.time_choice import index_at
 from kvdb.offline.directory import Progress
 from kvdb.store.engine.base import Engines
@@ -170,24 +171,30 @@ def rebuilt(
             (f for f in catalog.fulls if f > bases[-1] and not f.is_saved_by_hand), None
         )
         bases = _usable(catalog, bases, until)
-        periods = catalog.periods(
-            _load_newest(replay, bases, damage, storage.url), until
-        )
-        is_reached = _advance(replay, reader, periods[0], revision, index, damage)
-        store = replay.store
-        for fork in (fork for one in periods for fork in one.forks):
-            is_before = (revision or index) and store.applied_index <= fork.index
-            if not is_before and (revision is None or revision > fork.revision):
-                raise BadBackup(f"{storage.url}: {describe_fork(place, history, fork)}")
-        if revision is not None:
-            is_reached |= store.revision == revision
-        elif index is not None:
-            is_reached = store.applied_index == index
-        else:
-            is_reached = store.applied_index == periods[-1].last
-            is_reached &= not periods[-1].missing
-        if not is_reached:
-            raise BadBackup(f"{storage.url}: {_why_not(store, periods, damage)}")
+        try:
+            periods = catalog.periods(
+                _load_newest(replay, bases, damage, storage.url), until
+            )
+            is_reached = _advance(replay, reader, periods[0], revision, index, damage)
+            store = replay.store
+            for fork in (fork for one in periods for fork in one.forks):
+                is_before = (revision or index) and store.applied_index <= fork.index
+                if not is_before and (revision is None or revision > fork.revision):
+                    choice = describe_fork(place, history, fork)
+                    raise BadBackup(f"{storage.url}: {choice}")
+            if revision is not None:
+                is_reached |= store.revision == revision
+            elif index is not None:
+                is_reached = store.applied_index == index
+            else:
+                is_reached = store.applied_index == periods[-1].last
+                is_reached &= not periods[-1].missing
+            if not is_reached:
+                raise BadBackup(f"{storage.url}: {_why_not(store, periods, damage)}")
+        except (BadBackup, MissingKey) as failure:
+            periods = catalog.periods(until=until)
+            damage = [load_saved(replay, catalog, periods, revision, index, failure)]
+            store = replay.store
         warnings = [f"{text}, but this restore did not need it" for text in damage]
         end_ms = periods[-1].end_ms
         is_at_end = until is None and store.applied_index == periods[-1].last

@@ -415,6 +415,7 @@ _STATUS: Final[dict[str, Json]] = {
             "error": nullable(string("Why the last attempt failed, if it did.")),
             "warning": nullable(string("Another problem of the backup, if any.")),
             "history": nullable(string("The history that it writes, if known.")),
+            "encrypted": boolean("Whether this member has a `--backup-recipient`."),
         },
     ),
     "Identity": record(

@@ -5,19 +5,17 @@ import re
 import pytest
 
 from kvdb.backup.catalog import Catalog
-from kvdb.backup.encryption import AGE_MAGIC, Identities
+from kvdb.backup.encryption import AGE_MAGIC
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.histories import Selection, read_histories
 from kvdb.backup.owner import read_layout
-from kvdb.backup.place import Place, VolatileNotes
-from kvdb.backup.storage.encrypted import EncryptedStorage
+from kvdb.backup.place import Place
 from kvdb.backup.storage.interface import StorageError
 from kvdb.node.backup.place_destination import PlaceDestination
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
-from kvdb.store.releases import MAX_VERSION
-from tests.backup.memory import MemoryStorage
-from tests.backup.shipped import restored, state_of
-from tests.node.backup.reporting import Reporting, warns
+from tests.backup.shipped import restored
+from tests.node.backup.backed_up import BackedUp
+from tests.node.backup.reporting import warns
 from tests.node.cluster import url
 from tests.support.age_keys import new_key
 
@@ -25,38 +23,6 @@ from tests.support.age_keys import new_key
 @pytest.fixture(params=["plain", "encrypted"])
 def key(request, tmp_path):
     return new_key(tmp_path / "key") if request.param == "encrypted" else None
-
-
-class BackedUp(Reporting):
-    """
-    A cluster in which each member has its own writer, and at most the public `key`.
-
-    @ivar readable: the place, as someone with the private key reads it.
-    """
-
-    def __init__(self, size=1, place=None, check_seconds=0.0, key=None, **settings):
-        self.place, self.check_seconds = place or MemoryStorage(), check_seconds
-        identities = Identities.of(key.environ if key else {})
-        self.readable = EncryptedStorage(self.place, identities)
-        settings["backup_recipients"] = (key.public,) if key else ()
-        super().__init__(size, None, **settings)
-        self.versions = dict.fromkeys(self.machines, MAX_VERSION)
-        self.notes = {node_id: VolatileNotes() for node_id in self.machines}
-        for node_id in self.machines:
-            self.reopen(node_id)
-
-    def reopen(self, node_id):
-        recipients = self.settings.backup_recipients
-        storage = EncryptedStorage(self.place, Identities(""), recipients)
-        place = Place(storage, self.notes[node_id])
-        return self.restart(node_id, PlaceDestination(place, self.check_seconds))
-
-    def back_up(self, key=b"k"):
-        self.put(self.leader(), key, b"v")
-        self.wait(1.5)
-
-    def state(self):
-        return state_of(self.leader().store)
 
 
 def clones(check_seconds, key):
