@@ -11,7 +11,7 @@ from kvdb.client.sync import Client
 numbers = itertools.count()
 while not pathlib.Path("stop").exists():
     # Each client makes new connections, which the current certificates must allow.
-    with Client(profile="kvdb-cluster/client-app", timeout=60) as client:
+    with Client(profile=sys.argv[2], timeout=60) as client:
         for number in itertools.islice(numbers, 10):
             client.put(f"{sys.argv[1]}{number}", str(number))
             print(number, flush=True)
@@ -26,13 +26,15 @@ class Writer:
     It stores each of the numbers 0, 1, 2... under the key `prefix` + number.
     """
 
-    def __init__(self, machines, prefix="/app/"):
+    def __init__(self, machines, prefix="/app/", profile="kvdb-cluster/client-app"):
         self._home = machines.home()
         (self._home / "stop").unlink(missing_ok=True)
         self._log = machines.directory / "acknowledged"
         with self._log.open("w") as log:
             self.process = machines.start(
-                ["python", "-c", WRITER, prefix], stdout=log, stderr=subprocess.PIPE
+                ["python", "-c", WRITER, prefix, profile],
+                stdout=log,
+                stderr=subprocess.PIPE,
             )
 
     def acknowledged(self):

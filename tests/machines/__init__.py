@@ -5,6 +5,11 @@ Installs and maintains clusters on Debian machines with real systemd, sshd and s
     containers.py   boots the machines under systemd-nspawn, and removes them
     site.py         counts commands, and checks that no write and no option is lost
     observe.py      asks each member how it behaves, from the administrator's machine
-    steps.py        what the administrator types
+    watch.py        looks for an address that serves an empty store, from there too
+    bucket.py       gives every machine an S3 server on its loopback address
+    steps.py        what the administrator types to install and maintain a cluster
+    years.py        the same, once the directory and the machines have drifted apart
+    disasters.py    the same, to restore and to recover
+    scenarios.py    the order of the steps
     __main__.py     runs the steps, and prints how many commands each has taken
 """

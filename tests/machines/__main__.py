@@ -16,10 +16,13 @@ import shutil
 import signal
 import sys
 import time
+from contextlib import nullcontext
 
+from tests.machines.bucket import bucket
 from tests.machines.containers import Machines, Unavailable, check_boot, check_host
+from tests.machines.scenarios import SCENARIOS
 from tests.machines.site import Site
-from tests.machines.steps import SCENARIOS, resume
+from tests.machines.steps import resume
 from tests.machines.supplies import Supplies
 from tests.support import ROOT
 
@@ -47,15 +50,20 @@ def run(scenario, names, supplies):
     elif not directory.exists():
         sys.exit(f"{steps[0].__name__} requires the machines of {first.__name__}")
     print(f"{scenario.name}: commands and journals are in {directory}", flush=True)
-    with Machines(directory, supplies, scenario.released) as machines:
+    with (
+        Machines(directory, supplies, scenario.released) as machines,
+        bucket(machines) if scenario.has_bucket else nullcontext(),
+    ):
         try:
             if first not in steps:
                 resume(Site(machines))
             for step in steps:
                 began = time.monotonic()
                 site = Site(machines)
-                step(site)
-                site.check()
+                is_watched = scenario.is_watched and step is not first
+                with site.watched() if is_watched else nullcontext():
+                    step(site)
+                    site.check()
                 print(
                     f"  {step.__name__:<18} commands: {site.commands}"
                     f"   acknowledged writes: {site.writes:<6}"

@@ -35,7 +35,11 @@ USER = "alice"
 """The administrator's account on every machine, which may use sudo."""
 
 ADDRESSES = {ADMIN: "10.79.0.254"} | {f"db{n}": f"10.79.0.{n}" for n in (1, 2, 3, 4)}
-PROGRAMS = ("debootstrap", "systemd-nspawn", "ip", "unshare", "nsenter", "pgrep")
+HOSTS = tuple(host for host in ADDRESSES if host != ADMIN)
+PROGRAMS = (
+    *("debootstrap", "systemd-nspawn", "ip", "unshare", "nsenter", "pgrep"),
+    "rclone",
+)
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 BOOT_SECONDS = 120
 COMMAND_SECONDS = 1200
@@ -54,7 +58,7 @@ def check_host():
     if missing := [name for name in PROGRAMS if not shutil.which(name)]:
         raise Unavailable(
             f"{', '.join(missing)} not found:"
-            " apt-get install debootstrap systemd-container iproute2 procps"
+            " apt-get install debootstrap systemd-container iproute2 procps rclone"
         )
     trial = "mount -t tmpfs none /run && ip link add trial type bridge"
     try:
@@ -207,6 +211,14 @@ class Container:
         self.boot()
         self.wait_until_booted()
 
+    def erase(self):
+        """Kill the machine, and boot it with the disk of a new one."""
+        self.kill()
+        self.stop()
+        for name in ("upper", "work"):
+            shutil.rmtree(self._directory / name)
+        self.boot()
+
     def kill(self):
         """End all processes of the machine at once."""
         if self.is_running:
@@ -277,21 +289,36 @@ class Machines:
 
     def _add_user(self):
         """Create the administrator's account, with a key that opens every machine."""
-        for host in self.containers:
-            self.as_root(
-                host,
-                f"useradd --create-home --shell /bin/bash {USER}\n"
-                f"echo '{USER} ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/{USER}\n"
-                f"install -d -m 700 -o {USER} -g {USER} ~{USER}/.ssh",
-            )
+        self._add_account(ADMIN)
         # All machines have the host key of the root that they share.
         self.type(
             "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 &&"
             ' echo "db? $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > .ssh/known_hosts'
         )
-        key = (self.home() / ".ssh/id_ed25519.pub").read_text()
-        for container in self.containers.values():
-            container.path(f"/home/{USER}/.ssh/authorized_keys").write_text(key)
+        for host in HOSTS:
+            self._add_account(host)
+
+    def _add_account(self, host):
+        self.as_root(
+            host,
+            f"useradd --create-home --shell /bin/bash {USER}\n"
+            f"echo '{USER} ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/{USER}\n"
+            f"install -d -m 700 -o {USER} -g {USER} ~{USER}/.ssh",
+        )
+        if host != ADMIN:
+            key = (self.home() / ".ssh/id_ed25519.pub").read_text()
+            path = self.containers[host].path(f"/home/{USER}/.ssh/authorized_keys")
+            path.write_text(key)
+
+    def reinstall(self, hosts):
+        """Make stock machines of `hosts`.  All lose their power at the same moment."""
+        for host in hosts:
+            self.containers[host].kill()
+        for host in hosts:
+            self.containers[host].erase()
+        for host in hosts:
+            self.containers[host].wait_until_booted()
+            self._add_account(host)
 
     def save_journals(self):
         """Write the journal of each running machine to `HOST.journal`."""
@@ -323,14 +350,28 @@ class Machines:
             **streams,
         )
 
-    def type(self, command, status=0):
-        """Run a command as the administrator, log it, and return its output."""
+    def type(self, command, status=0, kill_at=None):
+        """
+        Run a command as the administrator, log it, and return its output.
+
+        @param kill_at: a text at which the command, a single program, gets SIGKILL.
+        """
         with (self.directory / "commands.log").open("a+") as log:
             print(f"$ {command}", file=log, flush=True)
             begin = log.tell()
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            with self.start(["sh", "-c", command], **streams) as process:
+            script = f"echo $$ > pid; exec env {command}" if kill_at else command
+            with self.start(["sh", "-c", script], **streams) as process:
+
+                def is_due():
+                    printed = Path(log.name).read_bytes()[begin:].decode()
+                    return kill_at in printed or process.poll() is not None
+
                 try:
+                    if kill_at:
+                        until(is_due, kill_at, COMMAND_SECONDS)
+                    if kill_at and process.poll() is None:
+                        self.as_root(ADMIN, f"kill -KILL $(cat ~{USER}/pid)")
                     process.wait(COMMAND_SECONDS)
                 finally:
                     process.kill()

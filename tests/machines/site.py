@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import shlex
+import signal
+import subprocess
 import uuid
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.end_to_end.writer import Writer
+from tests.machines.containers import HOSTS
 from tests.support.processes import until
 
 ADMIN = "kvdbctl --profile kvdb-cluster/admin"
@@ -43,6 +46,10 @@ class Site:
         self.commands += 1
         return self.machines.type(command, status)
 
+    def interrupt(self, command, text):
+        """Kill a command once it has printed `text`; this does not count."""
+        return self.machines.type(command, -signal.SIGKILL, kill_at=text)
+
     def ask(self, words):
         """Return the JSON with which `kvdbctl` answers; this does not count."""
         return json.loads(self.machines.type(f"{ADMIN} --json {words} 2>/dev/null"))
@@ -59,10 +66,10 @@ class Site:
         return {host: self.machines.as_root(host, show) for host in self.options}
 
     @contextmanager
-    def under_writes(self):
+    def under_writes(self, profile="kvdb-cluster/client-app"):
         """Write without a pause while the body runs, and fail if a write does."""
         prefix = f"/app/{uuid.uuid4().hex}/"
-        writer = Writer(self.machines, prefix)
+        writer = Writer(self.machines, prefix, profile)
         try:
             writer.goes_on()
             yield writer
@@ -73,6 +80,30 @@ class Site:
             writer.process.wait()
         self.writes += len(writer.acknowledged())
         self._acknowledged[prefix] = len(writer.acknowledged())
+
+    def write(self):
+        """Make some writes, and return their prefix."""
+        with self.under_writes():
+            pass
+        return list(self._acknowledged)[-1]
+
+    def give_up(self, prefix):
+        """Check that the writes under `prefix` are gone, and expect them no more."""
+        assert self.machines.type(f"{ADMIN} list {prefix} --count").strip() == "0"
+        self.writes -= self._acknowledged.pop(prefix)
+
+    @contextmanager
+    def watched(self):
+        """Fail if any machine says that `/greeting` is missing while the body runs."""
+        words = ["python", self._copy("watch.py"), *HOSTS]
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        with self.machines.start(words, **streams) as process:
+            yield
+            output, errors = process.communicate(timeout=120)
+        assert process.returncode == 0, errors
+        seen = json.loads(output)
+        assert not seen["empty"], f"an empty store was served: {seen}"
+        assert seen["found"].keys() >= self.options.keys(), seen
 
     def check(self):
         """Check that every member has all acknowledged writes and obeys its options."""
@@ -104,11 +135,16 @@ class Site:
             last = self.machines.as_root(host, "journalctl -o cat -t kvdb -n 1")
             assert last.startswith("{") == ("log-format" in options), (host, last)
 
+    def _copy(self, name):
+        """Put a script on the administrator's machine, and return its name."""
+        text = Path(__file__).with_name(name).read_text()
+        (self.machines.home() / name).write_text(text)
+        return name
+
     def _observe(self, probe):
-        script = Path(__file__).with_name("observe.py")
-        (self.machines.home() / script.name).write_text(script.read_text())
+        script = self._copy("observe.py")
         request = json.dumps(
             {"hosts": list(self.options), "key": probe, "sizes": SIZES}
         )
-        self.machines.type(f"python {script.name} {shlex.quote(request)} > seen.json")
+        self.machines.type(f"python {script} {shlex.quote(request)} > seen.json")
         return json.loads((self.machines.home() / "seen.json").read_text())

@@ -12,8 +12,6 @@ import re
 import shlex
 import tomllib
 
-from attrs import frozen
-
 from tests.machines import containers
 from tests.machines.site import ADMIN, AUDIT_LOG
 from tests.machines.supplies import FILES
@@ -43,13 +41,13 @@ def resume(site):
         site.machines.type(APPLY)
 
 
-def record_path(site):
-    return site.machines.home() / "kvdb-cluster/admin/cluster.toml"
+def record_path(site, directory="kvdb-cluster"):
+    return site.machines.home() / directory / "admin/cluster.toml"
 
 
-def set_options(site, options):
+def set_options(site, options, directory="kvdb-cluster"):
     """Replace the cluster's options in `cluster.toml`, as an editor would."""
-    path, table = record_path(site), f"[options]\n{toml(options)}"
+    path, table = record_path(site, directory), f"[options]\n{toml(options)}"
     path.write_text(
         re.sub(r"(?m)^\[options]\n(.+\n)*", lambda _: table, path.read_text())
     )
@@ -128,6 +126,12 @@ def renew(site):
     with site.under_writes():
         output = site.type(f"{ADMIN} cert renew --days 500")
         site.type(APPLY)
+    await_certificates(site, output)
+    assert site.invocations() == before
+
+
+def await_certificates(site, output):
+    """Wait until all members use the certificates in the output of `cert renew`."""
     [expiry] = re.findall(r"\d{4}-\d\d-\d\d", output)
 
     def listed():
@@ -137,7 +141,6 @@ def renew(site):
         }
 
     until(lambda: listed() == {(expiry, "in use")}, "the new certificates are in use")
-    assert site.invocations() == before
 
 
 def rotate_ca(site):
@@ -230,29 +233,3 @@ def upgrade(site):
 def replace_upgraded(site):
     """The options that were edited by hand also reach a new machine."""
     replace(site)
-
-
-@frozen
-class Scenario:
-    """
-    Steps that build on each other, on machines of their own.
-
-    @ivar released: the hosts that start with kvdb 0.3.0 in /opt/kvdb.
-    """
-
-    name: str
-    steps: tuple
-    released: tuple = ()
-
-
-SCENARIOS = (
-    Scenario(
-        "new-cluster",
-        (install, change_option, undo_failure, renew, rotate_ca, replace, reboot),
-    ),
-    Scenario(
-        "upgraded-cluster",
-        (install_release, upgrade, replace_upgraded),
-        released=FOUNDERS,
-    ),
-)

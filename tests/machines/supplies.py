@@ -5,8 +5,11 @@ Downloads and builds what the machines need, and keeps it for later runs.
     released/    a layer over it, with kvdb 0.3.0 in /opt/kvdb as its manual prescribes
     files/       what the machines see in /srv/files, since they have no route out:
       debian/      an apt repository with python3-venv
-      wheels/      kvdb's dependencies, in place of PyPI
+      git/         one with git
+      next-python/ one with the Python of the next Debian
+      wheels/      kvdb's dependencies for both Pythons, in place of PyPI
       released/    the wheel of 0.3.0
+      checkout/    the source of 0.4.0
       current/     the wheel of the working tree, which each run builds again
 """
 
@@ -18,18 +21,26 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from functools import partial
+from itertools import product
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import NamedTemporaryFile, TemporaryDirectory
 
 from tests.support import ROOT
 
 RELEASE = "7054c41"
 """The commit of kvdb 0.3.0."""
 
-SUITE = "bookworm"
-SUITE_PYTHON = "3.11"
+CHECKOUT = "8219d73"
+"""The commit of kvdb 0.4.0."""
+
+SUITE, SUITE_PYTHON = "bookworm", "3.11"
+NEXT_SUITE, NEXT_PYTHON = "trixie", "3.13"
 PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,sudo,python3"
 FILES = "/srv/files"
+
+_SOURCE_DIRECTORIES = ("kvdb", "twisted")
+_SOURCE_FILES = ("pyproject.toml", "README.md", "LICENSE")
 
 _INSTALL_RELEASE = f"""
 apt-get update
@@ -61,7 +72,13 @@ class Supplies:
 
     def prepare_software(self):
         """Make what else is missing, and build the wheel of the working tree."""
-        _make_once(self.files / "debian", self._download_packages)
+        for name, *wanted in (
+            ("debian", SUITE, ["python3-venv"]),
+            ("git", SUITE, ["git"]),
+            ("next-python", NEXT_SUITE, ["python3", "python3-venv"]),
+        ):
+            _make_once(self.files / name, partial(self._download_packages, *wanted))
+        _make_once(self.files / "checkout", partial(_check_out, CHECKOUT))
         _make_once(self.files / "released", _build_release)
         self._download_wheels()
         _make_once(self.released, self._install_release)
@@ -81,17 +98,20 @@ class Supplies:
             f"[global]\nno-index = true\nfind-links = {FILES}/wheels\n"
         )
 
-    def _download_packages(self, target):
-        """Download python3-venv with what the root lacks for it, and index them."""
-        with TemporaryDirectory() as lists:
+    def _download_packages(self, suite, packages, target):
+        """Download `packages` with what the root lacks for them, and index them."""
+        online = (self.root / "etc/apt/sources.list.online").read_text()
+        with TemporaryDirectory() as lists, NamedTemporaryFile() as sources:
+            Path(sources.name).write_text(online.replace(SUITE, suite))
             apt = (
                 *("apt-get", "-o", f"Dir={self.root}"),
-                *("-o", "Dir::Etc::SourceList=sources.list.online"),
+                *("-o", f"Dir::Etc::SourceList={sources.name}"),
                 *("-o", f"Dir::State::Lists={lists}"),
                 *("-o", f"Dir::Cache::Archives={target}"),
             )
             run(*apt, "update")
-            run(*apt, "install", "--yes", "--download-only", "python3-venv")
+            only = ("--download-only", "--no-install-recommends")
+            run(*apt, "install", "--yes", *only, *packages)
         (target / "Packages").write_text(
             "".join(
                 f"{run('dpkg-deb', '--field', path)}Filename: ./{path.name}\n"
@@ -102,22 +122,27 @@ class Supplies:
         )
 
     def _download_wheels(self):
-        """Download the dependencies of both releases, if they have changed."""
+        """Download the dependencies of all releases, if they have changed."""
         projects = (
             run("git", "show", f"{RELEASE}:pyproject.toml", cwd=ROOT),
+            run("git", "show", f"{CHECKOUT}:pyproject.toml", cwd=ROOT),
             (ROOT / "pyproject.toml").read_text(),
         )
         wheels = self.files / "wheels"
-        for text in projects:
+        for text, python in product(projects, (SUITE_PYTHON, NEXT_PYTHON)):
             project = tomllib.loads(text)
-            needed = (
-                project["project"]["dependencies"] + project["build-system"]["requires"]
-            )
-            stamp = wheels / hashlib.sha256(repr(needed).encode()).hexdigest()
+            extras = project["project"]["optional-dependencies"]
+            needed = [
+                *project["project"]["dependencies"],
+                *project["build-system"]["requires"],
+                *extras.get("age", ()),
+                *extras.get("s3", ()),
+            ]
+            stamp = wheels / hashlib.sha256(f"{python} {needed}".encode()).hexdigest()
             if not stamp.exists():
                 run(
                     *(sys.executable, "-m", "pip", "download", "--dest", wheels),
-                    *("--only-binary=:all:", "--python-version", SUITE_PYTHON, *needed),
+                    *("--only-binary=:all:", "--python-version", python, *needed),
                 )
                 stamp.touch()
 
@@ -144,19 +169,26 @@ def _make_once(target, make):
     if target.exists():
         return
     print(f"making {target}", flush=True)
-    partial = target.with_suffix(".part")
-    if partial.exists():
+    part = target.with_suffix(".part")
+    if part.exists():
         # An interrupted debootstrap may have left /proc or /sys mounted there.
-        run("rm", "-rf", "--one-file-system", partial)
-    partial.mkdir(parents=True)
-    make(partial)
-    partial.rename(target)
+        run("rm", "-rf", "--one-file-system", part)
+    part.mkdir(parents=True)
+    make(part)
+    part.rename(target)
+
+
+def _check_out(commit, target):
+    """Write what a wheel of `commit` is built from."""
+    with NamedTemporaryFile() as archive:
+        names = (*_SOURCE_DIRECTORIES, *_SOURCE_FILES)
+        run("git", "archive", "--output", archive.name, commit, *names, cwd=ROOT)
+        run("tar", "-xf", archive.name, cwd=target)
 
 
 def _build_release(target):
     with TemporaryDirectory() as tree:
-        run("git", "archive", "--output", f"{tree}/tree.tar", RELEASE, cwd=ROOT)
-        run("tar", "-xf", "tree.tar", cwd=tree)
+        _check_out(RELEASE, tree)
         _build_wheel(tree, target)
 
 
@@ -164,9 +196,9 @@ def _build_working_tree(target):
     # In place, setuptools would add the modules that an earlier build left in build/.
     with TemporaryDirectory() as tree:
         ignored = shutil.ignore_patterns("__pycache__")
-        for name in ("kvdb", "twisted"):
+        for name in _SOURCE_DIRECTORIES:
             shutil.copytree(ROOT / name, Path(tree, name), ignore=ignored)
-        for name in ("pyproject.toml", "README.md", "LICENSE"):
+        for name in _SOURCE_FILES:
             shutil.copy(ROOT / name, tree)
         _build_wheel(tree, target)
 

@@ -1,0 +1,58 @@
+"""The clusters of a run, and the order of their steps."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from tests.machines import disasters, steps, years
+
+
+@frozen
+class Scenario:
+    """
+    Steps that build on each other, on machines of their own.
+
+    @ivar released: the hosts that start with kvdb 0.3.0 in /opt/kvdb.
+    @ivar is_watched: whether each step after the first is watched for an empty store.
+    @ivar has_bucket: whether the machines have an S3 server.
+    """
+
+    name: str
+    steps: tuple
+    released: tuple = ()
+    is_watched: bool = False
+    has_bucket: bool = False
+
+
+SCENARIOS = (
+    Scenario(
+        "new-cluster",
+        (
+            *(steps.install, steps.change_option, steps.undo_failure, steps.renew),
+            *(steps.rotate_ca, steps.replace, steps.reboot),
+        ),
+    ),
+    Scenario(
+        "upgraded-cluster",
+        (steps.install_release, steps.upgrade, steps.replace_upgraded),
+        released=steps.FOUNDERS,
+    ),
+    Scenario(
+        "old-cluster",
+        (
+            *(years.install_checkout, years.renew_sourceless, years.diverge),
+            *(years.lose_directory, years.change_python),
+        ),
+        is_watched=True,
+    ),
+    Scenario(
+        "unlucky-cluster",
+        (
+            *(disasters.install_backup, disasters.go_back, disasters.reinstall_two),
+            *(disasters.lose_machines, disasters.lose_majority, disasters.grow_again),
+            disasters.lose_everything,
+        ),
+        is_watched=True,
+        has_bucket=True,
+    ),
+)
