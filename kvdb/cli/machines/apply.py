@@ -240,6 +240,7 @@ def apply(
                 place=backup,
                 revision=revision,
                 time_ms=None if moment is None else moment.past_ms(time.time()),
+                given_time=moment,
                 without_accounts=without_accounts,
                 environment=os.environ,
             )

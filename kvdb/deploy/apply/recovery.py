@@ -13,14 +13,13 @@ from typing import Any
 
 from attrs import evolve
 
-from kvdb.deploy.administrator import RECORD_FILE, UNFINISHED_FILE, Administrator
+from kvdb.deploy.administrator import RECORD_FILE, Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
-from kvdb.deploy.record import read_toml
 
 
 class Recovery(Refounding):
@@ -121,8 +120,7 @@ class Recovery(Refounding):
 
     def _earlier_founder(self, logs: Mapping[str, dict[str, Any]]) -> Target | None:
         """Return the machine on which an interrupted run has recovered the data."""
-        path = self._admin.path / UNFINISHED_FILE
-        noted = read_toml(path) if path.exists() else {}
+        noted = self._noted()
         for target in self.targets:
             found = target.host, logs[target.host].get("cluster_id")
             if found == (noted.get("host"), noted.get("cluster-id", "")):
@@ -142,9 +140,8 @@ class Recovery(Refounding):
         if unknown := sorted(self._lost.difference(hosts)):
             raise DeployError(f"--lost: {unknown[0]} is not in {RECORD_FILE}")
         known = [one for one in logs.values() if "voters" in one]
-        urls = [one.peer_url for one in admin.record.machines]
-        if known:
-            urls = max(known, key=lambda one: one["revision"])["voters"]
+        newest = max(known, key=lambda one: one["revision"], default={})
+        urls = newest.get("voters", [one.peer_url for one in admin.record.machines])
         if strangers := [one for one in urls if not admin.machines_among([one])]:
             raise DeployError(
                 f"the cluster has a voter at {strangers[0]}, which is not in"
@@ -157,6 +154,7 @@ class Recovery(Refounding):
             for one in self.targets
             if one.host in voters
             and not logs[one.host].get("is_damaged", True)
+            and logs[one.host]["cluster_id"] == newest["cluster_id"]
             and (one.survey["is_running"] or one.host not in self._lost)
         ]
         if 2 * len(able) > len(voters):
@@ -196,6 +194,12 @@ class Recovery(Refounding):
                 target.details.append("move its data aside")
         if not usable:
             raise DeployError(_no_survivor(logs, self._survivors()))
+        ends = {host: log.get("last_index", 0) for host, log in logs.items()}
+        for target in self.targets:
+            if 0 < max(ends[host] for host in usable) < ends[target.host]:
+                target.details.append(
+                    "warning: it has a longer log than any survivor, but is named lost"
+                )
         origin = "" if len(usable) == 1 else "the newest log among "
         return [
             f"stop all members, and found a cluster from {origin}{', '.join(usable)}",
@@ -213,7 +217,7 @@ class Recovery(Refounding):
         admin = self._admin
         self._preparation.install_releases()
         founder = self._founder or self._recover()
-        noted = read_toml(admin.path / UNFINISHED_FILE)
+        noted = self._noted()
         if not noted.get("recorded"):
             # The ids of the old cluster mean nothing in the new one.
             admin.refound(admin.record.machines)
@@ -242,14 +246,9 @@ class Recovery(Refounding):
         workspaces = {one.host: self._workspace(one) for one in self._survivors()}
         self._stop("--recover")
         logs = {one.host: self._read_log(one) for one in self._survivors()}
-        # A longer log that ends in an earlier term can lack acknowledged writes.
-        ranked = sorted(
-            (one for one in self._survivors() if "error" not in logs[one.host]),
-            key=lambda one: _rank(logs[one.host]),
-        )
-        if not ranked:
+        best = _best(logs, self._survivors())
+        if best is None:
             raise DeployError(_no_survivor(logs, self._survivors()))
-        best = ranked[-1]
         self._report(f"{best.host} has the newest log, and is recovered")
         target = f"--to={workspaces[best.host]}/data"
         made = self._offline(
@@ -277,9 +276,23 @@ class Recovery(Refounding):
         self._admin.add_machine(member_id, url, others)
 
 
-def _rank(log: Mapping[str, Any]) -> tuple[bool, int, int]:
-    """Order logs as an election does, but a store with holes after every whole one."""
-    return not log.get("lost_keys"), log["last_term"], log["last_index"]
+def _best(logs: Mapping[str, dict[str, Any]], targets: list[Target]) -> Target | None:
+    """Return the one of `targets` with the newest log; None if no log can be read."""
+    readable = [one for one in targets if "error" not in logs[one.host]]
+
+    def rank(target: Target) -> tuple[int, bool, int, int]:
+        log = logs[target.host]
+        # After an interrupted restore or recovery, machines have data of different
+        # clusters.  Their terms cannot be compared, but the later has higher revisions.
+        reached = max(
+            other["revision"]
+            for other in (logs[one.host] for one in readable)
+            if other["cluster_id"] == log["cluster_id"]
+        )
+        # A longer log that ends in an earlier term can lack acknowledged writes.
+        return reached, not log.get("lost_keys"), log["last_term"], log["last_index"]
+
+    return max(readable, key=rank, default=None)
 
 
 def _no_survivor(logs: Mapping[str, dict[str, Any]], survivors: list[Target]) -> str:

@@ -14,6 +14,8 @@ Rules:
 * Old data is moved aside, and never deleted.
 * From the first stop to the end, `UNFINISHED_FILE` keeps a plain `apply` from starting
   a mixture of old and new members.
+* A new cluster that has started may have acknowledged writes, so a repeated command
+  goes on with it, and does not found another.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.rollout import Rollout
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import PUBLIC_MODE, write_file
-from kvdb.deploy.record import toml_lines
+from kvdb.deploy.record import read_toml, toml_lines
 
 
 class Refounding(ABC):
@@ -150,6 +152,11 @@ class Refounding(ABC):
                 self._report(f"{target.host}: stopping the member")
             target.remote.call("stop")
             target.state = "its member is stopped, and has its old data"
+
+    def _noted(self) -> dict[str, Any]:
+        """Return how far an unfinished run has got; empty if there is none."""
+        path = self._admin.path / UNFINISHED_FILE
+        return read_toml(path) if path.exists() else {}
 
     def _note_unfinished(self, flag: str, **progress: object) -> None:
         text = toml_lines({"flag": flag, **progress})

@@ -5,6 +5,7 @@ members with the result.
 
 from __future__ import annotations
 
+import json
 import re
 import secrets
 import time
@@ -61,12 +62,14 @@ class Backup:
 
     @ivar place: a path here or on the machines, or a URL, perhaps with `#HISTORY`.
     @ivar revision, time_ms: the state of a continuous backup; neither for its newest.
+    @ivar given_time: the time as it was given, which may be relative to the present.
     @ivar environment: the operator's variables, with the key and the login for S3.
     """
 
     place: str
     revision: int | None = None
     time_ms: int | None = None
+    given_time: object = None
     without_accounts: bool = False
     environment: Mapping[str, str] = field(factory=dict, repr=False)
 
@@ -90,6 +93,16 @@ class Restore(Refounding):
         extras = ["s3"] * is_in_s3 + ["age"] * ("identity" in self._secrets)
         super().__init__(admin, remotes, evolve(choices, extras=extras), report)
         self._preparation = self._rollout(remotes)
+        urls = [one.peer_url for one in admin.record.machines]
+        moment = backup.given_time or backup.time_ms
+        self._request = json.dumps(
+            [backup.place, backup.revision, moment, backup.without_accounts, urls]
+        )
+        noted = self._noted()
+        self._earlier = noted if noted.get("request") == self._request else {}
+        if "time-ms" in self._earlier:
+            # "10 minutes ago" may by now be later than the accident.
+            self._backup = evolve(backup, time_ms=self._earlier["time-ms"])
 
     def plan(self) -> Plan:
         if unreachable := self._preparation.survey():
@@ -99,6 +112,12 @@ class Restore(Refounding):
             )
         self.targets = self._preparation.targets
         notes = self._preparation.plan_releases()
+        if self._is_restored():
+            for target in self.targets:
+                if not target.survey["is_running"]:
+                    target.action = Action.START
+            step = "go on with the cluster that was restored, and keep its writes"
+            return Plan(notes, [step], self._outage())
         for target in self.targets:
             is_running = target.survey["is_running"]
             target.action = Action.RESTART if is_running else Action.START
@@ -108,6 +127,11 @@ class Restore(Refounding):
                 target.details.append("move its data aside")
             target.details.append("give it the restored data")
         return Plan(notes, self._steps(), self._outage())
+
+    def _is_restored(self) -> bool:
+        """Whether an earlier run of this command gave each machine its data."""
+        has_data = all(one.survey["has_data"] for one in self.targets)
+        return has_data and bool(self._earlier.get("switched"))
 
     def _steps(self) -> list[str]:
         backup = self._backup
@@ -129,6 +153,13 @@ class Restore(Refounding):
         return [*steps, f"give root the password in {ADMIN_NAME}/{PASSWORD_FILE}"]
 
     def _execute(self) -> str:
+        if not self._is_restored():
+            self._replace_data()
+        remaining = self._start(self._remotes)
+        self._set_password()
+        return remaining
+
+    def _replace_data(self) -> None:
         self._preparation.install_releases()
         made = self._restore_all()
         restored = made.get("restored_revision")
@@ -137,13 +168,14 @@ class Restore(Refounding):
             + ("" if restored is None else f" as of revision {restored}")
             + f"; the new cluster begins at revision {made['revision']}"
         )
-        self._stop("--restore")
+        progress: dict[str, object] = {"request": self._request}
+        if self._backup.time_ms is not None:
+            progress["time_ms"] = self._backup.time_ms
+        self._stop("--restore", **progress)
         for target in self.targets:
             self._switch(target, uninstall=target.is_new)
         self._record_founders()
-        remaining = self._start(self._remotes)
-        self._set_password()
-        return remaining
+        self._note_unfinished("--restore", **progress, switched=True)
 
     def _restore_all(self) -> dict[str, Any]:
         """Prepare the new data on every machine, and return the command's result."""

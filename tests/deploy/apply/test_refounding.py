@@ -122,11 +122,11 @@ def prepared(site, kind, *arguments):
     return kind(site.admin(), remotes, choices, site.step, *arguments)
 
 
-def restore(site, text=None):
+def restore(site, text=None, **state):
     path = site.path / "it's $(a) backup"
     saved = {"keys": 3, "revision": 4, "last_index": 1, "last_term": 1}
     path.write_text(text or json.dumps(saved))
-    run = prepared(site, Restore, Backup(place=str(path)))
+    run = prepared(site, Restore, Backup(place=str(path), **state))
     run.plan()
     run.execute(allow_outage=False)
 
@@ -178,6 +178,39 @@ def test_a_restore_is_interrupted_and_keeps_the_old_data(site):
     assert site.rollout().plan().steps == []
 
 
+def interrupt_restore(site, monkeypatch, method, **state):
+    """Run a restore up to the call of one of its methods."""
+
+    def interrupt(*_, **__):
+        raise DeployError("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Restore, method, interrupt)
+        with pytest.raises(DeployError, match="interrupted"):
+            restore(site, **state)
+
+
+@pytest.mark.parametrize(("revision", "keys"), [(None, 4), (4, 3)])
+def test_only_another_restore_drops_the_writes_of_an_interrupted_one(
+    site, monkeypatch, revision, keys
+):
+    interrupt_restore(site, monkeypatch, "_set_password")
+    for one in site.machines.values():
+        one.store(one.state | {"keys": 4})
+    restore(site, revision=revision)
+    assert served(site, "keys") == [keys] * 3
+    assert site.password == site.admin().password()
+    assert site.rollout().plan().steps == []
+
+
+def test_a_repeated_restore_keeps_the_meaning_of_a_relative_time(site, monkeypatch):
+    interrupt_restore(site, monkeypatch, "_switch", time_ms=1000, given_time="5m")
+    again = Backup(
+        place=str(site.path / "it's $(a) backup"), time_ms=9000, given_time="5m"
+    )
+    assert "1970-01-01T00:00:01" in prepared(site, Restore, again).plan().steps[0]
+
+
 def test_a_damaged_backup_stops_no_member(site):
     with pytest.raises(DeployError, match="the backup is damaged"):
         restore(site, "torn")
@@ -224,6 +257,25 @@ def test_the_later_term_beats_the_longer_log(site):
     lost.reinstall()
     recover(site, lost.host, "gone4", "gone5")
     assert served(site, "cluster_id") == [f"recovered on {later.host}"] * 3
+
+
+def test_the_later_cluster_beats_the_later_term(site):
+    old, new, lost = site.machines.values()
+    old.store(old.state | {"last_term": 50})
+    new.store(new.state | {"cluster_id": "new", "revision": REVISION_STEP, "keys": 6})
+    lost.reinstall()
+    recover(site, lost.host)
+    assert served(site, "keys") == [6] * 3
+
+
+def test_the_plan_warns_if_a_lost_machine_has_the_longest_log(site):
+    ahead, level, _ = site.machines.values()
+    ahead.running = level.running = None
+    ahead.store(ahead.state | {"last_index": 9})
+    run = prepared(site, Recovery, [ahead.host, level.host], lambda _: False)
+    run.plan()
+    warned = [one.host for one in run.targets if "longer log" in "".join(one.details)]
+    assert warned == [ahead.host]
 
 
 def test_a_recovery_that_could_leave_two_clusters_is_refused(site):
