@@ -30,6 +30,7 @@ BEGIN: Final = (
 NOT_CHECKED: Final = frozenset(
     {
         "kvdb/store/engine/compactions.py",
+        "kvdb/store/engine/rescue_reader.py",
         "kvdb/store/engine/rocks.py",
         "kvdb/store/engine/writeback.py",
         "kvdb/store/snapshots/etcd_accounts.py",

@@ -22,6 +22,8 @@ from kvdb.node.storage.replica import Replica, continues
 from kvdb.raft.confchange import Changer, decode_conf_change, restore
 from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker
+from kvdb.store.codecs.command_codec import decode_command, split_commands
+from kvdb.store.commands import Command
 from kvdb.store.engine.base import Damage, Engine, LongWrite, Pair, View
 from kvdb.store.engine.memory import MemoryWrite
 from kvdb.store.store import Store
@@ -126,6 +128,13 @@ def committed_index(log: WriteAheadLog, store: Store) -> int:
         return store.applied_index
     hard_state, _ = Replica(log, store).initial_state()
     return min(hard_state.commit, log.last_index())
+
+
+def commands_of(entry: Entry) -> list[Command]:
+    """Decode the commands of `entry`.  A membership change has none."""
+    if entry.type is not EntryType.NORMAL:
+        return []
+    return [decode_command(data)[1] for data in split_commands(entry.data)]
 
 
 def apply_until(log: WriteAheadLog, store: Store, until: int) -> None:

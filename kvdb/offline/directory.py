@@ -149,10 +149,11 @@ class LockedDirectory:
 
 
 @contextmanager
-def locked(directory: str) -> Iterator[LockedDirectory]:
+def locked(directory: str, *, needs_log: bool = True) -> Iterator[LockedDirectory]:
     """
     Lock a data directory, so that no member can start in it during the `with` block.
 
+    @param needs_log: whether a directory without a log is refused.
     @raise DirectoryInUse: a member uses the directory, or, if there was no lock file,
         was started in it during the block.
     @raise OSError: the directory cannot be accessed.
@@ -160,7 +161,7 @@ def locked(directory: str) -> Iterator[LockedDirectory]:
     """
     if why := why_unusable(ReadOnlyFileSystem(), directory):
         raise UnusableDirectory(why)
-    if not is_directory(f"{directory}/log"):
+    if needs_log and not is_directory(f"{directory}/log"):
         raise UnusableDirectory(
             f"{directory} is not a kvdb data directory: {directory}/log not found"
         )
@@ -226,13 +227,21 @@ def read_store(directory: str) -> Iterator[Store]:
     @raise UnusableDirectory: the directory has no store.
     """
     with read_engine(directory) as engine:
-        try:
-            store = Store.open(OneEngine(Overlay(engine), f"{directory}/store"))
-        except (struct.error, ValueError) as error:
-            raise EngineError(
-                f"the state in {engine.path} is invalid ({error}): run kvdbctl fsck"
-            ) from error
-        yield store
+        yield open_store(Overlay(engine), engine.path)
+
+
+def open_store(engine: Overlay, path: str) -> Store:
+    """
+    Open the store in `engine`, an overlay on the engine in the directory `path`.
+
+    @raise EngineError: the store cannot be read.
+    """
+    try:
+        return Store.open(OneEngine(engine, os.path.dirname(path)))
+    except (struct.error, ValueError) as error:
+        raise EngineError(
+            f"the state in {path} is invalid ({error}): run kvdbctl fsck"
+        ) from error
 
 
 # New directories.

@@ -9,6 +9,7 @@ entries that the log knows to be committed.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from attrs import asdict
@@ -16,8 +17,9 @@ from attrs import asdict
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange
 from kvdb.offline.backups.archive import ContentDigest
-from kvdb.offline.committed import apply_until, committed_index
-from kvdb.offline.directory import locked, read_log, read_store
+from kvdb.offline.committed import apply_until
+from kvdb.offline.directory import UnusableDirectory, locked, read_log
+from kvdb.offline.remains import read_remains
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.access.account_change import ChangeAccounts
@@ -27,6 +29,7 @@ from kvdb.store.codecs.command_codec import (
     split_commands,
 )
 from kvdb.store.commands import Command, Delete, Put
+from kvdb.store.engine.base import EngineError
 from kvdb.store.pair_checks import Beside
 from kvdb.store.pair_kinds import KINDS, RECORDS, Fields
 from kvdb.store.store import Store
@@ -37,7 +40,9 @@ from kvdb.store.transaction import (
     ReadAt,
     Transaction,
 )
+from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WriteAheadLog
+from kvdb.wal.segment import CorruptLog
 
 READ_BYTES: Final = 1 << 20
 """The bytes of log entries that the dump reads at a time."""
@@ -49,19 +54,30 @@ Line = dict[str, Any]
 def dump(directory: str, *, show_keys: bool) -> Iterator[Line]:
     """
     Yield the contents of a stopped member's data directory: identity, hard state, log
-    entries, the store's state, members, leases and keys.
+    entries, the store's state, members, leases and keys.  A damaged directory is listed
+    as far as it can be read, after items that describe the damage.
 
-    @raise CorruptLog, EngineError: the directory cannot be read, or not any further.
     @raise DirectoryInUse: a member uses the directory.
+    @raise EngineError: the store cannot be read.
+    @raise PartsDiffer: the store belongs to another log.
     @raise UnusableDirectory: the path is not a data directory, or has no store.
     """
-    with locked(directory), read_log(directory) as log:
-        yield from _log_lines(log, show_keys)
-        with read_store(directory) as store:
-            stored = store.applied_index
-            if log.identity is not None and stored + 1 >= log.first_index():
-                apply_until(log, store, committed_index(log, store))
-            yield from _store_lines(store, stored, show_keys)
+    with ExitStack() as stack:
+        try:
+            remains = stack.enter_context(read_remains(directory))
+        except (EngineError, PartsDiffer, UnusableDirectory):
+            # The log alone is still worth listing.
+            with suppress(CorruptLog), locked(directory), read_log(directory) as log:
+                yield from _log_lines(log, show_keys)
+            raise
+        for text in remains.damage:
+            yield {"what": "damage", "text": text}
+        for keys in remains.lost_keys:
+            yield {"what": "lost_keys", **range_fields(keys, show_keys)}
+        yield from _log_lines(remains.log, show_keys)
+        store, stored = remains.store, remains.store.applied_index
+        apply_until(remains.log, store, remains.committed)
+        yield from _store_lines(store, stored, show_keys)
 
 
 def _log_lines(log: WriteAheadLog, show_keys: bool) -> Iterator[Line]:
@@ -148,7 +164,7 @@ def _transaction_fields(transaction: Transaction, show_keys: bool) -> Line:
             {
                 "target": compare.target.name.lower(),
                 "relation": compare.relation.name.lower(),
-                **_range_fields(compare.keys, show_keys),
+                **range_fields(compare.keys, show_keys),
                 **_operand_field(compare.operand),
             }
             for compare in transaction.compares
@@ -172,14 +188,14 @@ def _operation_line(operation: Operation, show_keys: bool) -> Line:
             kept = {"lease": None} if lease is None else _lease_field(lease)
             return line | {"value_bytes": size} | kept
         case DeleteKeys(keys):
-            return {"operation": "delete", **_range_fields(keys, show_keys)}
+            return {"operation": "delete", **range_fields(keys, show_keys)}
         case ReadAt(revision):
             return {"operation": "read", "revision": revision}
     nested = _transaction_fields(operation, show_keys)
     return {"operation": "transaction", **nested}
 
 
-def _range_fields(keys: KeyRange, show_keys: bool) -> Line:
+def range_fields(keys: KeyRange, show_keys: bool) -> Line:
     """
     Return the dump's fields for a range: its only key, or its start and end.  Without
     `show_keys`, the fields have only the lengths of the keys.

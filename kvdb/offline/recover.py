@@ -10,7 +10,10 @@ Rules:
 * possible losses are reported before anything is done: writes that other members
   acknowledged, but this one never received;
 * entries that this member does not know to be committed are kept by default, because
-  most of them were committed and acknowledged.
+  most of them were committed and acknowledged;
+* the member may be damaged (`kvdb.offline.remains`), but the keys in bad blocks are
+  given up only on request;
+* damage never opens a cluster that is known to have had access control.
 """
 
 from __future__ import annotations
@@ -21,30 +24,37 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.node.storage.replica import continues, may_be_ahead
+from kvdb.common.key_range import KeyRange
 from kvdb.offline.backups.archive import ContentDigest
-from kvdb.offline.committed import READ_BYTES, apply_until, committed_index
+from kvdb.offline.committed import READ_BYTES, apply_until
 from kvdb.offline.directory import (
-    LockedDirectory,
     OfflineDisk,
     Progress,
     UnusableDirectory,
-    locked,
     new_directory,
-    read_log,
-    read_store,
     write_log,
 )
 from kvdb.offline.files import ReadOnlyFileSystem
+from kvdb.offline.remains import Remains, describe_range, read_remains
 from kvdb.offline.restore import moved_on, write_pairs
 from kvdb.raft.confchange import as_v2, decode_conf_change
-from kvdb.raft.messages import EntryType
+from kvdb.raft.messages import NO_NODE, EntryType
+from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.accounts import ROOT
 from kvdb.store.codecs.command_codec import decode_command, split_commands
 from kvdb.store.commands import REVISION_STEP, Member
-from kvdb.store.engine.base import Pair
-from kvdb.store.pair_kinds import RECORDS, all_taken_over
+from kvdb.store.engine.base import EngineError, Pair
+from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.pair_kinds import (
+    ACCOUNTS,
+    MEMBERS,
+    OUTCOMES,
+    RECORDS,
+    all_taken_over,
+    kind_of,
+)
 from kvdb.store.store import Store
-from kvdb.wal.instance import InstanceFile
+from kvdb.store.store_state import STATE_KEY, decode_state, encode_state
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.segment import TornEnd
 from kvdb.wal.unsynced import LOST, UnsyncedMarker
@@ -77,6 +87,8 @@ class Survey:
     @ivar repaired: the torn end of its log, which a crash has left.
     @ivar power_was_lost: whether writes that it acknowledged before they were synced
         may be lost.
+    @ivar damage: a sentence for each damaged part, and for each loss that follows.
+    @ivar lost_keys: the ranges of keys in bad blocks of the store.
     """
 
     identity: WalIdentity
@@ -94,11 +106,14 @@ class Survey:
     lacks_log: bool
     repaired: TornEnd | None
     power_was_lost: bool
+    damage: tuple[str, ...] = ()
+    lost_keys: tuple[KeyRange, ...] = ()
 
     @property
     def is_damaged(self) -> bool:
-        """Whether the files are in a state from which the member cannot start."""
-        return self.lacks_log
+        """Whether the files are in a state from which the member cannot run."""
+        is_excluded = self.identity.removed or self.identity.diverged
+        return bool(self.damage) or self.lacks_log or self.power_was_lost or is_excluded
 
     @property
     def uncertain(self) -> int:
@@ -134,6 +149,13 @@ class Survey:
                 f" ({'; '.join(self.uncertain_changes)}): all other members are"
                 " discarded in any case"
             )
+        yield from self.own_losses()
+
+    def own_losses(self) -> Iterator[str]:
+        """Yield those of the `warnings` that concern the member's own data."""
+        yield from self.damage
+        for keys in self.lost_keys:
+            yield f"{describe_range(keys)} are lost"
         if self.role == "learner":
             yield "the member was a learner, and may be far behind the voters"
         elif self.role == "no member" or self.identity.removed:
@@ -160,6 +182,7 @@ class Recovered:
     @ivar digest: the SHA-256 of all keys with their values and revisions.
     @ivar was_locked: whether the recovery has turned authentication off, because it was
         enabled without a user `root`.
+    @ivar warnings: what the recovery has done about access control, after damage.
     """
 
     cluster_id: int
@@ -168,6 +191,7 @@ class Recovered:
     keys: int
     digest: str
     was_locked: bool
+    warnings: tuple[str, ...] = ()
 
 
 @frozen(slots=True, eq=False)
@@ -178,66 +202,53 @@ class Survivor:
     """
 
     survey: Survey
-    kept: LockedDirectory
-    log: WriteAheadLog
-    store: Store
+    remains: Remains
 
 
 @contextmanager
-def opened(directory: str, boot_id: str) -> Iterator[Survivor]:
+def opened(
+    directory: str, boot_id: str, *, skip_damaged: bool = False
+) -> Iterator[Survivor]:
     """
     Lock and open the data directory of a surviving member, and survey its state.
 
     @param boot_id: the id of the machine's current boot.
-    @raise CorruptLog, EngineError: the directory cannot be read.
+    @param skip_damaged: give up the records in bad blocks of the store.
     @raise DirectoryInUse: the member is running.
+    @raise EngineError: the store cannot be read, or only with `skip_damaged`.
     @raise PartsDiffer: its store belongs to another log.
     @raise UnusableDirectory: the directory has no data of a member.
     """
-    with (
-        locked(directory) as kept,
-        read_log(directory) as log,
-        read_store(directory) as store,
-    ):
+    with read_remains(directory) as remains:
+        if remains.has_lost_records and not skip_damaged:
+            lost = [*remains.damage, *map(describe_range, remains.lost_keys[:1])]
+            more = ", and more" if len(remains.lost_keys) > 1 else ""
+            raise EngineError(
+                f"{'; '.join(lost)}{more}.  To save all other keys, use kvdbctl recover"
+                " --skip-damaged"
+            )
         mark = UnsyncedMarker(ReadOnlyFileSystem(), f"{directory}/log", boot_id)
-        identity = _identity(directory, log)
-        instance = InstanceFile(ReadOnlyFileSystem(), f"{directory}/store")
-        instance.check(identity.instance_id, log.directory)
-        found = _survey(log, store, identity, power_was_lost=mark.is_of_before())
-        yield Survivor(found, kept, log, store)
+        yield Survivor(_survey(remains, power_was_lost=mark.is_of_before()), remains)
 
 
-def _identity(directory: str, log: WriteAheadLog) -> WalIdentity:
-    if log.identity is None:
-        raise UnusableDirectory(
-            f"{directory} has no identity: no member was ever started with it"
-        )
-    return log.identity
-
-
-def _survey(
-    log: WriteAheadLog, store: Store, identity: WalIdentity, *, power_was_lost: bool
-) -> Survey:
-    if store.applied_index + 1 < log.first_index():
-        raise UnusableDirectory(
-            f"entries are missing: the log begins at index {log.first_index()}, the"
-            f" store ends at {store.applied_index}; restore a backup"
-        )
-    applied, term = store.applied_index, log.hard_state.term
-    # A store is ahead of its log after a snapshot, or if the log was lost.
-    is_log = continues(log, store)
-    last = log.last_index() if is_log else applied
-    last_term = log.term(last) if is_log else store.applied_term
-    committed = committed_index(log, store)
+def _survey(remains: Remains, *, power_was_lost: bool) -> Survey:
+    log, store, last = remains.log, remains.store, remains.last
+    applied, committed = store.applied_index, remains.committed
+    last_term = log.term(last) if last > applied else store.applied_term
+    has_last = log.first_index() <= last <= log.last_index()
     apply_until(log, store, committed)
-    node = identity.node_id
-    own = store.members.get(node)
+    node = remains.identity.node_id
     voters = {*store.conf_state.voters, *store.conf_state.voters_outgoing}
-    voter = node in store.conf_state.voters
-    role = "no member" if own is None else "voter" if voter else "learner"
+    if node in store.conf_state.voters:
+        role = "voter"
+    elif node in store.members:
+        role = "learner"
+    else:
+        is_unknown = node == NO_NODE or MEMBERS in remains.lost_kinds
+        role = "unknown" if is_unknown else "no member"
     return Survey(
-        identity=identity,
-        term=term,
+        identity=remains.identity,
+        term=log.hard_state.term,
         applied=applied,
         committed=committed,
         last=last,
@@ -247,11 +258,26 @@ def _survey(
         voters=tuple(one.url for one in store.members.values() if one.id in voters),
         uncertain_changes=tuple(_membership_changes(log, committed + 1, last)),
         role=role,
-        newest_ms=_newest_ms(log) if is_log else None,
-        lacks_log=not is_log and not may_be_ahead(log, store),
+        newest_ms=_newest_ms(log, last)
+        if has_last and log.term(last) == last_term
+        else None,
+        lacks_log=remains.lacks_log,
         repaired=log.repaired,
         power_was_lost=power_was_lost,
+        damage=(*remains.damage, *_consequences(remains)),
+        lost_keys=tuple(remains.lost_keys),
     )
+
+
+def _consequences(remains: Remains) -> Iterator[str]:
+    """Describe what the losses mean for clients, apart from missing keys."""
+    if remains.last_account_change:
+        yield (
+            "the lost entries changed users or roles: removed users, permissions and"
+            " passwords may be valid again, so check them before clients connect"
+        )
+    if any(kind.name == "lease" for kind in remains.lost_kinds):
+        yield "keys whose lease is lost never expire: kvdbctl fsck finds them"
 
 
 def _membership_changes(log: WriteAheadLog, first: int, last: int) -> Iterator[str]:
@@ -267,12 +293,12 @@ def _membership_changes(log: WriteAheadLog, first: int, last: int) -> Iterator[s
         first += len(entries)
 
 
-def _newest_ms(log: WriteAheadLog) -> int | None:
+def _newest_ms(log: WriteAheadLog, last: int) -> int | None:
     """
-    Return when the log's last command was proposed, in milliseconds since 1970; None if
-    the log has no command.
+    Return when the last command up to the entry `last` was proposed, in milliseconds
+    since 1970; None if the log has no command.
     """
-    for index in range(log.last_index(), log.first_index() - 1, -1):
+    for index in range(last, log.first_index() - 1, -1):
         [entry] = log.entries(index, index + 1, READ_BYTES)
         if entry.type is EntryType.NORMAL and entry.data:
             envelope, _ = decode_command(split_commands(entry.data)[-1])
@@ -299,17 +325,20 @@ def recover(
     @param without_accounts: leave out all users and roles.
     @raise CorruptLog, EngineError: the data cannot be read.
     @raise DirectoryInUse: a member was started in the survivor's directory meanwhile.
-    @raise UnusableDirectory: `target` is not empty.
+    @raise UnusableDirectory: `target` is not empty, or the users and roles are lost and
+        `without_accounts` is false.
     """
-    found, log, source = survivor.survey, survivor.log, survivor.store
+    found, remains = survivor.survey, survivor.remains
+    log, source = remains.log, remains.store
     until = found.committed if discard_uncommitted else found.last
     with new_directory(disk.filesystem, target) as made:
         apply_until(log, source, until)
+        warnings = () if without_accounts else tuple(_keep_secured(remains))
         engines = disk.engines(f"{made}/store")
         engine = engines.open()
         try:
             size = 0
-            for pairs in in_batches(all_taken_over(source.engine)):
+            for pairs in in_batches(_records_to_keep(remains)):
                 write_pairs(engine, pairs, without_accounts)
                 size += sum(len(key) + len(value) for key, value in pairs)
                 progress(size)
@@ -328,11 +357,72 @@ def recover(
                 digest.add(pairs)
         finally:
             store.close()
-        survivor.kept.check()
+        remains.lock.check()
     applied = until - found.applied
     return Recovered(
-        cluster_id, revision, applied, digest.keys, digest.text(), was_locked
+        cluster_id, revision, applied, digest.keys, digest.text(), was_locked, warnings
     )
+
+
+def _has_lost_accounts(remains: Remains) -> bool:
+    return any(kind.owner == ACCOUNTS.owner for kind in remains.lost_kinds)
+
+
+def _keep_secured(remains: Remains) -> Iterator[str]:
+    """
+    Enable access control in the rescued store if a lost entry may have done so, and
+    yield the warnings about that.
+
+    @raise UnusableDirectory: the cluster may have had access control, and the users and
+        roles for it are lost.
+    """
+    accounts = remains.store.accounts
+    is_enabled = accounts.state.is_enabled
+    may_lack_change = remains.may_lack_entries and not is_enabled
+    root = accounts.users.get(ROOT)
+    if _has_lost_accounts(remains):
+        is_lost = is_enabled or remains.may_lack_entries
+    elif may_lack_change and root is not None and ROOT in root.roles:
+        batch = WriteBatch(remains.store.engine)
+        accounts.change(batch, ChangeAccounts(AccountChange.ENABLE))
+        batch.write()
+        yield (
+            "a lost entry may have enabled users and roles, so they are enabled in the"
+            " new cluster: if they were not, run kvdbctl auth disable as root"
+        )
+        return
+    else:
+        has_begun = remains.last_account_change or accounts.users
+        is_lost = may_lack_change and bool(has_begun)
+    if is_lost or ACCOUNTS in remains.lost_kinds:
+        raise UnusableDirectory(
+            "the cluster may have had users and roles, which are lost: the new one"
+            " would be open to all who reach it.  To accept that, add"
+            " --without-accounts, and start the new member with --initial-accounts or"
+            " keep clients away"
+        )
+    if may_lack_change and remains.damage:
+        yield (
+            "what can be read has no users: if the lost entries set up access control,"
+            " set it up again before clients connect"
+        )
+
+
+def _records_to_keep(remains: Remains) -> Iterator[Pair]:
+    """
+    Yield the records for the new cluster.  Accounts and the outcomes of requests refer
+    to each other, so all are left out if some are lost.
+    """
+    owners = {kind.owner for kind in remains.lost_kinds}
+    owners &= {ACCOUNTS.owner, OUTCOMES.owner}
+    if any(kind.prefix == STATE_KEY for kind in remains.lost_kinds):
+        owners.add(OUTCOMES.owner)  # the state has their numbers
+    for key, value in all_taken_over(remains.store.engine):
+        if key == STATE_KEY and OUTCOMES.owner in owners:
+            *start, _first, _next, written = decode_state(value)
+            yield key, encode_state(*start, 0, 0, written)
+        elif not owners or kind_of(key).owner not in owners:
+            yield key, value
 
 
 def in_batches(pairs: Iterator[Pair]) -> Iterator[list[Pair]]:

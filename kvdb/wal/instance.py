@@ -28,7 +28,8 @@ _TEXT_BYTES: Final = 17
 INSTANCE_REMEDY: Final = (
     "Mount or restore the matching part.  If it is lost: in a cluster of several"
     " members, replace this one (kvdbctl member replace); in a cluster of one, restore"
-    " a backup into an empty data directory (kvdbctl snapshot restore)"
+    " a backup into an empty data directory (kvdbctl snapshot restore), or rescue what"
+    " can be read (kvdbctl recover)"
 )
 
 
@@ -40,8 +41,8 @@ class PartsDiffer(Exception):
         advice on how to fix it.
     """
 
-    def __init__(self, what: str) -> None:
-        super().__init__(f"{what}.  {INSTANCE_REMEDY}")
+    def __init__(self, what: str, remedy: str = INSTANCE_REMEDY) -> None:
+        super().__init__(f"{what}.  {remedy}")
         self.what = what
 
 

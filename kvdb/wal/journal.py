@@ -73,7 +73,9 @@ their sync is done.  A larger amount suggests that more writes are arriving, whi
 reactor should read meanwhile.
 """
 
-_SEGMENT: Final = struct.Struct(">QQ")
+SEGMENT_RECORD: Final = struct.Struct(">QQ")
+"""The body of a SEGMENT record: the segment's number, and its predecessor's length."""
+
 _SPARE: Final = "spare.new"
 
 
@@ -192,7 +194,7 @@ class Journal:
         number, before = 0, 0
         if batch.records and batch.records[0].kind == RecordType.SEGMENT:
             try:
-                number, before = _SEGMENT.unpack(batch.records[0].body)
+                number, before = SEGMENT_RECORD.unpack(batch.records[0].body)
             except struct.error as error:
                 raise CorruptLog(
                     segment.file.path, 0, "a record with a wrong length"
@@ -396,7 +398,7 @@ class Journal:
         room += HEAD_ROOM + STATE_ROOM
         file = self._take_spare(room) or self._allocate(path, room, urgent=urgent)
         segment = Segment(number, file, file.size())
-        record = _SEGMENT.pack(number, before.length if before else 0)
+        record = SEGMENT_RECORD.pack(number, before.length if before else 0)
         try:
             segment.write(
                 self.durable,

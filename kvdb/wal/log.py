@@ -87,7 +87,12 @@ _REMOVED: Final = 1
 _DIVERGED: Final = 2
 _INSTALLING: Final = 4
 _HARD_STATE = struct.Struct(">QQQ")
-_MARK = struct.Struct(">QQB")
+
+MARK_RECORD: Final = struct.Struct(">QQB")
+"""
+The body of a MARK record: the index and term of the entry before a segment, and whether
+a snapshot has replaced all entries up to it.
+"""
 
 
 class WalFormatError(Exception):
@@ -200,7 +205,7 @@ class WriteAheadLog:
         elif kind == RecordType.HARD_STATE:
             self.hard_state = HardState(*_HARD_STATE.unpack(body))
         elif kind == RecordType.MARK:
-            index, term, is_reset = _MARK.unpack(body)
+            index, term, is_reset = MARK_RECORD.unpack(body)
             segment.before = index
             if is_reset:
                 self._journal.let_go(segment.number)
@@ -479,7 +484,7 @@ class WriteAheadLog:
         that earlier segments can be removed.
         """
         segment.before = self.last_index()
-        mark = _MARK.pack(segment.before, self.term(segment.before), False)
+        mark = MARK_RECORD.pack(segment.before, self.term(segment.before), False)
         return self._encode_head(mark, self.hard_state, self.identity)
 
     def _encode_head(
@@ -545,7 +550,7 @@ class WriteAheadLog:
         def head(segment: Segment) -> list[bytes]:
             segment.before = index
             return self._encode_head(
-                _MARK.pack(index, term, True), hard_state, identity
+                MARK_RECORD.pack(index, term, True), hard_state, identity
             )
 
         segment = self._journal.begin(0, head)

@@ -63,7 +63,8 @@ class CorruptLog(Exception):
         super().__init__(
             f"{path} is corrupt at offset {offset} ({why}).  The disk lost data that"
             " it had confirmed: check it.  If the other members are healthy, replace"
-            " this one (kvdbctl member replace); otherwise restore a backup"
+            " this one (kvdbctl member replace); otherwise restore a backup, or"
+            " rescue what can be read (kvdbctl recover)"
         )
         self.path = path
         self.offset = offset

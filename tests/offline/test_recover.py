@@ -208,12 +208,12 @@ def test_not_a_data_directory(tmp_path: Path) -> None:
         survey(str(tmp_path))
 
 
-def test_a_directory_without_identity(tmp_path: Path) -> None:
+def test_a_store_without_its_log(tmp_path: Path) -> None:
     old = make_member(tmp_path / "old", some_commands())
     for name in (old / "log").iterdir():
         name.unlink()
-    with pytest.raises(UnusableDirectory, match="has no identity"):
-        survey(str(old))
+    assert survey(str(old)).revision == 67
+    assert "if the log had entries after 68, they are lost" in warnings(old)
 
 
 def test_a_store_from_a_snapshot(tmp_path: Path) -> None:
@@ -235,8 +235,8 @@ def test_a_log_that_begins_after_the_store(tmp_path: Path) -> None:
     assert len(segments) > 2
     for segment in segments[:-1]:
         segment.unlink()
-    with pytest.raises(UnusableDirectory, match="entries are missing"):
-        survey(str(old))
+    assert survey(str(old)).last == 4
+    assert "the entries 5 to 112 are lost" in warnings(old)
 
 
 @pytest.mark.parametrize("boot", [BOOT, "another"])

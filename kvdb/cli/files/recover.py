@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -25,6 +26,7 @@ from kvdb.cli.runtime.offline_command import (
 )
 from kvdb.cli.runtime.options import FILE_NAME
 from kvdb.offline.directory import other_owner, real_disk
+from kvdb.offline.dump import range_fields
 from kvdb.offline.recover import Survey, opened
 from kvdb.offline.recover import recover as make
 from kvdb.wal.unsynced import this_boot
@@ -50,6 +52,11 @@ from kvdb.wal.unsynced import this_boot
     help="Discard entries that are not known to be committed.",
 )
 @click.option(
+    "--skip-damaged",
+    is_flag=True,
+    help="Give up the keys in bad blocks of the store, and save all others.",
+)
+@click.option(
     "--dry-run",
     is_flag=True,
     help="Only show the survivor's state and the possible losses; needs no --id or"
@@ -66,6 +73,7 @@ def recover(
     revision_step: int,
     without_accounts: bool,
     discard_uncommitted: bool,
+    skip_damaged: bool,
     dry_run: bool,
     yes: bool,
     as_json: bool,
@@ -73,13 +81,13 @@ def recover(
     """
     Create a new cluster from the data of a surviving member.
 
-    Use it only if a majority of the members is lost permanently, and there is no newer
-    backup, or if root's password is forgotten.  The new cluster has a single member.
-    The old directory is not changed, and possible losses are listed before anything is
-    done.
+    Use it only if a majority of the members is lost permanently, or the only member is
+    damaged, and there is no newer backup; or if root's password is forgotten.  The new
+    cluster has a single member.  The old directory is not changed, and possible losses
+    are listed before anything is done.
     """
     if dry_run:
-        with opened(data_dir, this_boot()) as survivor:
+        with opened(data_dir, this_boot(), skip_damaged=skip_damaged) as survivor:
             _tell(data_dir, survivor.survey)
             _print(_survey_result(survivor.survey), survivor.survey, as_json)
         return DONE
@@ -94,7 +102,7 @@ def recover(
     to = target or os.path.normpath(data_dir) + "-recovered"
     owner = other_owner(to)
     # Locked until the end, so that the warnings stay true for what is recovered.
-    with opened(data_dir, this_boot()) as survivor:
+    with opened(data_dir, this_boot(), skip_damaged=skip_damaged) as survivor:
         _tell(data_dir, survivor.survey)
         if not yes and not _confirmed(to):
             note("aborted, nothing was done")
@@ -122,7 +130,10 @@ def recover(
         },
         survivor.survey,
         as_json,
+        made.warnings,
     )
+    for text in made.warnings:
+        note(f"WARNING: {text}")
     warn_unlocked(made.was_locked, without_accounts)
     warn_owner(to, owner)
     return DONE
@@ -141,10 +152,15 @@ def _survey_result(found: Survey) -> dict[str, Any]:
     }
 
 
-def _print(result: dict[str, Any], found: Survey, as_json: bool) -> None:
-    """Print the result.  Only JSON repeats the warnings, which a person has seen."""
+def _print(
+    result: dict[str, Any], found: Survey, as_json: bool, more: Sequence[str] = ()
+) -> None:
+    """Print the result.  Only JSON includes the losses, which are also notes."""
     if is_json(as_json):
-        result = result | {"warnings": list(found.warnings())}
+        result = result | {
+            "warnings": [*found.warnings(), *more],
+            "lost_keys": [range_fields(one, show_keys=True) for one in found.lost_keys],
+        }
     print_result(result, is_json(as_json))
 
 

@@ -51,7 +51,8 @@ from kvdb.transfer.key_source import KeySource
     "backup",
     type=FILE_NAME,
     metavar="FILE_OR_URL",
-    help="Read this backup, or these files of etcd, instead of the cluster.",
+    help="Read this backup, this data directory of a stopped member, or these files of"
+    " etcd, instead of the cluster.",
 )
 @hash_option
 @stale_option
@@ -93,10 +94,14 @@ def export_keys(
             source: KeySource = ClusterSource(session.client, at, stale)
             if backup is not None:
                 # Imported here, because it loads RocksDB.
+                from kvdb.offline.remains import has_store
                 from kvdb.transfer.backup_source import backup_source
+                from kvdb.transfer.member_source import member_source
 
                 source = stored = cleanup.enter_context(
-                    backup_source(
+                    member_source(backup, revision, time_ms)
+                    if os.path.isdir(f"{backup}/store") and has_store(backup)
+                    else backup_source(
                         backup,
                         revision,
                         skip_hash_check=skip_hash_check,

@@ -87,7 +87,7 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     @raise PartsDiffer: the log and the store are not parts of the same data directory,
         or one of them is an older copy.
     """
-    _check_owner(log, store)
+    check_owner(log, store)
     applied = store.applied_index
     places = f"the log in {log.directory}", f"the store in {store.engines.directory}"
     if applied + 1 < log.first_index():
@@ -121,7 +121,7 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     return Replica(log, store)
 
 
-def _check_owner(log: WriteAheadLog, store: Store) -> None:
+def check_owner(log: WriteAheadLog, store: Store) -> None:
     """
     Check that the store and the log belong to the same data directory.
 

@@ -485,12 +485,13 @@ def _engine_error(path: str, error: Exception) -> Exception:
             f"RocksDB in {path} cannot go on ({text}).  Start this member again: the"
             " error may have passed.  If it persists, check the disk.  Only if the disk"
             " has failed, replace this member (kvdbctl member replace), or in a"
-            " cluster of one restore a backup"
+            " cluster of one restore a backup, or rescue what can be read (kvdbctl"
+            " recover)"
         )
     return EngineError(
         f"RocksDB in {path} cannot go on ({text}).  Check the disk.  If the other"
         " members are healthy, replace this one (kvdbctl member replace); otherwise"
-        " restore a backup"
+        " restore a backup, or rescue what can be read (kvdbctl recover)"
     )
 
 
@@ -540,12 +541,10 @@ class RocksReader:
     _db: Rdict = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        for name in os.listdir(self.path):
-            if _ROCKS_FILE.fullmatch(name):
-                os.symlink(
-                    os.path.abspath(f"{self.path}/{name}"), f"{self.scratch}/{name}"
-                )
-        options = _options()
+        self._link_files()
+        self._open(_options())
+
+    def _open(self, options: Options) -> None:
         options.create_if_missing(False)
         try:
             self._db = Rdict(
@@ -556,6 +555,13 @@ class RocksReader:
             )
         except Exception as error:
             raise self._error(error) from error
+
+    def _link_files(self) -> None:
+        for name in os.listdir(self.path):
+            if _ROCKS_FILE.fullmatch(name):
+                os.symlink(
+                    os.path.abspath(f"{self.path}/{name}"), f"{self.scratch}/{name}"
+                )
 
     def _error(self, error: Exception) -> Exception:
         text = str(error).replace(self.scratch, self.path)
@@ -663,6 +669,11 @@ class RocksEngines:
             elif other not in (name, _CURRENT, INSTANCE):
                 shutil.rmtree(f"{self.directory}/{other}", ignore_errors=True)
         path = f"{self.directory}/{name}"
+        files = self.filesystem.list(path)
+        if _CURRENT not in files and any(one.endswith(".sst") for one in files):
+            # RocksDB would create an empty database, and remove the old one's manifest,
+            # without which nothing can be rescued.
+            raise _engine_error(path, ValueError(f"{_CURRENT} is missing"))
         self._current = RocksEngine(path, self.is_bulk, self.open_files)
         return self._current
 

@@ -192,6 +192,7 @@ def test_recover_dry_run_creates_nothing(member: Path, tmp_path: Path) -> None:
         "last_index": 68,
         "last_term": 1,
         "is_damaged": False,
+        "lost_keys": [],
         "voters": [f"http://127.0.0.1:{number}" for number in (1, 2, 3)],
     }
     assert os.listdir(tmp_path) == ["member"]
