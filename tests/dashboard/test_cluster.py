@@ -84,6 +84,15 @@ def test_a_plain_backup(calm: LocalCluster, page: Any) -> None:
     assert download.value.suggested_filename.endswith(".backup")
 
 
+def test_a_download_beside_an_encrypted_backup(calm: LocalCluster, page: Any) -> None:
+    page.goto(calm.nodes[1].url + "/_/ui/")
+    report_backup(page, {**BACKUP, "encrypted": True})
+    see(page.get_by_role("region", name="Continuous backup"), "Last backup")
+    with page.expect_download():
+        page.get_by_role("button", name="Download a backup").click()
+    see(page.locator("body"), "it is not encrypted")
+
+
 def test_continuous_backup(calm: LocalCluster, page: Any) -> None:
     card = page.get_by_role("region", name="Continuous backup")
     page.goto(calm.nodes[1].url + "/_/ui/")

@@ -84,6 +84,23 @@ def test_members_that_disagree_cause_no_storm_of_full_backups(old, new, monkeypa
     assert fulls(cluster) == 2
 
 
+def test_a_stopping_predecessor_adds_nothing_for_the_old_key(old, new, monkeypatch):
+    monkeypatch.setattr(shipper, "DISAGREEMENT_SECONDS", 0)
+    cluster = BackedUp(3, key=old)
+    cluster.back_up()
+    predecessor = cluster.lead(2)
+    cluster.reopen(1, (new.public,))
+    cluster.back_up()
+    cluster.lead(1)
+    cluster.back_up()
+    cluster.write(1)
+    cluster.wait(0.2)
+    cluster.result(predecessor.finish_backup())
+    cluster.back_up()
+    assert fulls(cluster) == 2
+    assert restored(opened(cluster, new)) == cluster.state()
+
+
 def test_one_member_without_a_key_does_not_store_everything_in_plain(old, monkeypatch):
     monkeypatch.setattr(shipper, "DISAGREEMENT_SECONDS", 0)
     cluster = BackedUp(3, key=old)
