@@ -123,7 +123,7 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
 @click.option(
     "--without-accounts",
     is_flag=True,
-    help="With --restore: leave out the users and roles of the backup.",
+    help="With --restore or --recover: leave out all users and roles.",
 )
 @click.option(
     "--recover",
@@ -191,10 +191,10 @@ def apply(
         raise click.UsageError("--write-only and --rebuild exclude each other")
     if write_only and (dry_run or source is not None):
         raise click.UsageError("--write-only excludes --dry-run and --source")
-    if backup is None and (moment or revision or without_accounts):
-        raise click.UsageError(
-            "--time, --revision and --without-accounts need --restore"
-        )
+    if backup is None and (moment or revision):
+        raise click.UsageError("--time and --revision need --restore")
+    if without_accounts and backup is None and not recover:
+        raise click.UsageError("--without-accounts needs --restore or --recover")
     if moment is not None and revision is not None:
         raise click.UsageError("--revision and --time exclude each other")
     if not recover and (lost or skip_damaged):
@@ -249,7 +249,14 @@ def apply(
             hosts = [parse_host(one) for text in lost for one in text.split(",")]
             serves = partial(_serves, admin)
             rollout = Recovery(
-                admin, remotes, choices, note, hosts, serves, skip_damaged
+                admin,
+                remotes,
+                choices,
+                note,
+                hosts,
+                serves,
+                skip_damaged,
+                without_accounts,
             )
         else:
             rollout = Rollout(admin, remotes, choices, note)

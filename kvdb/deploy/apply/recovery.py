@@ -27,7 +27,7 @@ class Recovery(Refounding):
     The recovery of a cluster whose members on the hosts `lost` will never come back.
 
     @param serves: says whether a host's member responds to this computer directly.
-    @param skip_damaged: as for `kvdbctl recover`.
+    @param skip_damaged, without_accounts: as for `kvdbctl recover`.
     """
 
     def __init__(
@@ -39,11 +39,13 @@ class Recovery(Refounding):
         lost: Collection[str],
         serves: Callable[[str], bool],
         skip_damaged: bool = False,
+        without_accounts: bool = False,
     ) -> None:
         super().__init__(admin, remotes, choices, report)
         self._lost = set(lost)
         self._serves = serves
         self._flags = ["--skip-damaged"] * skip_damaged
+        self._flags += ["--without-accounts"] * without_accounts
         self._preparation = self._rollout(remotes)
         self._founder: Target | None = None  # the machine that has the recovered data
 
