@@ -112,6 +112,12 @@ class Restore(Refounding):
             )
         self.targets = self._preparation.targets
         notes = self._preparation.plan_releases()
+        chosen = templates.member_options(self._admin.record, self.targets[0].machine)
+        if "identity" in self._secrets and "backup-recipient" not in chosen:
+            notes.append(
+                f"warning: {RECORD_FILE} has no backup-recipient, so the new cluster's"
+                " backups will not be encrypted"
+            )
         if self._is_restored():
             for target in self.targets:
                 if not target.survey["is_running"]:

@@ -297,3 +297,14 @@ def test_a_recovery_that_could_leave_two_clusters_is_refused(site):
     shutil.rmtree(site.machines[HOSTS[2]].data)
     with pytest.raises(DeployError, match=r"no survivor.*--restore"):
         recover(site, *HOSTS[:2])
+
+
+def test_the_plan_warns_if_the_restored_cluster_would_not_encrypt(bare):
+    (bare.path / "key").write_text("made up")
+    environment = {"KVDB_BACKUP_IDENTITY_FILE": str(bare.path / "key")}
+    bare.rollout()  # which writes the wheel
+    choices = Choices(source=str(next(bare.path.glob("*.whl"))))
+    remotes = {host: bare.connect(host) for host in HOSTS}
+    backup = Backup(place="/on/the/machines.age", environment=environment)
+    [note] = Restore(bare.admin(), remotes, choices, print, backup).plan().notes
+    assert "will not be encrypted" in note
