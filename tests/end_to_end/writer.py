@@ -4,6 +4,7 @@ import subprocess
 
 from tests.support.processes import until
 
+PROFILE = "kvdb-cluster/client-app"
 WRITER = """
 import itertools, pathlib, sys, time
 from kvdb.client.sync import Client
@@ -15,7 +16,7 @@ while not pathlib.Path("stop").exists():
         for number in itertools.islice(numbers, 10):
             client.put(f"{sys.argv[1]}{number}", str(number))
             print(number, flush=True)
-            time.sleep(0.02)
+            time.sleep(float(sys.argv[3]))
 """
 
 
@@ -23,16 +24,17 @@ class Writer:
     """
     A program that writes with a client certificate, and fails if a write does.
 
-    It stores each of the numbers 0, 1, 2... under the key `prefix` + number.
+    It stores each of the numbers 0, 1, 2... under the key `prefix` + number, and
+    waits `pause` seconds after each.
     """
 
-    def __init__(self, machines, prefix="/app/", profile="kvdb-cluster/client-app"):
+    def __init__(self, machines, prefix="/app/", profile=PROFILE, pause=0.02):
         self._home = machines.home()
         (self._home / "stop").unlink(missing_ok=True)
         self._log = machines.directory / "acknowledged"
         with self._log.open("w") as log:
             self.process = machines.start(
-                ["python", "-c", WRITER, prefix, profile],
+                ["python", "-c", WRITER, prefix, profile, str(pause)],
                 stdout=log,
                 stderr=subprocess.PIPE,
             )

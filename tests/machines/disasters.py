@@ -1,7 +1,7 @@
 """
 What the administrator does on the worst days of a cluster with an encrypted backup.
 
-Most restores and recoveries are killed once, each at another stage, and then run again.
+Each restore and recovery is killed once, each at another stage, and then run again.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from tests.machines.site import ADMIN
 from tests.machines.steps import (
     APPLY,
     FOUNDERS,
+    REFUSED,
     add_writing_user,
     assert_nothing_to_apply,
     set_options,
@@ -44,17 +45,18 @@ def reinstall(site, hosts):
 
 def await_backup(site):
     """Wait until the continuous backup has all that was written."""
-    revision = site.ask("status")["revision"]
+    revision = site.revision()
 
     def has_caught_up():
-        return (site.ask("status")["backup"]["revision"] or 0) >= revision
+        backups = [one.get("backup") or {} for one in site.ask("status")["status"]]
+        return max(one.get("revision") or 0 for one in backups) >= revision
 
     until(has_caught_up, f"the backup of revision {revision}", 120)
 
 
 def assert_works_again(site, earlier_revision, has_backup=True):
     """Check the new cluster's revisions and backup, and that no key was left behind."""
-    assert site.ask("status")["revision"] > earlier_revision
+    assert site.revision() > earlier_revision
     site.write()
     assert_nothing_to_apply(site)
     if has_backup:
@@ -90,10 +92,10 @@ def go_back(site):
     command = f"{RESTORE} --time {datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
     unwanted = site.write()
     await_backup(site)
-    revision = site.ask("status")["revision"]
+    revision = site.revision()
     # One machine then has the restored data, and a majority has the old.
     site.interrupt(command, "moved the old data")
-    assert "was interrupted" in site.machines.type(APPLY, status=1)
+    assert "was interrupted" in site.machines.type(APPLY, status=REFUSED)
     site.type(command)
     site.give_up(unwanted)
     assert_works_again(site, revision)
@@ -105,14 +107,14 @@ def reinstall_two(site):
     """Reinstall two machines.  `apply` refuses, and names the recovery."""
     site.write()
     site.check()  # after which the survivor has every write
-    revision = site.ask("status")["revision"]
+    revision = site.revision()
     *lost, survivor = sorted(site.options)
     reinstall(site, lost)
     flags = f"--recover --lost {lost[0]} --lost {lost[1]}"
-    output = site.type(APPLY, status=1)
+    output = site.type(APPLY, status=REFUSED)
     assert f'from {survivor} with "apply {flags}"' in output, output
     # The recovered member then serves, and the cluster waits for a second one.
-    site.interrupt(f"{APPLY} {flags}", f"{lost[0]}: start the member")
+    site.interrupt(f"{APPLY} {flags}", f"kvdbctl: {lost[0]}: start the member")
     site.write()
     site.type(f"{APPLY} {flags}")
     assert_works_again(site, revision)
@@ -122,11 +124,11 @@ def lose_machines(site):
     """Lose all machines, and restore the backup with the directory."""
     site.write()
     await_backup(site)
-    revision = site.ask("status")["revision"]
+    revision = site.revision()
     reinstall(site, site.options)
-    assert "apply --restore" in site.machines.type(APPLY, status=1)
-    # A majority then serves, and what it acknowledges must survive the second run.
-    site.interrupt(RESTORE, f"{list(site.options)[1]}: start the member")
+    assert "apply --restore" in site.machines.type(APPLY, status=REFUSED)
+    # Two members then serve, and their writes must survive the second run.
+    site.interrupt(RESTORE, f"kvdbctl: {max(site.options)}: start the member")
     site.write()
     site.type(RESTORE)
     assert_works_again(site, revision)
@@ -136,14 +138,14 @@ def lose_majority(site):
     """Lose two machines for good, the leader's among them."""
     site.write()
     site.check()  # after which the survivor has every write
-    revision, leader = site.ask("status")["revision"], site.leader()
+    revision, leader = site.revision(), site.leader()
     survivor, other = sorted(site.options.keys() - {leader})
     command = f"{APPLY} --recover --lost {leader}"
-    output = site.machines.type(f"{command} --lost {other}", status=1)
+    output = site.machines.type(f"{command} --lost {other}", status=REFUSED)
     assert "reaches a majority" in output, output
     for host in (leader, other):
         site.machines.containers[host].kill()
-    assert f"add --lost {other}" in site.machines.type(command, status=1)
+    assert f"add --lost {other}" in site.machines.type(command, status=REFUSED)
     command += f" --lost {other}"
     site.interrupt(command, "has the newest log")
     site.type(command)
@@ -165,7 +167,7 @@ def lose_everything(site):
     """Lose all machines and the directory, and keep only the backup and its key."""
     site.write()
     await_backup(site)
-    revision = site.ask("status")["revision"]
+    revision = site.revision()
     site.machines.reinstall(HOSTS)
     site.machines.type("rm -r kvdb-cluster")
     site.type(f"kvdbctl init {' '.join(FOUNDERS)}")

@@ -10,13 +10,16 @@ import uuid
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.end_to_end.writer import Writer
+from tests.end_to_end.writer import PROFILE, Writer
 from tests.machines.containers import HOSTS
 from tests.support.processes import until
 
 ADMIN = "kvdbctl --profile kvdb-cluster/admin"
 AUDIT_LOG = "/var/lib/kvdb/audit $HOME's.log"
 """The shell's characters must arrive as text."""
+
+WRITER_PAUSE_SECONDS = 0.1
+"""Leaves most of the CPU time to the installations."""
 
 SIZES = (2000, 2001, 3000, 3001)
 """Sizes of values, on both sides of the limits that the steps set."""
@@ -60,16 +63,19 @@ class Site:
         ]
         return url.removeprefix("https://").partition(":")[0]
 
+    def revision(self):
+        return max(one["revision"] for one in self.ask("status")["status"])
+
     def invocations(self):
         """Return what identifies each member's process; a restart changes it."""
         show = "systemctl show --value --property=InvocationID kvdb"
         return {host: self.machines.as_root(host, show) for host in self.options}
 
     @contextmanager
-    def under_writes(self, profile="kvdb-cluster/client-app"):
-        """Write without a pause while the body runs, and fail if a write does."""
+    def under_writes(self, profile=PROFILE):
+        """Keep writing while the body runs, and fail if a write does."""
         prefix = f"/app/{uuid.uuid4().hex}/"
-        writer = Writer(self.machines, prefix, profile)
+        writer = Writer(self.machines, prefix, profile, WRITER_PAUSE_SECONDS)
         try:
             writer.goes_on()
             yield writer

@@ -20,6 +20,8 @@ from tests.support.processes import until
 FOUNDERS = ("db1", "db2", "db3")
 SPARE = "db4"
 APPLY = "kvdbctl apply --yes"
+REFUSED = 2
+"""The exit status of an `apply` that has refused to change anything."""
 
 
 def toml(options):

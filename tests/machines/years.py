@@ -6,12 +6,14 @@ its directory get lost, copies diverge, and the machines get another Python.
 from __future__ import annotations
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 from tests.machines import containers
 from tests.machines.site import ADMIN
 from tests.machines.steps import (
     APPLY,
     FOUNDERS,
+    REFUSED,
     add_writing_user,
     assert_nothing_to_apply,
     await_certificates,
@@ -82,7 +84,7 @@ def diverge(site):
         " && git config --global user.email a@example.com"
         f" && git init -q && {commit} && git clone -q . bob"
     )
-    assert "PRIVATE KEY" not in machines.type("cat bob/kvdb-cluster/*/*")
+    machines.type("! grep -rl 'PRIVATE KEY' bob/kvdb-cluster")
     for name in SECRETS:
         machines.type(f"cp kvdb-cluster/admin/{name} bob/kvdb-cluster/admin")
     theirs, ours = {"max-value-bytes": 3000}, {"log-format": "json"}
@@ -92,7 +94,7 @@ def diverge(site):
         machines.type(f"cd bob && {commit}")
         before = site.invocations()
         set_options(site, ours)
-        output = site.type(APPLY, status=1)
+        output = site.type(APPLY, status=REFUSED)
         assert "has diverged" in output and "bob@admin" in output, output
         assert site.invocations() == before
         site.type("git checkout -q kvdb-cluster && git pull -q --ff-only bob")
@@ -117,7 +119,7 @@ def lose_directory(site):
         writer.goes_on()
         site.type(f"{APPLY} --no-upgrade --clients-updated")
         assert_nothing_to_apply(site)
-    machines.type("kvdbctl --profile lost/admin apply --yes", status=1)
+    machines.type("kvdbctl --profile lost/admin apply --yes", status=REFUSED)
     machines.type("cp kvdb-cluster/admin/ca.crt app.1")
     machines.type("! kvdbctl --profile app.1 --timeout 3 list /app/ --count")
     assert site.invocations() == before
@@ -129,19 +131,19 @@ def change_python(site):
     start.  The members of the others still run, but would not survive a restart.
     """
     machines = site.machines
-    first, *others = site.options
+    first = min(site.options)
 
     def upgrade(host):
-        install_packages(site, host, "next-python", "python3 python3-venv")
+        # The earlier Debian's pip does not run on the new Python.
+        packages = "python3 python3-venv python3-pip-whl"
+        install_packages(site, host, "next-python", packages)
 
     with site.under_writes():
-        upgrade(first)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(upgrade, site.options))
         machines.type(f"ssh {first} sudo systemctl reboot || true")
         machines.containers[first].finish_reboot()
         machines.type(f"ssh {first} kvdb --version", status=1)
-        site.type(f"{APPLY} --no-upgrade")
-        for host in others:
-            upgrade(host)
         site.type(f"{APPLY} --no-upgrade")
         assert_nothing_to_apply(site)
     for host in site.options:
