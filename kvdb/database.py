@@ -38,7 +38,9 @@ __all__ = [
     "NoLeader",
     "NoSpace",
     "NodeStatus",
+    "NotALearner",
     "NotCapable",
+    "NotCaughtUp",
     "OutcomeUnknown",
     "Position",
     "QuorumAtRisk",
@@ -68,6 +70,10 @@ class TimedOut(Unavailable):
     """
     The request failed without any effect, because the leader did not respond in time.
     """
+
+
+class NotCaughtUp(Unavailable):
+    """A learner was not promoted, because it has not caught up with the leader yet."""
 
 
 class UnknownCredentials(Unavailable):
@@ -117,6 +123,10 @@ class QuorumAtRisk(MembershipRefused):
     """
 
 
+class NotALearner(MembershipRefused):
+    """A member cannot be promoted, because it is a voter already."""
+
+
 class UnknownMember(MembershipRefused):
     """A request names a member id that is not in the cluster."""
 
@@ -137,6 +147,8 @@ class MemberStatus:
     @ivar connected: whether a connection to the member is open; None for the member
         that creates the status.
     @ivar started: whether the member is known to have run at any time.
+    @ivar replica: whether the member is a learner that stays one until it is promoted
+        on request.  Other learners are joining.
 
     The fields below are from the last status report that the member sent to its peers,
     `age_seconds` ago.  They are None if no report arrived for some seconds, or if an
@@ -166,6 +178,7 @@ class MemberStatus:
     age_seconds: float | None = None
     started: bool = True
     conditions: Sequence[str] | None = None
+    replica: bool = False
 
 
 @frozen(slots=True)
@@ -621,13 +634,31 @@ class Database(Protocol):
         """
 
     def add_member(
-        self, node_id: int, url: str, idempotency_key: bytes = b""
+        self,
+        node_id: int,
+        url: str,
+        idempotency_key: bytes = b"",
+        replica: bool = False,
     ) -> Deferred[None]:
         """
         Add a learner, which the leader promotes once it has caught up.  Fires once the
         learner is in the committed configuration.
 
+        @param replica: whether it stays a learner until `promote_member` is called.
         @raise MembershipRefused: with the reason.
+        @raise NotCapable: `replica` is true, and a member runs an earlier release.
+        """
+
+    def promote_member(
+        self, node_id: int, idempotency_key: bytes = b""
+    ) -> Deferred[None]:
+        """
+        Make a voter of a replica; fires once it is one in the committed configuration.
+
+        @raise NotCaughtUp: the replica is behind or down, or the member is joining and
+            will be promoted by the leader.
+        @raise UnknownMember, NotALearner, MembershipRefused: with the reason.
+        @raise NotCapable: a member runs an earlier release.
         """
 
     def remove_member(
@@ -649,7 +680,8 @@ class Database(Protocol):
 
     def was_promoted(self, node_id: int) -> bool:
         """
-        Whether `node_id` has changed from learner to voter since this member started.
+        Whether the leader has promoted the joining member `node_id` by itself since
+        this member started.
         """
 
     def members(self) -> Mapping[int, Member]:

@@ -59,6 +59,8 @@ from kvdb.database import (
     NodeStatus,
     NoLeader,
     NoSpace,
+    NotALearner,
+    NotCaughtUp,
     Position,
     Stopping,
     Unavailable,
@@ -163,9 +165,18 @@ class _Database(Unreplicated):
         return self._member.backups.open_for_etcd()
 
     def add_member(
-        self, node_id: int, url: str, idempotency_key: bytes = b""
+        self,
+        node_id: int,
+        url: str,
+        idempotency_key: bytes = b"",
+        replica: bool = False,
     ) -> Deferred[None]:
-        return self._change(self._cluster.add, node_id, url, idempotency_key)
+        return self._change(self._cluster.add, node_id, url, idempotency_key, replica)
+
+    def promote_member(
+        self, node_id: int, idempotency_key: bytes = b""
+    ) -> Deferred[None]:
+        return self._change(self._cluster.promote, node_id, idempotency_key)
 
     def remove_member(
         self, node_id: int, idempotency_key: bytes = b""
@@ -189,6 +200,7 @@ class _Database(Unreplicated):
                 one.id,
                 one.peer_url,
                 learner=one.learner,
+                replica=one.replica,
                 name=f"member-{one.id}",
                 client_urls=(one.url,),
             )
@@ -240,6 +252,7 @@ class _Database(Unreplicated):
             index if leads else None,
             0 if leads else None,
             None if node == self._member.id else member.running,
+            replica=member.replica,
         )
         if not member.running:
             return status
@@ -280,6 +293,7 @@ class FakeMember:
     id: int
     peer_url: str
     learner: bool = False
+    replica: bool = field(default=False, kw_only=True)
     running: bool = True
     failure: DatabaseError | None = None
     is_full: bool = False
@@ -579,7 +593,7 @@ class MemoryCluster:
             self.term += 1
         return to
 
-    def add(self, node: int, url: str, token: bytes) -> None:
+    def add(self, node: int, url: str, token: bytes, replica: bool = False) -> None:
         """Add a learner, whose process is already running."""
         if token and token in self._tokens:
             return
@@ -587,9 +601,24 @@ class MemoryCluster:
             was = "was removed" if node in self._removed else "exists"
             raise MembershipRefused(f"member {node} {was}", "Choose another id.")
         self._tokens.add(token)
-        member = FakeMember(self, node, url, learner=True)
+        member = FakeMember(self, node, url, learner=True, replica=replica)
         self.members[node] = member
-        self.reactor.callLater(CATCH_UP_SECONDS, setattr, member, "learner", False)
+        if not replica:
+            self.reactor.callLater(CATCH_UP_SECONDS, setattr, member, "learner", False)
+
+    def promote(self, node: int, token: bytes) -> None:
+        """Make a voter of a replica, which has caught up whenever it is running."""
+        if token and token in self._tokens:
+            return
+        member = self.members.get(node)
+        if member is None:
+            raise UnknownMember(f"member {node} is not in the cluster")
+        if not member.learner:
+            raise NotALearner(f"member {node} is not a learner")
+        if not (member.replica and member.running):
+            raise NotCaughtUp(f"member {node} has not caught up with the leader")
+        self._tokens.add(token)
+        member.learner = member.replica = False
 
     def next_id(self) -> int:
         """Return a member id that no current or removed member has had."""

@@ -26,7 +26,9 @@ from kvdb.database import (
     MembershipRefused,
     NoLeader,
     NoSpace,
+    NotALearner,
     NotCapable,
+    NotCaughtUp,
     OutcomeUnknown,
     QuorumAtRisk,
     Revoked,
@@ -262,6 +264,10 @@ def _convert(failure: Failure) -> EtcdError:
             return error
         case UnknownMember():
             return member_not_found()
+        case NotALearner():
+            return not_a_learner()
+        case NotCaughtUp():
+            return learner_not_ready()
         case QuorumAtRisk():
             return too_few_started()
         case MembershipRefused() | NotCapable():  # etcd does not say why

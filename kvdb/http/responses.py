@@ -28,6 +28,7 @@ from kvdb.database import (
     MembershipRefused,
     NoSpace,
     NotCapable,
+    NotCaughtUp,
     OutcomeUnknown,
     Revoked,
     TooLong,
@@ -162,7 +163,9 @@ def problem_of(error: DatabaseError) -> Problem:
     """Map an error of the database to an error response."""
     status = next(status for kind, status in _STATUSES if isinstance(error, kind))
     headers = {b"retry-after": b"1"} if status == 503 else {}
-    return Problem(status, str(error), error.hint, headers, limit=error.limit)
+    # Unlike after other responses with 503, a client gains nothing at another member.
+    more = {"reason": "not-caught-up"} if isinstance(error, NotCaughtUp) else None
+    return Problem(status, str(error), error.hint, headers, more, limit=error.limit)
 
 
 def drop_tracebacks(failure: Failure) -> None:

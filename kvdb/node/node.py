@@ -57,6 +57,7 @@ from kvdb.node.members.capabilities import Capabilities
 from kvdb.node.members.member_upkeep import MemberUpkeep
 from kvdb.node.members.membership import Membership
 from kvdb.node.members.peer_starts import PeerStarts
+from kvdb.node.members.promotion import Promotions
 from kvdb.node.outbox import Outbox
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NodeSettings
@@ -165,6 +166,7 @@ class Node(PumpObserver):
     leader_calls: LeaderCalls = field(init=False)
     no_leader_log: NoLeaderLog = field(init=False)
     upkeep: MemberUpkeep = field(init=False)
+    promotions: Promotions = field(init=False)
     backups: Backups = field(init=False)
     backup_progress: BackupProgress = field(init=False)
     lease_expiry: LeaseExpiry = field(init=False)
@@ -280,6 +282,8 @@ class Node(PumpObserver):
             self.reports,
             self.forget_moves,
         )
+        self.promotions = Promotions(self.membership, self.upkeep, self.leader_calls)
+        self.leader_calls.promote = self.promotions.serve
         self.no_leader_log = NoLeaderLog(
             self.pump,
             self.membership.voters,
@@ -498,9 +502,18 @@ class Node(PumpObserver):
         return self.backups.open_for_etcd()
 
     def add_member(
-        self, node_id: int, url: str, idempotency_key: bytes = b""
+        self,
+        node_id: int,
+        url: str,
+        idempotency_key: bytes = b"",
+        replica: bool = False,
     ) -> Deferred[None]:
-        return self.membership.add(node_id, url, idempotency_key)
+        return self.membership.add(node_id, url, idempotency_key, replica)
+
+    def promote_member(
+        self, node_id: int, idempotency_key: bytes = b""
+    ) -> Deferred[None]:
+        return self.promotions.promote(node_id, idempotency_key)
 
     def remove_member(
         self, node_id: int, idempotency_key: bytes = b""

@@ -91,6 +91,7 @@ def _member_status(
         lag=lag,
         connected=None if is_own else member.id in reports.connected(),
         started=bool(is_own or member.name or member.instance_id or match or found),
+        replica=member.replica,
     )
     if found is None:
         return status

@@ -131,6 +131,8 @@ def _entry_line(entry: Entry, show_keys: bool) -> Line:
         {"change": one.type.name.lower(), "id": one.node_id} for one in change.changes
     ]
     line["url"] = record.url or None
+    if record.replica:
+        line["replica"] = True
     return line
 
 

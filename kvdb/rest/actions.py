@@ -28,6 +28,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse
 from kvdb.rest.endpoints import PROBES, Endpoint
+from kvdb.rest.handlers.members import member_to_promote
 from kvdb.rest.parsing import format_lease_id, lease_id_of, member_id_of
 
 _DELETE: Final = Operation("delete")
@@ -58,6 +59,7 @@ ENDPOINT_OPERATIONS: Final[Mapping[tuple[str, str], Operation]] = {
     ("POST", "/_/members"): _ADD_MEMBER,
     ("PUT", "/_/members/ID"): Operation("member.update"),
     ("DELETE", "/_/members/ID"): _REMOVE_MEMBER,
+    ("POST", "/_/members/ID/promote"): Operation("member.promote"),
     ("POST", "/_/leader"): Operation("leader.transfer"),
     ("POST", "/v3/CALL"): UNKNOWN_OPERATION,  # unless the path names a method
 }
@@ -68,7 +70,7 @@ _RESPONSE_FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     "delete": {"deleted": "deleted"},
     "lease.grant": {"id": "lease"},
     "compact": {"revision": "compact_revision"},
-    "member.add": {"id": "member", "url": "url"},
+    "member.add": {"id": "member", "url": "url", "learner": "learner"},
     "member.update": {"url": "url"},
     "leader.transfer": {"leader": "member"},
 }
@@ -114,6 +116,8 @@ def describe(action: Action, endpoint: Endpoint, request: ApiRequest) -> None:
             action.details["lease"] = format_lease_id(lease_id_of(last_part))
         elif endpoint.path.endswith("/ID"):
             action.details["member"] = member_id_of(last_part)
+        elif endpoint.path == "/_/members/ID/promote":
+            action.details["member"] = member_to_promote(request.path)
         elif (keys := endpoint.scope(request)) is not ALL_KEYS:
             action.keys = (keys,)
         if action.operation is PUT and b"lease" in request.args:

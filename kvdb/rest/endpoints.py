@@ -142,7 +142,7 @@ class Endpoint:
 
     @ivar method: the HTTP method; GET includes HEAD.
     @ivar rule: the route, as Klein takes it.  A variable such as `<rest:id>` matches
-        the rest of a path.
+        the rest of a path, and one such as `<id>` a single segment.
     @ivar path: the route as the manual writes it, such as `/_/members/ID`.
     @ivar label: the name under which metrics count the endpoint's requests.
     @ivar scope: returns the keys for which the request needs READ or WRITE permission;
@@ -162,7 +162,7 @@ class Endpoint:
 
     @path.default
     def _path_of_rule(self) -> str:
-        return re.sub(r"<rest:(\w+)>", lambda found: found[1].upper(), self.rule)
+        return re.sub(r"<(?:rest:)?(\w+)>", lambda found: found[1].upper(), self.rule)
 
 
 _ONE_KEY: Final = key_in_path, (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY)
@@ -206,6 +206,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("POST", "/_/members", _ADMIN, "members", members.post),
     Endpoint("PUT", "/_/members/<rest:id>", _ADMIN, "members", members.put),
     Endpoint("DELETE", "/_/members/<rest:id>", _ADMIN, "members", members.delete),
+    Endpoint("POST", "/_/members/<id>/promote", _ADMIN, "members", members.promote),
     Endpoint("POST", "/_/leader", _ADMIN, "leader", members.lead),
     Endpoint("GET", "/_/status", _ROLE, "status", _in_turn(members.status)),
     Endpoint("GET", "/_/top", _ROLE, "top", _in_turn(top.get)),

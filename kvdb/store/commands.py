@@ -292,6 +292,9 @@ class Member:
     @ivar name: empty until the member has started.
     @ivar client_urls: the URLs at which the member serves clients; empty until it has
         started.
+    @ivar replica: whether the member was added as a learner on purpose, and so stays
+        one until an operator promotes it.  Other learners are joining: the leader
+        promotes them once they have caught up.
     """
 
     id: int
@@ -300,6 +303,7 @@ class Member:
     learner: bool = False
     name: str = ""
     client_urls: tuple[str, ...] = ()
+    replica: bool = False
 
 
 @define(slots=True, unsafe_hash=True)

@@ -51,6 +51,8 @@ def fingerprint_of_change(change: ConfChangeV2, record: MemberChange) -> bytes:
     """
     kinds = [int(single.type) for single in change.changes]
     text = f"[{', '.join(map(str, kinds))}] {record.member_id} {record.url}"
+    if record.replica:
+        text += " replica"
     return hashlib.blake2b(text.encode(), digest_size=8).digest()
 
 

@@ -12,7 +12,7 @@ The numbers below are those versions::
     6      release 0.3.0: many leases renewed together, longer compares
     7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
            continuous backups; no new command or store format
-    8      release 0.5.0: large deletions at one revision, abandoned leases
+    8      release 0.5.0: large deletions at one revision, abandoned leases, replicas
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -193,6 +193,13 @@ LARGE_CHANGES: Final = 8
 """
 The first protocol version in which one command may delete `MAX_DELETED_KEYS` keys and
 set `MAX_PUT_KEYS`, instead of `MAX_CHANGED_KEYS` each.
+"""
+
+REPLICAS_VERSION: Final = 8
+"""
+The first protocol version with replicas, the learners that are promoted only on
+request: the mark in the entry that adds one and in its record, and the call by which a
+follower has its leader promote one (`kvdb.node.members.promotion`).
 """
 
 LEADER_CALLS_VERSION: Final = 7

@@ -101,6 +101,7 @@ from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
     NEWEST_STORED_VERSION,
+    REPLICAS_VERSION,
     STORE_FORMATS,
     STRICT_COMPACTION,
     newest_format,
@@ -408,7 +409,7 @@ class Store(StoreReads):
                     case (envelope, command):
                         session, sequence = envelope.session, envelope.sequence
                         if self.format_version < STORE_FORMAT:
-                            self._raise_format(command)
+                            self._raise_format(since(command))
                         outcome = self._apply_command(command, envelope, entry, plan)
                         rolling_hash.fold(_hashed_part(outcome))
                     case (session, sequence, time_ms, key, value, condition, revision):
@@ -467,13 +468,13 @@ class Store(StoreReads):
             prepared: Prepared = end.value
             return prepared
 
-    def _raise_format(self, command: Command) -> None:
+    def _raise_format(self, version: int) -> None:
         """
-        Raise the format as far as `command` needs and no further, so that an earlier
-        release can open the store for as long as possible.  Every member raises it at
-        the same entry.
+        Raise the format as far as an entry of the peer protocol `version` needs and no
+        further, so that an earlier release can open the store for as long as possible.
+        Every member raises it at the same entry.
         """
-        needed = newest_format(STORE_FORMATS, since(command))
+        needed = newest_format(STORE_FORMATS, version)
         self.format_version = max(self.format_version, needed)
 
     def _begin_slice(self) -> Callable[[], bool]:
@@ -732,6 +733,8 @@ class Store(StoreReads):
         assert index == self.applied_index + 1, f"change at {index} out of order"
         v2 = as_v2(change)
         record = decode_member_change(v2.context)
+        if record.replica:
+            self._raise_format(REPLICAS_VERSION)
         token = record.idempotency_key
         mark = fingerprint_of_change(v2, record) if token else b""
         known = self._outcomes.known(self._batch, token, mark) if token else None

@@ -114,9 +114,21 @@ class LocalDatabase(Unreplicated):
         return Position(7, 1, self.store.revision, 2)
 
     def add_member(
-        self, node_id: int, url: str, idempotency_key: bytes = b""
+        self,
+        node_id: int,
+        url: str,
+        idempotency_key: bytes = b"",
+        replica: bool = False,
     ) -> Deferred[None]:
-        self.asked.append(("add", node_id, url, idempotency_key))
+        self.asked.append(
+            ("add replica" if replica else "add", node_id, url, idempotency_key)
+        )
+        return self._answer(None)
+
+    def promote_member(
+        self, node_id: int, idempotency_key: bytes = b""
+    ) -> Deferred[None]:
+        self.asked.append(("promote", node_id, idempotency_key))
         return self._answer(None)
 
     def remove_member(

@@ -1,9 +1,10 @@
 """
 `etcdserverpb.Cluster`: the members.
 
-A member that is added begins as a learner, whatever the request says, and becomes a
-voter by itself once it has caught up.  So a promotion only reports whether that has
-happened.
+A member that is added with `isLearner` is a replica, which stays a learner until
+`MemberPromote`.  Any other also begins as a learner, unlike in etcd, and becomes a
+voter by itself once it has caught up.  For such a joining member, `MemberPromote` only
+reports whether that has happened.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from collections.abc import Sequence
 
 from attrs import define
 from twisted.internet.defer import inlineCallbacks
+from twisted.logger import Logger
 
 from kvdb.access.rights import ADMIN, ANY_ROLE
-from kvdb.database import MembershipRefused
+from kvdb.database import MembershipRefused, NotCapable
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller, Services
@@ -35,6 +37,8 @@ from kvdb.etcd.messages import (
 from kvdb.http.turns import Steps
 from kvdb.store import commands
 from kvdb.store.membership.peer_urls import read_url, url_problem
+
+log = Logger(namespace="kvdb.etcd")
 
 
 def url_of(urls: Sequence[str]) -> str:
@@ -106,27 +110,46 @@ class Cluster:
         url = url_of(request.peerURLs)
         yield self.backend.linearize(caller, [ADMIN])
         database = self.backend.database
+        members = database.members().values()
         if request.isLearner and any(
-            one.learner for one in database.members().values()
+            one.learner and not one.replica for one in members
         ):
-            # etcd allows one learner by default.  The present learner becomes a voter
-            # by itself, and then the client can add the next one.
+            # etcd allows one learner by default.  A joining member becomes a voter by
+            # itself, and then the client can add the next one.  Replicas do not count,
+            # since they would keep others from joining for good.
             raise errors.too_many_learners()
-        while True:
-            self._check_url(url, 0)
-            node_id = database.next_member_id()
-            try:
-                yield database.add_member(node_id, url)
-                break
-            except MembershipRefused:
-                if database.next_member_id() == node_id:
-                    raise
-                # Another member was added under this id in the meantime.
+        try:
+            node_id = yield self._add(url, request.isLearner)
+        except NotCapable as error:
+            # Tools such as kubeadm add every member with `isLearner`, and must keep
+            # working during an upgrade.
+            node_id = yield self._add(url, False)
+            log.warn(
+                "member {node} was added with --learner, but will be promoted to a"
+                " voter once it has caught up, because replicas are {reason}",
+                node=node_id,
+                reason=str(error),
+            )
         return MemberAddResponse(
             header=self._header(),
             member=self._member(database.members()[node_id]),
             members=self._members(),
         )
+
+    @inlineCallbacks
+    def _add(self, url: str, is_replica: bool) -> Steps[int]:
+        """Add a member under the next unused id, and return that id."""
+        database = self.backend.database
+        while True:
+            self._check_url(url, 0)
+            node_id = database.next_member_id()
+            try:
+                yield database.add_member(node_id, url, replica=is_replica)
+                return node_id
+            except MembershipRefused:
+                if database.next_member_id() == node_id:
+                    raise
+                # Another member was added under this id in the meantime.
 
     def _check_url(self, url: str, node_id: int) -> None:
         """
@@ -166,8 +189,8 @@ class Cluster:
         self, request: MemberPromoteRequest, caller: Caller
     ) -> Steps[MemberPromoteResponse]:
         """
-        Serve `MemberPromote`, which changes nothing: learners become voters by
-        themselves.  The call succeeds if the given learner has become one.
+        Serve `MemberPromote`: make a voter of a replica that has caught up.  For a
+        joining member, the call succeeds once the leader has promoted it.
         """
         yield self.backend.linearize(caller, [ADMIN])
         database = self.backend.database
@@ -175,8 +198,10 @@ class Cluster:
         member = database.members().get(node_id)
         if member is None:
             raise errors.member_not_found()
-        if member.learner:
+        if member.replica:
+            yield database.promote_member(node_id)
+        elif member.learner:
             raise errors.learner_not_ready()
-        if not database.was_promoted(node_id):
+        elif not database.was_promoted(node_id):
             raise errors.not_a_learner()
         return MemberPromoteResponse(header=self._header(), members=self._members())

@@ -1,7 +1,7 @@
 """
 Calls that a follower has its leader serve, so that they do not wait for the follower's
-own log.  This module carries them; `kvdb.queries.forwarded_renewals` gives them their
-meaning.
+own log.  This module carries them; `kvdb.queries.forwarded_renewals` and
+`kvdb.node.members.promotion` give them their meaning.
 
 ::
 
@@ -49,6 +49,12 @@ log = Logger(namespace="kvdb.node")
 CALL_TYPES: Final = frozenset({MessageType.CALL, MessageType.CALL_RESP})
 """The types of the messages that carry calls to the leader, and their responses."""
 
+RENEWAL: Final = 0
+"""The kind of a call that renews leases.  A message has the kind in `log_term`."""
+
+PROMOTION: Final = 1
+"""The kind of a call that promotes a replica, from `REPLICAS_VERSION` on."""
+
 MAX_CALL_BYTES: Final = 256 << 10
 """The most bytes of calls that a follower has in flight to its leader.  Further calls
 wait on the follower."""
@@ -87,6 +93,7 @@ class _Call:
     request: bytes
     deadline: float
     done: Deferred[LeaderResponse]
+    kind: int
     attempts: int = 0
     sent_to: int = NO_NODE
     sent_at: float = 0.0
@@ -104,11 +111,13 @@ class LeaderCalls(PumpObserver):
 
     @ivar serve: computes the response to a call.  Until the layers that serve clients
         have set it, all calls are declined.
+    @ivar promote: takes the place of `serve` for calls of the kind `PROMOTION`.
     """
 
     _pump: Pump
     _network: CallNetwork
     serve: CallHandler = lambda _: succeed(b"")
+    promote: CallHandler = lambda _: succeed(b"")
     _last_id: int = field(init=False)
     _unsent: OrderedDict[int, _Call] = field(factory=OrderedDict)
     _sent: dict[int, _Call] = field(factory=dict)
@@ -133,7 +142,7 @@ class LeaderCalls(PumpObserver):
         # An earlier release would close the connection at a message of unknown type.
         return self._network.versions().get(node, 0) >= LEADER_CALLS_VERSION
 
-    def call(self, request: bytes) -> Deferred[LeaderResponse]:
+    def call(self, request: bytes, kind: int = RENEWAL) -> Deferred[LeaderResponse]:
         """Have the leader serve `request`; see `Database.call_leader`."""
         pump = self._pump
         done: Deferred[LeaderResponse] = Deferred()
@@ -142,7 +151,7 @@ class LeaderCalls(PumpObserver):
             return done
         self._last_id += 1
         deadline = pump.clock.seconds() + pump.proposals.timeout
-        self._unsent[self._last_id] = _Call(request, deadline, done)
+        self._unsent[self._last_id] = _Call(request, deadline, done, kind)
         self._send()
         return done
 
@@ -173,12 +182,16 @@ class LeaderCalls(PumpObserver):
         call.sent_to, call.sent_at = leader, pump.clock.seconds()
         self._sent[number] = call
         self._sent_bytes += call.size
-        self._deliver(MessageType.CALL, leader, number, call.request)
+        self._deliver(MessageType.CALL, leader, number, call.request, call.kind)
         return True
 
-    def _deliver(self, kind: MessageType, to: int, number: int, body: bytes) -> None:
+    def _deliver(
+        self, type_: MessageType, to: int, number: int, body: bytes, kind: int = 0
+    ) -> None:
         own_id = self._pump.node_id
-        message = Message(kind, to=to, from_=own_id, index=number, context=body)
+        message = Message(
+            type_, to=to, from_=own_id, log_term=kind, index=number, context=body
+        )
         if to == own_id:  # this member was elected while the call waited
             self.received(message)
         else:
@@ -190,7 +203,7 @@ class LeaderCalls(PumpObserver):
             return
         sender, number = message.from_, message.index
         if message.type is MessageType.CALL:
-            self._begin_serving(sender, number, message.context)
+            self._begin_serving(sender, number, message.context, message.log_term)
         elif number in self._sent and self._sent[number].sent_to == sender:
             call = self._take_sent(number)
             call.done.callback(LeaderResponse(message.context, call.attempts > 1))
@@ -201,14 +214,17 @@ class LeaderCalls(PumpObserver):
         self._sent_bytes -= call.size
         return call
 
-    def _begin_serving(self, sender: int, number: int, request: bytes) -> None:
+    def _begin_serving(
+        self, sender: int, number: int, request: bytes, kind: int
+    ) -> None:
         if (sender, number) in self._serving:
             return  # the follower has repeated a call that is only slow
         if len(self._serving) >= MAX_SERVED_CALLS:
             self._deliver(MessageType.CALL_RESP, sender, number, b"")
             return
         self._serving.add((sender, number))
-        maybeDeferred(self.serve, request).addBoth(self._respond, sender, number)
+        serve = self.promote if kind == PROMOTION else self.serve
+        maybeDeferred(serve, request).addBoth(self._respond, sender, number)
 
     def _respond(self, response: bytes | Failure, sender: int, number: int) -> None:
         self._serving.remove((sender, number))

@@ -116,9 +116,19 @@ class Capabilities(PumpObserver):
             # Earlier releases treat a compaction outside the history differently, so
             # the members would disagree on its outcome.
             version = max(version, STRICT_COMPACTION)
-        if version <= 1 or self.has(version):
+        if version > 1 and not self.has(version):
+            self.require(version)
+
+    def require(self, version: int) -> None:
+        """
+        Check that all members speak peer protocol `version` or a later one.
+
+        @raise NotCapable: a member runs, or may run, an earlier release.
+        @raise Unavailable: this member is still joining a cluster.
+        """
+        if self.has(version):
             return
-        if not store.members:
+        if not self.store.members:
             raise Unavailable(NOT_ADDED, RETRY)
         raise NotCapable(
             f"{NOT_UPGRADED}: {_explain(self._members_below(version), version)}",

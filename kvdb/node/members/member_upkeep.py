@@ -1,7 +1,7 @@
 """
 Tasks that keep the replicated membership up to date.
 
-The leader promotes learners that have caught up to voters, and records the data
+The leader promotes joining members that have caught up to voters, and records the data
 directories of new members.  Each member records its own name, and where it serves
 clients.  If members were moved while stopped (`kvdb.wal.moves`), each records its new
 URL, and the leader those of all.
@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.database import Unavailable
+from kvdb.database import NotCaughtUp
 from kvdb.node.health.reports import Reports
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.membership import Membership
@@ -81,18 +81,20 @@ class MemberUpkeep(PumpObserver):
 
     def promote_learners(self) -> None:
         """
-        Propose to make a voter of each learner that has caught up with the leader.
+        Propose to make a voter of each joining member that has caught up with the
+        leader.
 
-        Its instance id is recorded first.  So a member that counts its votes, however
-        far behind, also refuses an empty data directory that claims its id.
+        Replicas are left alone.  A member is a replica from its addition on or never,
+        and ids are not reused, so a late proposal cannot promote one either.
         """
         for node in sorted(self.pump.status().learners):
-            if self._match_if_caught_up(node) and not self._awaits_registration(node):
+            member = self.membership.store.members[node]
+            if not member.replica and self._match_if_ready(node):
                 change = partial(
                     self.membership.propose,
                     ConfChangeType.ADD_NODE,
                     node,
-                    self.membership.store.members[node].url,
+                    member.url,
                     b"",
                     partial(self.check_promotion, node),
                 )
@@ -103,18 +105,26 @@ class MemberUpkeep(PumpObserver):
         Check that the learner `node` can become a voter, and return the index up to
         which it holds the log.
 
-        @raise Unavailable: the learner is behind, or a majority of the new voters could
+        @raise NotCaughtUp: the learner is behind, or a majority of the new voters could
             not be reached.
         """
-        match = self._match_if_caught_up(node)
+        match = self._match_if_ready(node)
         voters = self.membership.voters() | {node}
         if not match or not can_commit(voters, self.membership.reached()):
-            raise Unavailable("it has fallen behind, or cannot be reached")
+            raise NotCaughtUp(
+                f"member {node} has not caught up with the leader, or is down",
+                "Retry once it runs and has caught up.",
+            )
         return match
 
-    def _match_if_caught_up(self, node: int) -> int:
+    def _match_if_ready(self, node: int) -> int:
         """
-        The index up to which a learner holds the log if it has caught up, otherwise 0.
+        The index up to which a learner holds the log if it can be promoted, otherwise
+        0.
+
+        It must have caught up, and its instance id must be recorded first.  So a member
+        that counts its votes, however far behind, also refuses an empty data directory
+        that claims its id.
         """
         raft = self.pump.status()
         progress = raft.progress.get(node)
@@ -123,6 +133,8 @@ class MemberUpkeep(PumpObserver):
             and progress.replicates
             and progress.recent_active
             and progress.match >= raft.last_index - CAUGHT_UP_ENTRIES
+            and node in self.membership.reached()
+            and not self._awaits_registration(node)
         ):
             return progress.match
         return 0

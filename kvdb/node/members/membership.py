@@ -3,7 +3,9 @@ Membership changes: proposing and applying them, and the removal of this member.
 
 A new member joins as a learner, and the leader promotes it to a voter once it has
 caught up (`kvdb.node.members.member_upkeep`), so that adding one never costs the quorum
-anything.  A removed member is notified and stops.  Ids are never reused.
+anything.  A member that is added as a replica stays a learner until an operator
+promotes it (`kvdb.node.members.promotion`).  A removed member is notified and stops.
+Ids are never reused.
 
 Rules:
 
@@ -31,12 +33,16 @@ from twisted.logger import Logger
 
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.database import (
+    DatabaseError,
     MembershipRefused,
+    NotALearner,
+    NotCaughtUp,
     OutcomeUnknown,
     QuorumAtRisk,
     UnknownMember,
 )
 from kvdb.node.elections.leadership import Leadership
+from kvdb.node.explanations import RETRY
 from kvdb.node.members.capabilities import Capabilities
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.handshake import MemberIdentity
@@ -46,7 +52,7 @@ from kvdb.store.codecs.command_codec import Judged, encode_member_change
 from kvdb.store.commands import Member, Outcome, OutcomeStatus, Reason, SetMember
 from kvdb.store.membership.member_rules import can_commit, explain, voters_of
 from kvdb.store.membership.peer_urls import read_url, url_problem
-from kvdb.store.releases import JUDGED_VERSION
+from kvdb.store.releases import JUDGED_VERSION, REPLICAS_VERSION
 from kvdb.store.store import AppliedChange, Settled, Store
 from kvdb.wal.moves import Move, moved_url
 
@@ -89,7 +95,8 @@ class Membership(PumpObserver):
     @ivar removed: called when this member has been removed and should stop.
     @ivar moves: the new peer URLs that an operator set with `kvdbctl readdress` while
         the cluster was stopped, by member id, until the store has recorded them.
-    @ivar promoted: the learners that have become voters since this member started.
+    @ivar promoted: the joining members that have become voters since this member
+        started.
     """
 
     identity: MemberIdentity
@@ -112,7 +119,9 @@ class Membership(PumpObserver):
 
     # Proposing changes.
 
-    def add(self, node_id: int, url: str, idempotency_key: bytes) -> Deferred[None]:
+    def add(
+        self, node_id: int, url: str, idempotency_key: bytes, replica: bool = False
+    ) -> Deferred[None]:
         """
         Propose a new member, which joins as a learner (see `Database.add_member`).
         """
@@ -120,7 +129,7 @@ class Membership(PumpObserver):
         if problem is not None:
             return fail(MembershipRefused(f"a member needs a peer URL: {problem}"))
         change = ConfChangeType.ADD_LEARNER_NODE
-        return self.propose(change, node_id, url, idempotency_key, lambda: 0)
+        return self.propose(change, node_id, url, idempotency_key, lambda: 0, replica)
 
     @inlineCallbacks
     def update(self, node_id: int, url: str) -> Generator[Deferred[Any], Any, None]:
@@ -167,8 +176,7 @@ class Membership(PumpObserver):
                 raise
 
     def _check_removal(self, node_id: int) -> None:
-        if node_id not in self.store.members:
-            raise self._unknown(node_id)
+        self.member(node_id)
         voters = self.voters()
         left = voters - {node_id}
         if node_id not in voters or not left:
@@ -180,6 +188,16 @@ class Membership(PumpObserver):
                 f" only {len(left & reached)} can be reached: the cluster would stop",
                 START_OTHERS,
             )
+
+    def member(self, node_id: int) -> Member:
+        """
+        The member `node_id`, as this member's store records it.
+
+        @raise UnknownMember: it is not in the cluster.
+        """
+        if node_id not in self.store.members:
+            raise self._unknown(node_id)
+        return self.store.members[node_id]
 
     def _unknown(self, node_id: int) -> UnknownMember:
         was = " any more" if node_id in self.store.removed else ""
@@ -204,6 +222,7 @@ class Membership(PumpObserver):
         url: str,
         idempotency_key: bytes,
         check: Callable[[], int],
+        replica: bool = False,
     ) -> Generator[Deferred[Outcome], Outcome, None]:
         """
         Propose a membership change.  The result fires once the change is applied.
@@ -211,6 +230,7 @@ class Membership(PumpObserver):
         @param check: validates the change against what this member knows now.  It
             raises `DatabaseError`, or returns the match index of the learner that is
             being promoted (0 for other changes).
+        @param replica: whether the member that is added is a replica.
         @raise MembershipRefused: the change is not allowed.
         """
         if not 0 < node_id <= MAX_MEMBER_ID:
@@ -218,12 +238,21 @@ class Membership(PumpObserver):
 
         def encode(session: int, sequence: int, time_ms: int) -> bytes:
             match = check()
+            if replica:
+                self.capabilities.require(REPLICAS_VERSION)
             # Earlier releases cannot decode the proposer's checks in an entry, so the
             # checks are included only once all members are upgraded.
             is_known = self.capabilities.has(JUDGED_VERSION)
             judged = self._judged(match) if is_known else None
             context = encode_member_change(
-                session, sequence, time_ms, node_id, url, idempotency_key, judged
+                session,
+                sequence,
+                time_ms,
+                node_id,
+                url,
+                idempotency_key,
+                judged,
+                replica,
             )
             single = ConfChangeSingle(kind, node_id)
             return encode_conf_change(ConfChangeV2((single,), context=context))
@@ -235,7 +264,7 @@ class Membership(PumpObserver):
     def _judged(self, match: int) -> Judged:
         return Judged(tuple(sorted(self.reached())), match)
 
-    def _refused(self, outcome: Outcome, node_id: int, url: str) -> MembershipRefused:
+    def _refused(self, outcome: Outcome, node_id: int, url: str) -> DatabaseError:
         if outcome.reason is Reason.NO_MEMBER:
             return self._unknown(node_id)
         text = explain(outcome, node_id, url)
@@ -246,6 +275,10 @@ class Membership(PumpObserver):
             return QuorumAtRisk(text, START_OTHERS)
         if outcome.reason is Reason.ONLY_VOTER:
             return QuorumAtRisk(text)
+        if outcome.reason is Reason.NO_LEARNER:
+            return NotALearner(text)
+        if outcome.reason is Reason.NOT_CAUGHT_UP:
+            return NotCaughtUp(text, RETRY)
         return MembershipRefused(text)
 
     # Applying changes.
@@ -278,7 +311,9 @@ class Membership(PumpObserver):
         members, before = self.store.members, self._members or {}
         self._members = members
         voters = {node for node, member in members.items() if not member.learner}
-        self.promoted.update(n for n in voters if n in before and before[n].learner)
+        self.promoted.update(
+            n for n in before if before[n].learner and not before[n].replica
+        )
         self.promoted &= voters
         self._end_moves()
         self.network.set_members(

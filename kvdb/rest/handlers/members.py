@@ -10,7 +10,7 @@ from attrs import asdict
 from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.common.version import __version__
-from kvdb.database import UnknownMember
+from kvdb.database import OutcomeUnknown, UnknownMember
 from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
@@ -90,18 +90,46 @@ def list_all(context: Context, request: ApiRequest) -> Response:
 
 @inlineCallbacks
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
-    """Serve `POST /_/members`: add the member `{"id": 4, "url": "http://..."}`."""
+    """
+    Serve `POST /_/members`: add the member `{"id": 4, "url": "http://..."}`, as a
+    replica if the body also has `"learner": true`.
+    """
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
     value = json_object((yield request.read()))
     node_id, url = value.get("id"), value.get("url")
     if type(node_id) is not int or not isinstance(url, str):
         raise Problem(400, 'the body must be {"id": NUMBER, "url": "http://host:port"}')
+    is_replica = value.get("learner", False)
+    if not isinstance(is_replica, bool):
+        raise Problem(400, '"learner" must be true or false')
     number = member_id_of(str(node_id).encode())
     response: Response = yield _add(
-        context, number, url.encode("utf-8", "replace"), token, 201
+        context, number, url.encode("utf-8", "replace"), token, 201, is_replica
     )
     return response
+
+
+@inlineCallbacks
+def promote(context: Context, request: ApiRequest) -> Steps[Response]:
+    """Serve `POST /_/members/ID/promote`: make a voter of that replica."""
+    check_query(request.args, ())
+    node_id = member_to_promote(request.path)
+    token = idempotency_key_of(request.header("idempotency-key"))
+    database = context.database
+    # Either lookup may miss: this member may not know the replica before the request's
+    # read barrier, and the new voter may be removed right after its promotion.
+    before = database.members().get(node_id)
+    yield database.promote_member(node_id, token)
+    member = database.members().get(node_id, before)
+    if member is None:
+        raise OutcomeUnknown(f"member {node_id} was promoted, and then removed")
+    return json_response(200, {"id": node_id, "url": member.url})
+
+
+def member_to_promote(path: bytes) -> int:
+    """Return the id in the path `/_/members/ID/promote`, or raise a 400 `Problem`."""
+    return member_id_of(path.removeprefix(MEMBERS_PREFIX).partition(b"/")[0])
 
 
 @inlineCallbacks
@@ -124,13 +152,20 @@ def delete(context: Context, request: ApiRequest) -> Deferred[Response]:
 
 @inlineCallbacks
 def _add(
-    context: Context, node_id: int, body: bytes, token: bytes, status: int
+    context: Context,
+    node_id: int,
+    body: bytes,
+    token: bytes,
+    status: int,
+    is_replica: bool = False,
 ) -> Steps[Response]:
     url = _peer_url(body)
-    yield context.database.add_member(node_id, url, token)
+    yield context.database.add_member(node_id, url, token, is_replica)
     if status == 204:
         return Response(204)
-    return json_response(status, {"id": node_id, "url": url})
+    # An earlier release ignores the field, so clients need to see that it was honoured.
+    confirmed = {"learner": True} if is_replica else {}
+    return json_response(status, {"id": node_id, "url": url, **confirmed})
 
 
 @inlineCallbacks

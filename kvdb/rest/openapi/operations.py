@@ -392,10 +392,21 @@ _CLUSTER: Final[dict[Row, Operation]] = {
         "addMember",
         "cluster",
         "Add a member",
-        {201: _json("The member is added as a learner.", "MemberAddress")},
+        {201: _json("The member is added as a learner.", "NewMember")},
         (_IDEMPOTENCY_KEY,),
-        {JSON_MEDIA_TYPE: ref("MemberAddress")},
-        description="The leader promotes the learner when it has caught up.",
+        {JSON_MEDIA_TYPE: ref("NewMember")},
+        description="The leader promotes the learner when it has caught up, unless it"
+        " is a replica.",
+    ),
+    ("POST", "/_/members/ID/promote"): Operation(
+        "promoteMember",
+        "cluster",
+        "Make a voter of a replica",
+        {200: _json("The member is a voter.", "MemberAddress")},
+        (_MEMBER, _IDEMPOTENCY_KEY),
+        errors=(404,),
+        description="Until the replica has caught up, the response is 503 with the"
+        " `reason` `not-caught-up`.  For a voter it is 409.",
     ),
     ("POST", "/ID"): Operation(
         "addMemberAtPath",

@@ -301,6 +301,16 @@ _MEMBERS: Final[dict[str, Json]] = {
     "MemberAddress": record(
         "A member's id and peer URL.", {"id": MEMBER_ID, "url": PEER_URL}
     ),
+    "NewMember": record(
+        "A member that is added.",
+        {"id": MEMBER_ID, "url": PEER_URL},
+        {
+            "learner": boolean(
+                "Whether it is a replica, which stays a learner until `promoteMember`."
+                "  The default is false.  A response has the field only if it is true."
+            )
+        },
+    ),
     "PeerUrl": record("A member's new peer URL.", {"url": PEER_URL}),
     "LeaderChoice": record(
         "The next leader.  Without an `id`, the current leader chooses.",
@@ -316,6 +326,9 @@ _MEMBERS: Final[dict[str, Json]] = {
             "id": MEMBER_ID,
             "url": PEER_URL,
             "role": string(enum=[*_ROLES, "unknown"]),
+            "replica": boolean(
+                "Whether it is a learner that is promoted only on request."
+            ),
             "started": boolean("Whether the member is known to have ever run."),
             "connected": nullable(
                 boolean("Whether the responding member reaches it; null for itself.")
@@ -495,6 +508,7 @@ _ERRORS: Final[dict[str, Json]] = {
         },
         {
             "hint": string("What the client can do about it."),
+            "reason": string("`not-caught-up` if a learner cannot be promoted yet."),
             "code": integer("The gRPC status, only for an unknown call of etcd's API."),
             "message": string("Accompanies `code`."),
         },

@@ -122,6 +122,13 @@ of the idempotency key.  It announces that the peer URL is followed by the facts
 validating the change: the reachable members and the learner's progress.
 """
 
+_ADDS_REPLICA: Final = 0xFFFE
+"""
+Takes the place of `_HAS_VALIDATION_FACTS` in a membership change that adds a replica.
+An earlier release reads it as the length of an idempotency key that is cut off.  So it
+stops at the entry, instead of adding a learner that it would promote.
+"""
+
 MAX_REACHED: Final = 4096
 """
 The maximum number of members that the proposer of a membership change may record in the
@@ -403,6 +410,7 @@ class MemberChange:
     @ivar judged: which members were reachable and how far a learner had caught up when
         the change was proposed; None in entries from releases before protocol version
         3.
+    @ivar replica: whether the member that is added is a replica (`Member.replica`).
     """
 
     session: int
@@ -412,6 +420,7 @@ class MemberChange:
     url: str
     idempotency_key: bytes
     judged: Judged | None = None
+    replica: bool = False
 
 
 def encode_member_change(
@@ -422,6 +431,7 @@ def encode_member_change(
     url: str,
     idempotency_key: bytes,
     judged: Judged | None = None,
+    replica: bool = False,
 ) -> bytes:
     """
     Encode the details of a Raft membership change for its context field: which proposal
@@ -429,17 +439,19 @@ def encode_member_change(
 
     @param judged: which members were reachable and how far a learner had caught up, so
         that every member can validate the change; None to leave that out.
+    @param replica: whether the member is added as a replica, which requires `judged`.
     @raise ValueError: `judged` lists more than `MAX_REACHED` reachable members.
     """
     encoded = url.encode()
     token = len(idempotency_key)
     if judged is None:
+        assert not replica, "a replica in an entry for earlier releases"
         length, rest = token, b""
     else:
         count = len(judged.reached)
         if count > MAX_REACHED:
             raise ValueError(f"{count} reachable members; the limit is {MAX_REACHED}")
-        length = _HAS_VALIDATION_FACTS
+        length = _ADDS_REPLICA if replica else _HAS_VALIDATION_FACTS
         rest = _VALIDATION_FACTS.pack(judged.match, count, token)
         rest += struct.pack(f">{count}Q", *judged.reached)
     fixed = _CHANGE.pack(session, sequence, time_ms, member_id, len(encoded), length)
@@ -460,7 +472,8 @@ def decode_member_change(context: bytes) -> MemberChange:
         start = _CHANGE.size
         url = context[start : start + url_length].decode()
         start += url_length
-        if token_length == _HAS_VALIDATION_FACTS:
+        is_replica = token_length == _ADDS_REPLICA
+        if is_replica or token_length == _HAS_VALIDATION_FACTS:
             match, count, token_length = _VALIDATION_FACTS.unpack_from(context, start)
             start += _VALIDATION_FACTS.size
             reached = struct.unpack_from(f">{count}Q", context, start)
@@ -473,4 +486,6 @@ def decode_member_change(context: bytes) -> MemberChange:
         raise UnknownCommand(
             f"a membership change truncated after {len(context)} bytes"
         )
-    return MemberChange(session, sequence, time_ms, member, url, token, judged)
+    return MemberChange(
+        session, sequence, time_ms, member, url, token, judged, is_replica
+    )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kvdb.raft.messages import ConfState
 from kvdb.store.codecs.command_codec import CommandType
@@ -39,6 +39,8 @@ _DIGITS: Final = frozenset(b"0123456789")
 _MOST_DIGITS: Final = 20
 _REASONS: Final = {int(reason): reason for reason in Reason}
 _MEMBER: Final = struct.Struct(">QQ")
+# Precedes the texts in the record of a replica.  UTF-8 never contains this byte.
+_REPLICA: Final = b"\xff"
 _CONF_STATE: Final = struct.Struct(">BHHHH")
 
 
@@ -152,19 +154,22 @@ def encode_member(member: Member) -> bytes:
     texts = member.url
     if member.name or member.client_urls:
         texts = "\0".join((texts, member.name, *member.client_urls))
-    return _MEMBER.pack(member.id, member.instance_id) + texts.encode()
+    mark = _REPLICA if member.replica else b""
+    return _MEMBER.pack(member.id, member.instance_id) + mark + texts.encode()
 
 
 def decode_member(data: bytes) -> Member:
     """
-    Decode a member's id, the id of its data directory, its URLs and its name from its
-    engine record.
+    Decode a member's id, the id of its data directory, its URLs, its name and whether
+    it is a replica from its engine record.
     """
     node, instance = _MEMBER.unpack_from(data)
-    url, *texts = data[_MEMBER.size :].decode().split("\0")
+    is_replica = data.startswith(_REPLICA, _MEMBER.size)
+    url, *texts = data[_MEMBER.size :].removeprefix(_REPLICA).decode().split("\0")
+    member = Member(node, url, instance, replica=is_replica)
     if not texts:  # it has not started since it was added
-        return Member(node, url, instance)
-    return Member(node, url, instance, name=texts[0], client_urls=tuple(texts[1:]))
+        return member
+    return evolve(member, name=texts[0], client_urls=tuple(texts[1:]))
 
 
 def encode_conf_state(state: ConfState) -> bytes:

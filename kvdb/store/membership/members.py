@@ -103,8 +103,8 @@ class MemberTable:
         self, batch: WriteBatch, kind: ConfChangeType, record: MemberChange
     ) -> None:
         """
-        Add or remove the member that a validated membership change names.  The caller
-        must call `set_conf_state` next.
+        Add, promote or remove the member that a validated membership change names.  The
+        caller must call `set_conf_state` next.
         """
         node = record.member_id
         if kind is ConfChangeType.REMOVE_NODE:
@@ -113,7 +113,9 @@ class MemberTable:
             batch.changes[b"n" + _U64.pack(node)] = None
             batch.changes[b"r" + _U64.pack(node)] = b""
         elif node not in self.by_id:
-            self._put(batch, Member(node, record.url))
+            self._put(batch, Member(node, record.url, replica=record.replica))
+        elif self.by_id[node].replica:  # it is promoted
+            self._put(batch, evolve(self.by_id[node], replica=False))
 
     def register_instance(
         self, batch: WriteBatch, command: RegisterInstance
