@@ -159,6 +159,7 @@ class MemberStatus:
     @ivar links: the ids of the members that the member is connected to.
     @ivar conditions: the names of the member's health conditions, such as `disk-full`
         (`kvdb.health`).
+    @ivar leader_priority: the member's `--leader-priority`; 0 for an earlier release.
     """
 
     id: int
@@ -179,6 +180,7 @@ class MemberStatus:
     started: bool = True
     conditions: Sequence[str] | None = None
     replica: bool = False
+    leader_priority: int | None = None
 
 
 @frozen(slots=True)

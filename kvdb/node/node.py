@@ -44,6 +44,7 @@ from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.backup.shipper import BackupShipper
 from kvdb.node.elections.failover import Failover
 from kvdb.node.elections.leadership import Leadership
+from kvdb.node.elections.priorities import Priorities
 from kvdb.node.health.clocks import Clocks
 from kvdb.node.health.health_monitor import HealthMonitor
 from kvdb.node.health.no_leader_log import NoLeaderLog
@@ -117,6 +118,12 @@ class NodeNetwork(Protocol):
         made progress since the previous call.
         """
 
+    def round_trip_seconds(self, node: int) -> float | None:
+        """The round-trip time to the member `node`; None if unknown."""
+
+    def send_reports(self) -> None:
+        """Send this member's report to its peers now, besides the periodic ones."""
+
     def versions(self) -> Mapping[int, int]:
         """The peer protocol version last negotiated with each member, by member id."""
 
@@ -162,6 +169,7 @@ class Node(PumpObserver):
     reports: Reports = field(init=False)
     history_space: HistorySpace = field(init=False)
     clocks: Clocks = field(init=False)
+    priorities: Priorities = field(init=False)
     leadership: Leadership = field(init=False)
     leader_calls: LeaderCalls = field(init=False)
     no_leader_log: NoLeaderLog = field(init=False)
@@ -244,7 +252,14 @@ class Node(PumpObserver):
                 self.backup_progress,
                 lambda: self.capabilities.has(HISTORIES_VERSION),
             )
-        self.leadership = Leadership(self.pump, self.reports, network.connected)
+        self.priorities = Priorities(self.pump, self.reports, network.send_reports)
+        self.leadership = Leadership(
+            self.pump,
+            self.reports,
+            network.connected,
+            self.priorities,
+            network.round_trip_seconds,
+        )
         self.leader_calls = LeaderCalls(self.pump, network)
         self.membership = Membership(
             self.identity,
@@ -541,7 +556,7 @@ class Node(PumpObserver):
         return Condition.NO_SPACE in conditions or Condition.DISK_FULL in conditions
 
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
-        return self.leadership.transfer(to)
+        return self.leadership.transfer_on_request(to)
 
     def agreed_time(self) -> float:
         return self.pump.time_of_day()
@@ -604,12 +619,17 @@ class Node(PumpObserver):
         """
         Create the report of this member's state that it sends to the other members.
         """
-        return evolve(self.reports.own(), time_ms=time_ms_of(self.time_of_day()))
+        return evolve(
+            self.reports.own(),
+            time_ms=time_ms_of(self.time_of_day()),
+            chosen_term=self.priorities.chosen_term(),
+        )
 
     def report_received(self, sender: int, report: MemberReport) -> None:
         """Record the report in which the member `sender` describes its state."""
         if self.pump.running:
             self.reports.received(sender, report)
+            self.priorities.received(sender, report)
             self.clocks.received(sender, report.time_ms)
 
     def connected(self, node_id: int) -> None:

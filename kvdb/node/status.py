@@ -107,6 +107,7 @@ def _member_status(
         store_bytes=report.store_bytes,
         links=list(report.links),
         age_seconds=round(age, 3),
+        leader_priority=report.leader_priority,
         conditions=[one.value for one in from_bits(report.conditions)],
     )
 

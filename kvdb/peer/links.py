@@ -320,7 +320,7 @@ class Link:
             if self._control:
                 self._write(*self._control.get())
             elif self._is_report_due:
-                self._send_report()
+                self.send_report()
             elif self._rest:
                 self._write_parts()
             elif self._bulk:
@@ -343,7 +343,7 @@ class Link:
             self, True
         )
         self._owner.link_opened(self)
-        self._send_report()
+        self.send_report()
 
     def frame_received(self, kind: FrameType, body: bytes) -> None:
         """
@@ -356,7 +356,7 @@ class Link:
 
     def tick(self, now: float) -> None:
         """Send this member's periodic status report to the peer."""
-        self._send_report()
+        self.send_report()
 
     def closed(self, reason: str, ours: bool) -> None:
         """
@@ -407,7 +407,8 @@ class Link:
                 part,
             )
 
-    def _send_report(self) -> None:
+    def send_report(self) -> None:
+        """Send this member's status report to the peer, if it is connected."""
         # While the transport is full, only remember that one is due: it would be old
         # by the time that it is sent, and reports must not pile up.
         self._is_report_due = self._paused

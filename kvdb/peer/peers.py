@@ -372,6 +372,16 @@ class Peers(Service):
         """
         return [node for node, inbox in self._inboxes.items() if inbox.is_receiving()]
 
+    def round_trip_seconds(self, node: int) -> float | None:
+        """The round-trip time to the peer `node`; None if unknown."""
+        link = self._links.get(node)
+        return None if link is None else link.round_trip_seconds
+
+    def send_reports(self) -> None:
+        """Send this member's report to its peers now, besides the periodic ones."""
+        for link in list(self._links.values()):
+            link.send_report()
+
     def versions(self) -> dict[int, int]:
         """The protocol versions last negotiated with the peers, as far as known."""
         return {n: link.version for n, link in self._links.items() if link.version}

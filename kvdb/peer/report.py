@@ -3,9 +3,10 @@ The report that a member sends to the others, about once a second, from protocol
 version 2 on.  Its layout is in docs/internals/protocol.md.
 
 Rules: the windows detect diverged members.  The links, the flags and the conditions
-guide leadership transfers, and the refusal of writes for lack of space.  The backup's
-index decides which entries stay in the log, and the space for history which revisions
-stay in the store.  The times expose a wrong clock.
+guide leadership transfers, and the refusal of writes for lack of space.  The priority
+and the chosen term guide transfers too.  The backup's index decides which entries stay
+in the log, and the space for history which revisions stay in the store.  The times
+expose a wrong clock.
 Everything else is only displayed.  A report may be a second old.
 """
 
@@ -69,6 +70,7 @@ _CONDITIONS: Final = struct.Struct(">I")
 _DIGEST: Final = struct.Struct(">Q")
 _TIME: Final = struct.Struct(">Q")
 _HISTORY: Final = struct.Struct(">QQ")
+_PRIORITY: Final = struct.Struct(">IQ")
 _CHECKSUM: Final = struct.Struct(">I")
 _WINDOW: Final = struct.Struct(">QQ")
 _BACKUP: Final = struct.Struct(">QQQqqIH")
@@ -140,6 +142,9 @@ class MemberReport:
         members; empty if its release does not report them.
     @ivar history: the member's space for history; None if its release does not report
         that.
+    @ivar leader_priority: the member's `--leader-priority`; 0 if its release has none.
+    @ivar chosen_term: the term whose leader an operator has just chosen through this
+        member; otherwise 0.
     """
 
     role: str
@@ -164,6 +169,8 @@ class MemberReport:
     time_ms: int | None = None
     options: Sequence[tuple[str, int]] = ()
     history: HistoryReport | None = None
+    leader_priority: int = 0
+    chosen_term: int = 0
 
 
 def encode_report(report: MemberReport) -> bytes:
@@ -213,6 +220,8 @@ def encode_report(report: MemberReport) -> bytes:
             if report.backup is not None:
                 name = report.backup.history
                 parts += [bytes([len(name)]), name.encode("ascii", "replace")]
+            if report.leader_priority or report.chosen_term:
+                parts += [_PRIORITY.pack(report.leader_priority, report.chosen_term)]
     return b"".join(parts)
 
 
@@ -282,11 +291,14 @@ def decode_report(body: bytes) -> MemberReport:
         for _ in range(read(1)[0] if has_options else 0)
     ]
     history = None
+    leader_priority = chosen_term = 0
     if has_options and len(body) - offset >= _HISTORY.size:
         history = HistoryReport(*_HISTORY.unpack(read(_HISTORY.size)))
         if backup is not None and offset < len(body):
             written = read(read(1)[0]).decode("ascii", "replace")
             backup = evolve(backup, history=written)
+        if len(body) - offset >= _PRIORITY.size:
+            leader_priority, chosen_term = _PRIORITY.unpack(read(_PRIORITY.size))
     # A role of a later version is unknown here: show the most probable one.
     name = ROLES[role] if role < len(ROLES) else ROLES[0]
     return MemberReport(
@@ -305,4 +317,6 @@ def decode_report(body: bytes) -> MemberReport:
         time_ms=time_ms,
         options=tuple(options),
         history=history,
+        leader_priority=leader_priority,
+        chosen_term=chosen_term,
     )

@@ -21,6 +21,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.replica import open_replica
 from kvdb.peer.codec import decode_messages, encode_frames
 from kvdb.peer.handshake import Hello, MemberIdentity, Purpose, Refusal
+from kvdb.peer.report import decode_report, encode_report
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message
 from kvdb.simulation.filesystem import SimulatedFileSystem
@@ -142,6 +143,18 @@ class Wire:
     def receiving_from(self) -> Collection[int]:
         """See there."""
         return ()  # messages arrive whole
+
+    def round_trip_seconds(self, node: int) -> float | None:
+        """See there."""
+        return self.cluster.round_trips.get(node)
+
+    def send_reports(self) -> None:
+        """See there."""
+        assert self.own is not None
+        report = decode_report(encode_report(self.own.report()))
+        for to in self.connected():
+            if node := self.cluster.machines[to].node:
+                node.report_received(self.node_id, report)
 
     def versions(self) -> dict[int, int]:
         """See there."""
@@ -287,6 +300,7 @@ class Cluster:
     @ivar cut: pairs (from, to) between which messages are lost.
     @ivar refusals: the refused nodes, with reasons.
     @ivar versions: the protocol versions that nodes are known to support.
+    @ivar round_trips: the round-trip time that the others measure to a node.
     @ivar snapshots: the number of snapshots received.
     @ivar snapshot_seconds: the duration of a transfer.
     @ivar memberships: how often connections were notified of a membership.
@@ -311,6 +325,7 @@ class Cluster:
         self.settings = NodeSettings(**settings)  # type: ignore[arg-type]
         self.cut: set[tuple[int, int]] = set()
         self.versions: dict[int, int] = {}
+        self.round_trips: dict[int, float] = {}
         self.is_earlier = is_earlier
         self.refusals: list[tuple[int, Refusal]] = []
         self.snapshots = 0

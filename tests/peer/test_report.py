@@ -129,7 +129,12 @@ class ReportTests(SynchronousTestCase):
 
 
 @given(REPORTS, U64, U64, st.sampled_from([(), (("tick", 1),)]), st.binary(max_size=20))
-def test_the_space_for_history_follows_the_options(report, limit, cut, options, later):
+def test_history_and_priority_follow_the_options(report, limit, cut, options, later):
     history = HistoryReport(limit, cut)
     report = evolve(report, time_ms=1, options=options, history=history)
-    assert decode_report(encode_report(report) + later) == report
+    assert decode_report(encode_report(report)) == report
+    preferred = evolve(report, leader_priority=7, chosen_term=9)
+    assert encode_report(preferred) == (
+        encode_report(report) + (7).to_bytes(4, "big") + (9).to_bytes(8, "big")
+    )
+    assert decode_report(encode_report(preferred) + later) == preferred

@@ -1,5 +1,6 @@
 """
-Leadership transfer: on request, when the leader stops, and while one of its conditions
+Leadership transfer: on request, when the leader stops, to a member with a higher
+priority (`kvdb.node.elections.priorities`), and while one of the leader's conditions
 speaks against leading (`kvdb.health`).  A leader with a full disk, for example, could
 still send heartbeats, but accept no write, not even one forwarded by a member with
 space.
@@ -18,11 +19,14 @@ Rules:
 * a leader that such a majority outruns entry after entry does not wait until it is
   behind, because leases would be lost by then;
 * a leader whose disk has hung for a request timeout steps down if a transfer has failed
-  and a majority of the voters is fitter.
+  and a majority of the voters is fitter;
+* fitness comes before priority, and a priority counts only for a voter that reaches a
+  majority.  Round trips only break ties, and never start a transfer.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from typing import Final
@@ -34,6 +38,7 @@ from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
 from kvdb.health import Fitness, fitness_of
+from kvdb.node.elections.priorities import Priorities
 from kvdb.node.health.reports import Reports
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.raft.messages import NO_NODE
@@ -49,6 +54,14 @@ REPORT_DELAY: Final = 0.5
 """The share of an election timeout that a slow leader allows for the other members to
 notice that they are slow too, and for their reports to arrive."""
 
+ROUND_TRIP_STEP_SECONDS: Final = 0.005
+"""The precision with which the round trips to possible successors are compared, so that
+the jitter within one site decides nothing."""
+
+HEARD_SECONDS: Final = 1.5
+"""The age of a member's last report beyond which it gets no transfer for its priority.
+Writes wait during a transfer, and one to a frozen member takes an election timeout."""
+
 
 def _not_taken_over(_: object, seconds: float) -> Failure:
     return Failure(Unavailable(f"no member took over within {seconds:g} s"))
@@ -63,14 +76,18 @@ def _log_failed_transfer(failure: Failure) -> None:
 @define(slots=True, eq=False)
 class Leadership(PumpObserver):
     """
-    Transfers leadership on request, before a stop, and away from an unhealthy leader.
+    Transfers leadership on request, before a stop, away from an unhealthy leader, and
+    to a member with a higher priority.
 
     @ivar connected: returns the ids of the members that this one is connected to.
+    @ivar round_trip: returns the round-trip time to a member in seconds, if known.
     """
 
     pump: Pump
     reports: Reports
     connected: Callable[[], Collection[int]]
+    priorities: Priorities
+    round_trip: Callable[[int], float | None]
     # Each with the time at which it began.
     _transfers: list[tuple[float, int, Deferred[int]]] = field(factory=list)
     _retry_at: float = 0.0
@@ -94,6 +111,15 @@ class Leadership(PumpObserver):
         self.pump.transfer_leadership(to)
         return changed
 
+    def transfer_on_request(self, to: int | None) -> Deferred[int]:
+        """Like `transfer`, but priorities do not undo it for `HOLD_SECONDS`."""
+
+        def hold(leader: int) -> int:
+            self.priorities.note_choice()
+            return leader
+
+        return self.transfer(to).addCallback(hold)
+
     def _target(self, to: int | None) -> int:
         if to is None:
             to = self.successor()
@@ -113,8 +139,9 @@ class Leadership(PumpObserver):
 
     def successor(self, among: AbstractSet[int] | None = None) -> int:
         """
-        The id of the voter, other than the leader, that could take over leadership
-        soonest.
+        The id of the voter, other than the leader, that should take over leadership: of
+        the fittest, the one with the highest priority that counts, then the most
+        current one, and then the nearest.
 
         @param among: if given, only these members are considered.
         @raise Unavailable: there is no such voter.
@@ -131,11 +158,44 @@ class Leadership(PumpObserver):
         others = [n for n in fitness if fitness[n] is best] or others
         if not self.pump.leading:
             own = self.pump.node_id
-            return max(others, key=lambda node: (node == own, node in connected, -node))
+            return max(
+                others, key=lambda n: (self._priority(n), n == own, n in connected, -n)
+            )
         progress = self.pump.status().progress
         return max(
-            others, key=lambda node: (node in connected, progress[node].match, -node)
+            others,
+            key=lambda node: (
+                node in connected,
+                self._priority(node),
+                progress[node].match,
+                self._can_win(node),
+                # The election happens anyway, so a tie need not respect a waiting time.
+                self.priorities.configured(node),
+                -self._distance(node),
+                -node,
+            ),
         )
+
+    def _priority(self, node: int) -> int:
+        """The priority of the member `node` if it counts now, and otherwise 0."""
+        earned = self.priorities.earned(node)
+        return earned if earned and self._can_win(node) else 0
+
+    def _distance(self, node: int) -> float:
+        seconds = self.round_trip(node)
+        return math.inf if seconds is None else seconds // ROUND_TRIP_STEP_SECONDS
+
+    def _can_win(self, node: int) -> bool:
+        """Whether no report speaks against `node` getting the votes of a majority."""
+        if self.reports.latest(node) is None:
+            return True
+        voters = self._voters()
+        able = [
+            voter
+            for voter in voters & self._reached(node)
+            if self.reports.latest(voter) is None or self._could_vote(voter)
+        ]
+        return len(able) > len(voters) // 2
 
     def before_stop(self) -> Deferred[None]:
         """
@@ -153,6 +213,7 @@ class Leadership(PumpObserver):
         leader = self.pump.leader
         if leader == NO_NODE:
             return
+        self.priorities.leader_changed()
         awaited, self._transfers = self._transfers, []
         for began, to, changed in awaited:
             if changed.called:
@@ -187,6 +248,39 @@ class Leadership(PumpObserver):
                     Unavailable(f"member {to} did not take over in time", "Retry.")
                 )
         self.reports.leads.ticked()
+        self.priorities.ticked()
+        self._yield_if_unfit(now)
+        if self.pump.leading and (preferred := self.priorities.preferred()):
+            self._yield_to_priority(preferred)
+
+    def _yield_to_priority(self, preferred: AbstractSet[int]) -> None:
+        """Transfer leadership to the best of `preferred` that can take over at once."""
+        if self._transfers or self.pump.raw_node.raft.transferee != NO_NODE:
+            return
+        progress = self.pump.status().progress
+        ready = {
+            node
+            for node in preferred & self._voters()
+            if node in progress
+            and progress[node].replicates
+            and (found := self.reports.latest(node)) is not None
+            and found[0] <= HEARD_SECONDS
+            and self._can_win(node)
+        }
+        if not ready:
+            return
+        to = self.successor(ready)
+        log.info(
+            "transferring leadership to member {to}, which has a higher priority", to=to
+        )
+
+        def failed(failure: Failure) -> None:
+            _log_failed_transfer(failure)
+            self.priorities.set_back(to)
+
+        self.transfer(to).addErrback(failed)
+
+    def _yield_if_unfit(self, now: float) -> None:
         if not self.pump.leading or self._own_fitness() is Fitness.FIT:
             self._retry_at, self._unfit_since = 0.0, None
             return

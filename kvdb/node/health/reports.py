@@ -132,6 +132,7 @@ class Reports:
             backup=self.backup(),
             options=pump.settings.shared_options,
             history=self.history(),
+            leader_priority=pump.settings.leader_priority,
         )
 
     def full_voters(self) -> list[int]:

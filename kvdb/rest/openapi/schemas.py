@@ -350,6 +350,7 @@ _MEMBERS: Final[dict[str, Json]] = {
             "store_bytes": nullable(_STORE_BYTES),
             "links": nullable(array(integer(), "The ids of connected members.")),
             "conditions": nullable(_CONDITIONS),
+            "leader_priority": nullable(integer("Its `--leader-priority`.")),
             "age_seconds": nullable(number("The age of the report.")),
         },
     ),

@@ -91,6 +91,9 @@ MAX_PORT: Final = 65535
 MAX_SYNC_INTERVAL: Final = 10_000
 """The highest `--sync-interval`, in milliseconds."""
 
+MAX_LEADER_PRIORITY: Final = 1_000_000
+"""The highest `--leader-priority`."""
+
 MAX_IDLE_SECONDS: Final = 86_400
 """The highest value of `--idle-timeout`, in seconds."""
 
@@ -426,6 +429,14 @@ GROUPS: Final = {
             "The number of ticks between the leader's heartbeats.",
             number_parser(1, 999),
             default="1",
+        ),
+        Option(
+            "leader-priority",
+            "N",
+            "A leader hands over to a voter with a higher priority, once that voter has"
+            " been fit and caught up for a while.",
+            number_parser(0, MAX_LEADER_PRIORITY),
+            default="0",
         ),
         Option(
             "request-timeout",
@@ -771,6 +782,7 @@ class Options(usage.Options):
                 tick=self["tick"] / 1000,
                 election_ticks=self["election-ticks"],
                 heartbeat_ticks=self["heartbeat-ticks"],
+                leader_priority=self["leader-priority"],
                 sync_interval=self["sync-interval"] / 1000,
                 request_timeout=self["request-timeout"],
                 progress_seconds=self["watch-progress-interval"],
