@@ -10,7 +10,14 @@ from typing import BinaryIO, Final
 
 from kvdb.client import arguments
 from kvdb.client import lazy_model as model
-from kvdb.client.errors import ClientError, NotFound, Unavailable, error_of_read
+from kvdb.client.errors import (
+    BadRequest,
+    ClientError,
+    NotFound,
+    Refused,
+    Unavailable,
+    error_of_read,
+)
 from kvdb.client.network.addresses import endpoint_url, query
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse
@@ -59,20 +66,56 @@ class ClusterCalls:
         return model.members_of(value, response.endpoint)
 
     async def add_member(
-        self, node: int, url: str, *, idempotency_key: str | None = None
+        self,
+        node: int,
+        url: str,
+        *,
+        learner: bool = False,
+        idempotency_key: str | None = None,
     ) -> None:
         """
         Add a member as a learner.  The leader promotes it once it has caught up.
 
         @param node: the id of the new member.
         @param url: the URL at which other members reach the new one.
+        @param learner: add a replica, which stays a learner until `promote_member`.
+            This requires that no member runs kvdb 0.4.0 or earlier.
         @raise Refused: the cluster refused the change; the text says why.
         """
         about = {"id": _member_id("node", node), "url": arguments.text("url", url)}
-        body = json.dumps(about).encode()
+        target = "/_/members"
+        if arguments.flag("learner", learner):
+            # Earlier releases ignore an unknown field of the body, and would add a
+            # voter.  They refuse an unknown parameter.
+            target += query({"learner": "true"})
         kind = {"Content-Type": "application/json"}
-        request = HTTPRequest("POST", "/_/members", body, kind)
-        await self._calls.write(request, idempotency_key)
+        request = HTTPRequest("POST", target, json.dumps(about).encode(), kind)
+        try:
+            await self._calls.write(request, idempotency_key)
+        except BadRequest as error:
+            if str(error) != "unknown query parameter 'learner'":
+                raise
+            raise Refused(
+                "a member runs kvdb 0.4.0 or earlier, which has no replicas",
+                endpoint=error.endpoint,
+                hint="Upgrade all members first.",
+                status=error.status,
+            ) from None
+
+    async def promote_member(self, node: int) -> None:
+        """
+        Make a replica a voter.  The leader promotes other learners by itself.
+
+        @raise NotFound: the member does not exist.
+        @raise Refused: the member is not a learner.
+        @raise Unavailable: the member has not caught up within the client's timeout.
+        """
+        path = f"/_/members/{_member_id('node', node)}/promote"
+        try:
+            await self._calls.write(HTTPRequest("POST", path), None)
+        except BadRequest as error:
+            error.hint = "Members of release 0.4.0 and earlier do not have this call."
+            raise
 
     async def update_member(self, node: int, url: str) -> None:
         """

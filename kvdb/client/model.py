@@ -303,6 +303,8 @@ class Member:
     @ivar store_bytes: the size of its store on disk.
     @ivar links: the ids of the members that it is connected to.
     @ivar conditions: the ways in which it is not healthy, such as `disk-full`.
+    @ivar replica: whether it is a learner that gets no vote until `promote_member`.
+    @ivar leader_priority: its `--leader-priority`; None without a recent report.
     """
 
     id: int
@@ -322,6 +324,8 @@ class Member:
     age_seconds: float | None = None
     conditions: Sequence[str] = ()
     started: bool | None = None
+    replica: bool = False
+    leader_priority: int | None = None
 
 
 @frozen(slots=True)
@@ -720,6 +724,8 @@ def _member_of(value: Any, endpoint: str) -> Member:
         age_seconds=None if age is None else fields.seconds("age_seconds"),
         conditions=_conditions_in(fields),
         started=fields.maybe_flag("started"),
+        replica=bool(fields.maybe_flag("replica")),
+        leader_priority=fields.maybe_number("leader_priority"),
     )
 
 

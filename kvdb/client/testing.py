@@ -267,6 +267,7 @@ class _Database(Unreplicated):
             store_bytes=cluster.store.size_bytes,
             links=[m.id for m in cluster.members.values() if m.running and m != member],
             age_seconds=0.0,
+            leader_priority=0,
         )
 
     def is_ready(self) -> bool:

@@ -356,6 +356,7 @@ class Client(Settings):
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)
+    promote_member = _call(twisted.Client.promote_member)
     remove_member = _call(twisted.Client.remove_member)
     update_member = _call(twisted.Client.update_member)
     transfer_leadership = _call(twisted.Client.transfer_leadership)

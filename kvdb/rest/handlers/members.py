@@ -19,7 +19,7 @@ from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.probes import compact_json
 from kvdb.rest.json_bodies import json_object
-from kvdb.rest.parsing import idempotency_key_of, member_id_of
+from kvdb.rest.parsing import flag_of, idempotency_key_of, member_id_of
 from kvdb.rest.pool_warnings import pool_warnings
 from kvdb.store.membership.peer_urls import url_problem
 
@@ -92,15 +92,16 @@ def list_all(context: Context, request: ApiRequest) -> Response:
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/members`: add the member `{"id": 4, "url": "http://..."}`, as a
-    replica if the body also has `"learner": true`.
+    replica if the body also has `"learner": true`.  The query may say that instead,
+    because earlier releases refuse it there, but ignore it in the body.
     """
-    check_query(request.args, ())
+    check_query(request.args, ("learner",))
     token = idempotency_key_of(request.header("idempotency-key"))
     value = json_object((yield request.read()))
     node_id, url = value.get("id"), value.get("url")
     if type(node_id) is not int or not isinstance(url, str):
         raise Problem(400, 'the body must be {"id": NUMBER, "url": "http://host:port"}')
-    is_replica = value.get("learner", False)
+    is_replica = value.get("learner", flag_of(request.args, "learner"))
     if not isinstance(is_replica, bool):
         raise Problem(400, '"learner" must be true or false')
     number = member_id_of(str(node_id).encode())

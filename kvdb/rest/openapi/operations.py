@@ -393,7 +393,16 @@ _CLUSTER: Final[dict[Row, Operation]] = {
         "cluster",
         "Add a member",
         {201: _json("The member is added as a learner.", "NewMember")},
-        (_IDEMPOTENCY_KEY,),
+        (
+            _query(
+                "learner",
+                boolean(
+                    "The default for the body's `learner`.  Members of 0.4.0 and"
+                    " earlier refuse this parameter, but ignore that field."
+                ),
+            ),
+            _IDEMPOTENCY_KEY,
+        ),
         {JSON_MEDIA_TYPE: ref("NewMember")},
         description="The leader promotes the learner when it has caught up, unless it"
         " is a replica.",

@@ -85,6 +85,7 @@ class Requests(Scenario):
             (Refused, "add_member", 1, "http://member1.test:12379"),
             (NotFound, "update_member", 9, "http://member9.test:12379"),
             (NotFound, "remove_member", 9),
+            (NotFound, "promote_member", 9),
         ]:
             with suppress(refusal):
                 await program.until(client, name, *args)
