@@ -108,6 +108,21 @@ def new_machine(host: str, peer_port: int, joined_as: int = 0) -> Machine:
     )
 
 
+def voters_among(machines: Sequence[Machine]) -> list[Machine]:
+    """
+    Return those of `machines` that found a cluster: all but the replicas.
+
+    @raise DeployError: there is none.
+    """
+    voters = [one for one in machines if not one.replica]
+    if not voters:
+        raise DeployError(
+            f'a cluster needs a voter: delete "replica = true" for a machine in'
+            f" {RECORD_FILE}"
+        )
+    return voters
+
+
 def create_cluster(
     path: Path,
     record: Record,
@@ -316,7 +331,13 @@ class Administrator:
         parse_hosts([host, *staying])
         issue_member(self.authority(), host, self.now, 1)  # fails if the CA is unusable
 
-    def add_machine(self, member_id: int, url: str, others: Collection[str]) -> Machine:
+    def add_machine(
+        self,
+        member_id: int,
+        url: str,
+        others: Collection[str],
+        is_replica: bool = False,
+    ) -> Machine:
         """
         Record the machine of a member that joins at the peer URL `url`, and write its
         directory.  The directory of an earlier member on that host is moved aside.
@@ -331,28 +352,55 @@ class Administrator:
         machine = (
             known[0] if known else new_machine(*parse_peer_address(url), member_id)
         )
+        machine = evolve(machine, replica=is_replica)
         for other in self.record.machines:
             if other.host == machine.host:
                 machine = evolve(machine, options=options.inherited(other))
-        self.notes += [
-            f"{machine.host} does not get these options of {other.host}, unless you add"
-            f" them to {RECORD_FILE}: {', '.join(lacking)}"
-            for other in self.record.machines
-            if (lacking := sorted(options.inherited(other).keys() - machine.options))
-        ]
-        machines = [*self.machines_among(others), machine]
-        self._save(evolve(self.record, machines=machines))
+        staying = self.machines_among(others)
+        for other in self.record.machines:
+            lacking = options.inherited(other).keys() - machine.options
+            if other in staying:
+                lacking.discard(options.PRIORITY_OPTION)
+            if lacking:
+                self.notes.append(
+                    f"{machine.host} does not get these options of {other.host}, unless"
+                    f" you add them to {RECORD_FILE}: {', '.join(sorted(lacking))}"
+                )
+        self._save(evolve(self.record, machines=[*staying, machine]))
         self.refresh()
         return machine
 
     def refound(self, founders: Sequence[Machine]) -> None:
-        """Record `founders` as the first members of a cluster that begins again."""
+        """
+        Record `founders` as the first members of a cluster that begins again.  The
+        replicas among them are recorded as not yet added.
+
+        @raise DeployError: all of them are replicas.
+        """
         machines = [
             evolve(one, joined_as=0) if one in founders else one
             for one in self.record.machines
         ]
-        urls = [one.peer_url for one in founders]
+        urls = [one.peer_url for one in voters_among(founders)]
         self.change(evolve(self.record, founders=urls, machines=machines))
+
+    def update_replicas(self, replicas: Mapping[str, bool]) -> None:
+        """Record whether the members with the given peer URLs are replicas."""
+        found = {
+            machine.host: is_replica
+            for url, is_replica in replicas.items()
+            for machine in self.machines_among([url])
+            if machine.replica != is_replica
+        }
+        self.notes += [
+            f"record that the member on {host} is {'a' if is_replica else 'no'} replica"
+            for host, is_replica in found.items()
+        ]
+        machines = [
+            evolve(one, replica=found.get(one.host, one.replica))
+            for one in self.record.machines
+        ]
+        self.change(evolve(self.record, machines=machines))
 
     def update_ids(self, urls: Mapping[int, str]) -> None:
         """

@@ -23,8 +23,11 @@ from kvdb.deploy.templates import INSTALLED_PATHS, option_fingerprint
 FIRST_START_OPTIONS: Final = ("cluster", "join")
 """The options that a member ignores once it has data."""
 
+PRIORITY_OPTION: Final = "leader-priority"
+"""The option that ranks a machine among the others, which are meant to differ in it."""
+
 _IDENTITY: Final = ("id", "peer-url", *FIRST_START_OPTIONS)
-_OWN_OPTIONS: Final = (*_IDENTITY, "name", "advertise-client-url")
+_OWN_OPTIONS: Final = (*_IDENTITY, "name", "advertise-client-url", PRIORITY_OPTION)
 """The options that describe one member, and so never become the cluster's."""
 
 _FITTED_LINES: Final = re.compile(

@@ -109,6 +109,8 @@ class Machine:
         tell renewed files from those of a member that replaces the installed one.
     @ivar joined_as: the id under which the member was added; 0 for a founding member.
     @ivar user: the user of its profile; empty for the one that machines share.
+    @ivar replica: whether its member is a replica.  The cluster decides that while it
+        has the member, and the record when a cluster is founded.
     @ivar options: its exceptions from the cluster's options.
     """
 
@@ -117,6 +119,7 @@ class Machine:
     installation: str = field(validator=_IS_TEXT)
     joined_as: int = field(validator=instance_of(int))
     user: str = field(default="", validator=_IS_TEXT)
+    replica: bool = field(default=False, validator=instance_of(bool))
     options: dict[str, Any] = field(factory=dict, converter=parse_options, hash=False)
 
     @property
@@ -221,7 +224,14 @@ def record_text(record: Record) -> str:
 
 
 def _field_lines(values: Mapping[str, object]) -> str:
-    optional = ("backup_url", "certificate_names", "release", "source", "user")
+    optional = (
+        "backup_url",
+        "certificate_names",
+        "release",
+        "replica",
+        "source",
+        "user",
+    )
     return toml_lines({n: v for n, v in values.items() if v or n not in optional})
 
 

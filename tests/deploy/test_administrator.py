@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
+from attrs import evolve
 
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import Administrator, create_cluster, open_administrator
@@ -207,3 +208,15 @@ def test_an_id_that_a_restore_has_freed_belongs_to_a_new_member(admin):
     before = admin.add_machine(4, url, others)
     admin.update_ids(dict(enumerate(admin.record.founders, 1)))
     assert admin.add_machine(4, url, others).installation != before.installation
+
+
+def test_a_priority_stays_with_its_host(admin):
+    first, *others = admin.record.machines
+    preferred = evolve(first, options={"leader-priority": 1})
+    admin.change(evolve(admin.record, machines=[preferred, *others]))
+    urls = [one.peer_url for one in others]
+    assert admin.add_machine(4, first.peer_url, urls).options == preferred.options
+    admin.add_machine(5, "https://added:12379", [first.peer_url, *urls])
+    assert admin.notes == []
+    assert admin.add_machine(6, "https://replacing:12379", urls).options == {}
+    assert admin.notes[0].endswith("leader-priority")

@@ -73,3 +73,19 @@ def test_a_machine_logs_in_only_while_it_is_a_member(kvdbctl):
     kvdbctl(*as_machine)
     assert "deleted the removed machine's user" in kvdbctl("member", "remove", 2)
     kvdbctl(*as_machine, status=5)
+
+
+def test_the_record_remembers_a_replica_whose_replacement_was_interrupted(
+    kvdbctl, tmp_path
+):
+    [port] = free_ports(1)
+    url = f"https://127.0.0.2:{port}"
+    path = tmp_path / "kvdb-cluster/admin/cluster.toml"
+    kvdbctl("member", "add", "--learner", url)
+    for member_id, words in ((2, [2, url]), (3, [url])):
+        before = path.read_text()
+        kvdbctl("member", "remove", member_id)
+        path.write_text(before)  # an interrupted replacement leaves the record
+        kvdbctl("member", "replace", *words)
+        machine = read_record(path).machines[1]
+        assert (machine.joined_as, machine.replica) == (member_id + 1, True)

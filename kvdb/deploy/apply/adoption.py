@@ -83,8 +83,8 @@ class Adoption:
         named = list(self._found.values())
         common_authorities(named)
         self.has_expired = all(one.has_expired(self._now) for one in named)
-        ids = {} if self.has_expired else self._discover()
-        record = record_of(list(self._found.values()), ids, source)
+        members = {} if self.has_expired else self._discover()
+        record = record_of(list(self._found.values()), members, source)
         if begun is not None and _installations(begun.record) != _installations(record):
             raise DeployError(
                 f"{self._path} is for other machines: choose another --output-dir"
@@ -125,13 +125,13 @@ class Adoption:
         self._remotes[host] = self._connect(host)
         self._found[host] = Installed.parse(host, self._remotes[host].call("describe"))
 
-    def _discover(self) -> dict[str, int]:
-        """Read the machines that were not named, and return the ids by host."""
+    def _discover(self) -> dict[str, dict[str, Any]]:
+        """Read the machines that were not named, and return the members by host."""
         asked, listed = self._listed()
-        ids = {}
+        members = {}
         for member in listed:
             host = parse_peer_address(member["url"])[0]
-            ids[host] = int(member["id"])
+            members[host] = member
             try:
                 if host not in self._found:
                     self._read(host)
@@ -142,13 +142,13 @@ class Adoption:
                     f' "sudo kvdbctl --profile {ETC_DIRECTORY} member remove'
                     f' {member["id"]}" on {asked}'
                 ) from None
-        if strangers := [host for host in self._found if host not in ids]:
+        if strangers := [host for host in self._found if host not in members]:
             raise DeployError(
                 f"the cluster of {asked} has no member on {', '.join(strangers)}: name"
                 " only the machines of one cluster"
             )
-        self._found = {host: self._found[host] for host in ids}
-        return ids
+        self._found = {host: self._found[host] for host in members}
+        return members
 
     def _listed(self) -> tuple[str, list[dict[str, Any]]]:
         """Return a host whose member lists the members, and that list."""

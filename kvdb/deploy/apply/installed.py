@@ -130,12 +130,12 @@ def common_authorities(found: Sequence[Installed]) -> list[x509.Certificate]:
 
 
 def record_of(
-    found: Sequence[Installed], ids: Mapping[str, int], source: str
+    found: Sequence[Installed], members: Mapping[str, Mapping[str, Any]], source: str
 ) -> Record:
     """
     Return a record from which the machines get the options that they have.
 
-    @param ids: the members' ids by host; empty if no member can be asked.
+    @param members: the cluster's list of members, by host; empty if none can be asked.
     @param source: where `apply` gets kvdb, if it has installed the machines.
     """
 
@@ -144,7 +144,7 @@ def record_of(
         first, *others = (one.options.get(n, "") for one in found for n in names)
         return first if all(one == first for one in others) else ""
 
-    machines = [_machine(one, ids) for one in found]
+    machines = [_machine(one, members.get(one.host, {})) for one in found]
     lists = (one.options.get("cluster") for one in found if not one.options.get("join"))
     founders = next((one for one in lists if isinstance(one, list)), None)
     names = (name for one in found for name in one.further_names())
@@ -155,7 +155,7 @@ def record_of(
             days=max(_days(one.certificate) for one in found),
             ca_days=_days(common_authorities(found)[-1]),
             bin_dir=found[0].bin_dir or LINK_DIRECTORY,
-            founders=founders or [one.peer_url for one in machines],
+            founders=founders or [one.peer_url for one in machines if not one.replica],
             clients=[],
             machines=machines,
             backup_url=shared("backup-url"),
@@ -177,14 +177,15 @@ def record_of(
     return options.take_over(record, configurations)[0]
 
 
-def _machine(found: Installed, ids: Mapping[str, int]) -> Machine:
+def _machine(found: Installed, member: Mapping[str, Any]) -> Machine:
     # Any id marks a member as joined, and the next change of members corrects it.
-    joined_as = ids.get(found.host, 1) if found.options.get("join") else 0
+    joined_as = int(member.get("id", 1)) if found.options.get("join") else 0
     return Machine(
         host=found.host,
         peer_port=parse_peer_address(str(found.marker["peer-url"]))[1],
         installation=str(found.marker["installation"]),
         joined_as=joined_as,
+        replica=bool(member.get("replica")),
         user="" if found.user == MACHINE_USER else found.user,
     )
 

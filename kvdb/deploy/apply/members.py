@@ -8,15 +8,20 @@ from __future__ import annotations
 import http.client
 import json
 import ssl
+import time
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.apply.tunnel import Tunnel
 from kvdb.deploy.authority import KeyPair
 from kvdb.deploy.probe import NoAnswer, Probe
+from kvdb.deploy.record import Machine
+
+ADD_RETRY_SECONDS: Final = 0.5
+"""Seconds between two attempts to add a member."""
 
 
 class Members(Probe):
@@ -76,11 +81,32 @@ class Members(Probe):
         """
         return self._call(host, "/_/status")
 
-    def add_member(self, host: str, url: str) -> int:
-        """Add a member at the peer URL `url`, and return its id."""
-        member_id = int(self.status(host)["free_member_id"])
-        self._call(host, "/_/members", {"id": member_id, "url": url})
-        return member_id
+    def add_member(self, host: str, machine: Machine, wait: float) -> int:
+        """
+        Add the member of `machine` unless the cluster has it, and return its id.
+
+        @param wait: the seconds for which a refusal is retried.  A new cluster accepts
+            a replica only once it knows the releases of its members.
+        @raise NoAnswer: the member on `host` does not add it.
+        """
+        # Earlier releases refuse the parameter, but would ignore a field of the body.
+        path = "/_/members?learner=true" if machine.replica else "/_/members"
+        deadline = time.monotonic() + wait
+        while True:
+            try:
+                status = self.status(host)
+                for member in status["members"]:
+                    found = self._admin.machines_among([member["url"]])
+                    if [one.host for one in found] == [machine.host]:
+                        return int(member["id"])
+                member_id = int(status["free_member_id"])
+                self._call(host, path, {"id": member_id, "url": machine.peer_url})
+            except NoAnswer:
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(ADD_RETRY_SECONDS)
+            else:
+                return member_id
 
     def users(self, host: str) -> list[str]:
         """

@@ -190,6 +190,10 @@ class Recovery(Refounding):
                         f" is {log['revision']}"
                     )
                     target.details += log["warnings"]
+                if target.machine.replica:
+                    target.details.append(
+                        "this replica becomes a voter if its log is the newest"
+                    )
             elif target in self._survivors():
                 target.details.append(f"its data cannot be used: {log['error']}")
             if target.survey["has_data"]:
@@ -222,6 +226,7 @@ class Recovery(Refounding):
         noted = self._noted()
         if not noted.get("recorded"):
             # The ids of the old cluster mean nothing in the new one.
+            admin.update_replicas({founder.machine.peer_url: False})
             admin.refound(admin.record.machines)
             admin.change(evolve(admin.record, founders=[founder.machine.peer_url]))
             self._note_unfinished(**noted, recorded=True)
@@ -252,6 +257,8 @@ class Recovery(Refounding):
         if best is None:
             raise DeployError(_no_survivor(logs, self._survivors()))
         self._report(f"{best.host} has the newest log, and is recovered")
+        if best.machine.replica:
+            self._report(f"the replica on {best.host} becomes the first voter")
         target = f"--to={workspaces[best.host]}/data"
         made = self._offline(
             best, *self._recover_words(best), *self._flags, target, "--yes"
@@ -268,14 +275,13 @@ class Recovery(Refounding):
         url = target.machine.peer_url
         target.remote.call("stop")
         self._switch(target, uninstall=True)
-        # An interrupted run may have added the member without recording it.
-        known = target.entry(self._admin, self._members.listed([founder]))
+        machine = target.machine
         try:
-            member_id = known.get("id") or self._members.add_member(founder, url)
+            member_id = self._members.add_member(founder, machine, self._choices.wait)
         except NoAnswer as error:
             raise DeployError(f"{target.host} cannot be added: {error}") from None
         others = [m.peer_url for m in self._admin.record.machines if m.peer_url != url]
-        self._admin.add_machine(member_id, url, others)
+        self._admin.add_machine(member_id, url, others, machine.replica)
 
 
 def _best(logs: Mapping[str, dict[str, Any]], targets: list[Target]) -> Target | None:
@@ -294,6 +300,8 @@ def _best(logs: Mapping[str, dict[str, Any]], targets: list[Target]) -> Target |
         # A longer log that ends in an earlier term can lack acknowledged writes.
         return reached, not log.get("lost_keys"), log["last_term"], log["last_index"]
 
+    # Of equal logs, the first is taken, and a replica should keep its role.
+    readable.sort(key=lambda one: one.machine.replica)
     return max(readable, key=rank, default=None)
 
 

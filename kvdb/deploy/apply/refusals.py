@@ -166,7 +166,8 @@ def check_no_empty_founder(targets: Sequence[Target]) -> None:
     if not empty:
         return
     restore = '"apply --restore BACKUP"'
-    if 2 * len(holders) > len(targets):
+    voters = [one.host for one in targets if not one.machine.replica]
+    if 2 * sum(host in holders for host in voters) > len(voters):
         remedy = (
             f"No member is healthy, so start those on {', '.join(holders)} and let them"
             ' reach each other. Then run "apply" again'

@@ -31,6 +31,7 @@ from kvdb.deploy.administrator import (
     RECORD_FILE,
     Administrator,
     new_machine,
+    voters_among,
 )
 from kvdb.deploy.apply.agent import PROGRESS_SECONDS, encoded
 from kvdb.deploy.apply.connection import Remote
@@ -93,7 +94,7 @@ class Restore(Refounding):
         extras = ["s3"] * is_in_s3 + ["age"] * ("identity" in self._secrets)
         super().__init__(admin, remotes, evolve(choices, extras=extras), report)
         self._preparation = self._rollout(remotes)
-        urls = [one.peer_url for one in admin.record.machines]
+        urls = [one.peer_url for one in voters_among(admin.record.machines)]
         moment = backup.given_time or backup.time_ms
         self._request = json.dumps(
             [backup.place, backup.revision, moment, backup.without_accounts, urls]
@@ -127,16 +128,24 @@ class Restore(Refounding):
         for target in self.targets:
             is_running = target.survey["is_running"]
             target.action = Action.RESTART if is_running else Action.START
-            if self._upload is not None:
+            if self._upload is not None and not target.machine.replica:
                 target.details.append(f"copy {self._upload} to it")
             if target.survey["has_data"]:
                 target.details.append("move its data aside")
-            target.details.append("give it the restored data")
+            if target.machine.replica:
+                target.details.append("add it as a new replica")
+            else:
+                target.details.append("give it the restored data")
         return Plan(notes, self._steps(), self._outage())
+
+    @property
+    def _founders(self) -> list[Target]:
+        """The machines that get the restored data.  Replicas get it from the leader."""
+        return [one for one in self.targets if not one.machine.replica]
 
     def _is_restored(self) -> bool:
         """Whether an earlier run of this command gave each machine its data."""
-        has_data = all(one.survey["has_data"] for one in self.targets)
+        has_data = all(one.survey["has_data"] for one in self._founders)
         return has_data and bool(self._earlier.get("switched"))
 
     def _steps(self) -> list[str]:
@@ -179,13 +188,13 @@ class Restore(Refounding):
             progress["time_ms"] = self._backup.time_ms
         self._stop("--restore", **progress)
         for target in self.targets:
-            self._switch(target, uninstall=target.is_new)
+            self._switch(target, uninstall=target.is_new or target.machine.replica)
         self._record_founders()
         self._note_unfinished("--restore", **progress, switched=True)
 
     def _restore_all(self) -> dict[str, Any]:
         """Prepare the new data on every machine, and return the command's result."""
-        backup, first = self._backup, self.targets[0]
+        backup, first = self._backup, self._founders[0]
         words = [f"--cluster-token={secrets.token_hex(8)}"]
         words += ["--without-accounts"] * backup.without_accounts
         if backup.time_ms is not None:
@@ -209,7 +218,7 @@ class Restore(Refounding):
         ):
             words.append(f"--revision={made['restored_revision']}")
         self._history = made.get("history", self._history)
-        for target in self.targets[1:]:
+        for target in self._founders[1:]:
             other = self._restore(target, self._deliver(target), words + step)
             if other["cluster_id"] != made["cluster_id"]:
                 raise DeployError(
@@ -223,11 +232,11 @@ class Restore(Refounding):
     ) -> dict[str, Any]:
         self._report(f"{target.host}: restoring, beside the present data")
         place, workspace = places
-        urls = ",".join(one.machine.peer_url for one in self.targets)
+        urls = ",".join(one.machine.peer_url for one in self._founders)
         made: dict[str, Any] = self._offline(
             target,
             *("snapshot", "restore", f"--data-dir={workspace}/data", *words),
-            *(f"--id={self.targets.index(target) + 1}", f"--cluster={urls}"),
+            *(f"--id={self._founders.index(target) + 1}", f"--cluster={urls}"),
             f"{place}#{self._history}" if self._history else place,
             **self._secrets,
         )
@@ -260,7 +269,7 @@ class Restore(Refounding):
     def _highest_revision(self, place: str) -> int:
         """Return the highest revision that the machines or the backups show."""
         revisions = [self._revision_on(one) for one in self.targets]
-        first = self.targets[0]
+        first = self._founders[0]
         own = templates.member_options(self._admin.record, first.machine)
         for url in {place, split_selector(str(own.get("backup-url", place)))[0]}:
             lent = self._secrets if url == place else {}
@@ -296,7 +305,11 @@ class Restore(Refounding):
             t.host for t in self.targets if t.is_new and self._preparation.has_served
         ]
         machines = [
-            evolve(new_machine(one.host, one.peer_port), options=one.options)
+            evolve(
+                new_machine(one.host, one.peer_port),
+                options=one.options,
+                replica=one.replica,
+            )
             if one.host in lost
             else one
             for one in admin.record.machines
@@ -306,7 +319,7 @@ class Restore(Refounding):
 
     def _set_password(self) -> None:
         """Let the administrator's profile log in, whatever password the backup has."""
-        password, host = self._admin.password(), self.targets[0].host
+        password, host = self._admin.password(), self._founders[0].host
         if password is None or not machine_users.uses_accounts(self._admin.record):
             return
         try:

@@ -6,14 +6,15 @@ Checks all machines, and changes them in an order that keeps the cluster serving
     plan     survey the machines, and take over the options that were edited there
     prepare  install the release beside the running one, and let it check the files
     change   reload; start what is down; restart one at a time, the leader last
-    finish   take the remaining steps of a CA rotation; delete what is obsolete
+    finish   delete what is obsolete; add the replicas of a cluster that was just
+             founded; take the remaining steps of a CA rotation
 
 Rules:
 
 * `plan` changes neither a machine nor the administrator's directory, and sends no key.
 * While a machine cannot be reached, the others get new certificates and nothing else.
 * No member is touched until every machine has passed `prepare`.
-* The majority is counted again before each restart.
+* The majority is counted again before each restart, and replicas are no part of it.
 """
 
 from __future__ import annotations
@@ -87,12 +88,16 @@ class Rollout:
         machines = [one for one in admin.record.machines if one.host in remotes]
         self.targets = [Target(one, remotes[one.host]) for one in machines]
         self._admin = admin
+        self._remotes = remotes
         self._members = Members(admin, remotes)
         self._choices = choices
         self._report = report
         self._releases = Releases(admin, choices, report)
         self._unreachable = ""  # says which machines cannot be reached, and why
         self._replacement = ""  # says which serving member is replaced
+        self._found_members: list[dict[str, Any]] = []  # as `plan` has listed them
+        self._new_replicas: list[Target] = []  # which are not among `targets`
+        self._is_founding = False
         self.has_served = False
 
     def plan(self) -> Plan:
@@ -112,6 +117,8 @@ class Rollout:
         self.has_served = bool(healthy) or (
             refusals.has_served(self._admin, self.targets) and not self._starts_empty()
         )
+        self._found_members = listed
+        self._set_aside_new_replicas()
         with _draft_of(self._admin) as draft:
             self._update_directories(draft)
             notes = [
@@ -180,7 +187,8 @@ class Rollout:
         starting = sorted(self._with(Action.START), key=lambda t: t.machine.joined_as)
         for target in starting:
             self._install(target)
-            if 2 * sum(one.is_ours for one in self.targets) > len(self.targets):
+            voters = [one for one in self.targets if not one.machine.replica]
+            if 2 * sum(one.is_ours for one in voters) > len(voters):
                 self.has_served = True
             self._publish_version()
             if self._healthy():
@@ -198,8 +206,47 @@ class Rollout:
             self._delete_users()
         except NoAnswer as error:
             raise DeployError(f"the machines' users cannot be set: {error}") from None
+        if self._new_replicas:
+            return self._add_replicas(allow_outage)
+        # No member may have been able to list the others when the plan was made.
+        admin.update_replicas(_replicas(self._members.listed(self._healthy())))
         # A recovery starts some machines first, and a rotation needs them all.
         return self._rotate() if len(self.targets) == len(admin.record.machines) else ""
+
+    def _set_aside_new_replicas(self) -> None:
+        """Take the replicas out of `targets` that the cluster has yet to add."""
+        has_data = any(one.survey["has_data"] for one in self.targets)
+        self._is_founding = not (self.has_served or has_data or self._unreachable)
+        for target in list(self.targets):
+            machine = target.machine
+            is_member = (
+                machine.joined_as
+                or machine.peer_url in self._admin.record.founders
+                or target.survey["has_data"]
+            )
+            if machine.replica and (self._is_founding or not is_member):
+                self.targets.remove(target)
+                self._new_replicas.append(target)
+
+    def _add_replicas(self, allow_outage: bool) -> str:
+        """Add the new replicas to the serving cluster, and start them in a new run."""
+        admin, host = self._admin, self.targets[0].host
+        for machine in (one.machine for one in self._new_replicas):
+            self._report(f"{machine.host}: adding a replica")
+            try:
+                member_id = self._members.add_member(host, machine, self._choices.wait)
+            except NoAnswer as error:
+                raise DeployError(f"{machine.host} cannot be added: {error}") from None
+            others = [
+                m.peer_url for m in admin.record.machines if m.host != machine.host
+            ]
+            admin.add_machine(member_id, machine.peer_url, others, is_replica=True)
+        choices = evolve(self._choices, rebuild=False, restart=False, start_empty=False)
+        rest = Rollout(admin, self._remotes, choices, self._report)
+        added = [one.host for one in self._new_replicas]
+        self.targets += [one for one in rest.targets if one.host in added]
+        rest.plan()
+        return rest.execute(allow_outage)
 
     def _call_for(self, target: Target, call: str, **more: object) -> Any:
         directory = self._admin.machine_path(target.machine).name
@@ -334,7 +381,8 @@ class Rollout:
             if one.survey["config"] and one.is_ours
         }
         admin.take_over(found)
-        if self._starts_empty():
+        admin.update_replicas(_replicas(self._found_members))
+        if self._starts_empty() or (self._is_founding and self._new_replicas):
             admin.refound(admin.record.machines)
         machines = [
             evolve(one, user=one.user or machine_users.own_user(one.installation))
@@ -407,6 +455,7 @@ class Rollout:
                 missing, retired = self._user_changes(draft, healthy[0])
                 steps += [f"add the machine's user {one}" for one in missing]
                 steps += [f"delete the user {one}, of no machine" for one in retired]
+        steps += [f"add {one.host} as a new replica" for one in self._new_replicas]
         if rotation.current_step(draft) is not Step.NONE:
             steps.append("go on with the rotation of the CA, without a restart")
         return steps
@@ -426,6 +475,9 @@ class Rollout:
     ) -> str:
         """Say why restarting `target` costs the majority; empty if it does not."""
         learners = [m for m in listed if m["role"] == "learner"]
+        if not listed:
+            machines = (one.machine for one in self.targets)
+            learners = [{"url": one.peer_url} for one in machines if one.replica]
         if self._entry(target, learners):
             return ""
         voters = len(listed or self.targets) - len(learners)
@@ -523,8 +575,8 @@ class Rollout:
 
     def _await_health(self, target: Target) -> None:
         """
-        Wait until a member is a healthy voter.  If it dies after this run has updated
-        it, return its machine to the earlier installation.
+        Wait until a member is a healthy voter or replica.  If it dies after this run
+        has updated it, return its machine to the earlier installation.
         """
         members, host = self._members, target.host
         is_updated = target.action is Action.RESTART and target.state == "changed"
@@ -534,7 +586,7 @@ class Rollout:
         def is_healthy() -> bool:
             if members.is_healthy(host):
                 entry = self._entry(target, members.listed([host]))
-                return entry.get("role") != "learner"
+                return entry.get("role") != "learner" or bool(entry.get("replica"))
             if is_updated and not target.remote.call("is_running"):
                 target.state = "its member has died after the change"
                 target.remote.call("revert", release=target.build)
@@ -621,6 +673,11 @@ class Rollout:
                     target.action = Action.RELOAD
                     self._install(target)
         return ""
+
+
+def _replicas(listed: list[dict[str, Any]]) -> dict[str, bool]:
+    """Return whether each member in `listed` is a replica, by peer URL."""
+    return {one["url"]: bool(one.get("replica")) for one in listed}
 
 
 def _environment_notes(admin: Administrator, targets: list[Target]) -> list[str]:

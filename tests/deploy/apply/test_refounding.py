@@ -2,11 +2,14 @@
 
 import json
 import shutil
+from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+from kvdb.deploy.apply.adoption import Adoption
 from kvdb.deploy.apply.plan import Choices
 from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.restore import Backup, Restore
@@ -51,26 +54,29 @@ class Machine(simulated.Machine):
         return super().run(*command)
 
     def respond(self, url, fields):
-        if url == "/_/members" and fields:
+        if url.startswith("/_/members") and fields:
+            kind = "replicas" if url.endswith("?learner=true") else "voters"
             for one in self.peers():
-                one.store(one.state | {"voters": [*one.state["voters"], fields["url"]]})
+                one.store(one.state | {kind: [*one.state.get(kind, []), fields["url"]]})
         body = json.loads(super().respond(url, fields)[1])
         state, urls = self.state, [one.url for one in self.peers()]
         # A member that has just been added is a learner, and counts for no majority.
         is_joining = state["cluster_id"].startswith("recovered")
+        voters, replicas = state["voters"], state.get("replicas", [])
         members = [
             {
                 "id": n,
                 "url": one,
-                "role": "follower",
-                "started": not is_joining or one in urls,
+                "role": "learner" if one in replicas else "follower",
+                "replica": one in replicas,
+                "started": one in urls or not (is_joining or one in replicas),
                 "last_index": state["last_index"],
             }
-            for n, one in enumerate(state["voters"], 1)
+            for n, one in enumerate(voters + replicas, 1)
         ]
-        own = {"id": state["voters"].index(self.url) + 1, "members": members}
+        own = {"id": (voters + replicas).index(self.url) + 1, "members": members}
         body |= state | own | {"free_member_id": len(members) + 1}
-        is_healthy = is_joining or 2 * len(urls) > len(members)
+        is_healthy = is_joining or 2 * len({*urls} & {*voters}) > len(voters)
         status = 503 if url.startswith("/health") and not is_healthy else 200
         return status, json.dumps(body).encode()
 
@@ -99,7 +105,7 @@ class Machine(simulated.Machine):
         else:
             note = f"known to be committed is {self.state['revision']}"
             return 1, "", json.dumps({"note": note})
-        state["voters"] = words["--cluster"].split(",")
+        state |= {"voters": words["--cluster"].split(","), "replicas": []}
         self.store(state, target)
         return 0, json.dumps(state), ""
 
@@ -308,3 +314,77 @@ def test_the_plan_warns_if_the_restored_cluster_would_not_encrypt(bare):
     backup = Backup(place="/on/the/machines.age", environment=environment)
     [note] = Restore(bare.admin(), remotes, choices, print, backup).plan().notes
     assert "will not be encrypted" in note
+
+
+def mark_replicas(site, *hosts):
+    """Edit the record as an operator would."""
+    admin = site.admin()
+    machines = [evolve(m, replica=m.host in hosts) for m in admin.record.machines]
+    admin.change(evolve(admin.record, machines=machines))
+
+
+def assert_replicas(site, *hosts):
+    """Check that the record and all members have these replicas, and no others."""
+    machines = site.admin().record.machines
+    assert {one.host for one in machines if one.replica} == set(hosts)
+    for name, is_replica in (("voters", False), ("replicas", True)):
+        urls = {one.peer_url for one in machines if one.replica == is_replica}
+        assert [set(one) for one in served(site, name)] == [urls] * len(machines)
+
+
+@pytest.fixture
+def with_replicas(bare):
+    """A cluster whose only voter is on the last machine."""
+    mark_replicas(bare, *HOSTS[:2])
+    bare.apply()
+    for one in bare.machines.values():
+        one.store(one.state | {"cluster_id": "old", "keys": 5, "revision": 10})
+    return bare
+
+
+def test_a_restore_is_interrupted_and_keeps_replicas(with_replicas):
+    site = with_replicas
+    assert_replicas(site, *HOSTS[:2])
+    site.machines[HOSTS[0]].reinstall()
+    interrupt_ever_later(site, lambda: restore(site))
+    assert served(site, "keys") == [3] * 3
+    assert_replicas(site, *HOSTS[:2])
+    assert site.rollout().plan().steps == []
+
+
+def test_a_recovery_from_a_replica_keeps_the_other_replica(with_replicas):
+    site = with_replicas
+    newer = site.machines[HOSTS[1]]
+    newer.store(newer.state | {"last_index": 9})
+    power_off(site, HOSTS[2])
+    recover(site, HOSTS[2])
+    assert served(site, "cluster_id") == [f"recovered on {newer.host}"] * 2
+    assert_replicas(site, HOSTS[0])
+
+
+def test_starting_empty_keeps_replicas(with_replicas):
+    site = with_replicas
+    site.machines[HOSTS[0]].reinstall()
+    for host in HOSTS[1:]:
+        site.machines[host].running = None
+        shutil.rmtree(site.machines[host].data)
+    site.apply(start_empty=True)
+    assert served(site, "keys") == [0] * 3
+    assert_replicas(site, *HOSTS[:2])
+
+
+def test_the_cluster_decides_who_is_a_replica(with_replicas):
+    site = with_replicas
+    mark_replicas(site, HOSTS[2])
+    assert "no majority" in site.rollout(restart=True).plan().outage
+    site.apply()
+    assert_replicas(site, *HOSTS[:2])
+    adoption = Adoption(site.path / "new", site.connect, datetime.now(UTC))
+    record = adoption.plan(HOSTS[:1], site.admin().record.source)
+    assert {one.host for one in record.machines if one.replica} == set(HOSTS[:2])
+
+
+def test_a_cluster_of_replicas_is_refused(bare):
+    mark_replicas(bare, *HOSTS)
+    with pytest.raises(DeployError, match="needs a voter"):
+        bare.apply()
