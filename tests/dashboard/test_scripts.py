@@ -225,6 +225,16 @@ UNKNOWN: dict[str, Any] = dict.fromkeys(
             "Member 2 is joining, but not connected",
         ),
         (
+            status(member(1), member(2, role="learner", replica=True)),
+            "good",
+            "All 2 members are connected",
+        ),
+        (
+            status(member(1), member(2, role="learner", replica=True, connected=False)),
+            "good",
+            "All voters are connected, but not replica 2",
+        ),
+        (
             status(*map(member, (1, 2, 3)), alarms=["full"]),
             "bad",
             "There are active alarms",

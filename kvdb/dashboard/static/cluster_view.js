@@ -68,8 +68,10 @@ export function picture(status, before = null) {
       url: String(member.url ?? ""),
       own,
       leads,
-      role: own ? status.role : leads ? "leader" : member.role === "unknown" ? "voter" : member.role,
+      role: member.replica === true ? "replica" : own ? status.role : leads ? "leader" : member.role === "unknown" ? "voter" : member.role,
       voter: member.role !== "learner",
+      replica: member.replica === true,
+      priority: number(member.leader_priority) ?? 0,
       state: states.get(member.id),
       age: number(member.age_seconds),
       conditions: ((own ? status.conditions : member.conditions) ?? []).map(String),
@@ -122,8 +124,10 @@ export const spare = (seen) => Math.max(0, seen.reached - seen.quorum);
 
 /** The health of the cluster: a state (good, warn, bad), a headline and an explanation. */
 export function verdict(status, seen) {
-  const away = seen.members.filter((m) => m.state === "down" || m.state === "silent");
-  const waiting = seen.members.filter((m) => m.state === "waiting");
+  // The cluster does not depend on replicas, so they never make it unhealthy.
+  const needed = seen.members.filter((m) => !m.replica);
+  const away = needed.filter((m) => m.state === "down" || m.state === "silent");
+  const waiting = needed.filter((m) => m.state === "waiting");
   const learners = seen.members.filter((m) => m.role === "learner");
   const bears = spare(seen) === 0 ? "The cluster tolerates no further failures."
     : `The cluster tolerates the failure of ${spare(seen) === 1 ? "one voter" : plural(spare(seen), "voter")}.`;
@@ -161,6 +165,12 @@ export function verdict(status, seen) {
   if (learners.length) {
     return ["good", `${who(learners)} ${learners.length === 1 ? "is" : "are"} joining`,
       `Promoted to ${learners.length === 1 ? "a voter" : "voters"} once caught up. ${leads} ${bears}`];
+  }
+  const absent = seen.members.filter((m) => m.replica && m.state !== "self" && m.state !== "up");
+  if (absent.length) {
+    const replicas = (absent.length === 1 ? "replica " : "replicas ") + list(absent.map((member) => member.id));
+    return ["good", `All voters are connected, but not ${replicas}`,
+      `The cluster does not depend on replicas. ${leads} ${bears}`];
   }
   return ["good", seen.members.length === 1 ? "The only member is healthy" : `All ${seen.members.length} members are connected`,
     `${leads} ${bears}`];

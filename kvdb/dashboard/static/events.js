@@ -21,16 +21,16 @@ export function changes(before, now) {
     const old = was.get(member.id);
     was.delete(member.id);
     if (!old) {
-      found.push(["good", `Member ${member.id} was added${member.voter ? "" : ", as a learner"}: ${member.url}`]);
+      found.push(["good", `Member ${member.id} was added${member.voter ? "" : `, as a ${member.replica ? "replica" : "learner"}`}: ${member.url}`]);
       continue;
     }
-    if (!old.voter && member.voter) found.push(["good", `Member ${member.id} has caught up and is now a voter`]);
+    if (!old.voter && member.voter) found.push(["good", `Member ${member.id} ${old.replica ? "was promoted" : "has caught up"} and is now a voter`]);
     if (old.url !== member.url) found.push(["plain", `The peer URL of member ${member.id} changed to ${member.url}`]);
     if (old.version && member.version && old.version !== member.version) {
       found.push(["plain", `Member ${member.id} now runs kvdb ${member.version}, before ${old.version}`]);
     }
     const [then, here] = [old, member].map((one) => one.state === "up" || one.state === "self");
-    if (then && !here) found.push(["bad", `Member ${member.id} cannot be reached${member.state === "silent" ? ": it is not responding" : ""}`]);
+    if (then && !here) found.push([member.replica ? "warn" : "bad", `Member ${member.id} cannot be reached${member.state === "silent" ? ": it is not responding" : ""}`]);
     if (!then && here) found.push(["good", `Member ${member.id} ${old.state === "waiting" ? "has started" : "is connected again"}`]);
   }
   for (const id of was.keys()) found.push(["warn", `Member ${id} was removed`]);

@@ -68,7 +68,8 @@ class Row {
     if (member.page) mark(this.page, "href", new URL("/_/ui/", member.page).href);
     mark(this.page, "aria-label", `Open the dashboard of member ${member.id} in a new tab`);
     say(this.role, member.role);
-    say(this.state, [...(member.own ? [] : [stateWords(member)]), ...member.conditions].join(", "));
+    const priority = member.priority ? [`priority ${member.priority}`] : [];
+    say(this.state, [...(member.own ? [] : [stateWords(member)]), ...priority, ...member.conditions].join(", "));
     mark(this.state, "data-conditions", member.conditions.length ? "yes" : null);
     say(this.size, member.storeBytes === null ? "" : bytes(member.storeBytes));
     say(this.term, count(member.term));
