@@ -29,6 +29,7 @@ class NewMember(NamedTuple):
     @ivar port: its port for clients; None to choose one like those of the others.
     @ivar has_chosen_id: whether the operator chose the id, and so expects `--id`.
     @ivar replaces: the id of the member that it replaces, if that is known.
+    @ivar is_replica: whether it stays a learner until `member promote`.
     """
 
     id: int
@@ -37,6 +38,7 @@ class NewMember(NamedTuple):
     port: int | None = None
     has_chosen_id: bool = False
     replaces: int | None = None
+    is_replica: bool = False
 
 
 class Instructions(NamedTuple):
@@ -85,6 +87,8 @@ async def print_instructions(
     @param fields: further fields of the result with `--json`.
     """
     result = {"id": new.id, "url": new.url, **fields}
+    if new.is_replica:
+        result["replica"] = True
     if not session.as_json:
         for line in lines:
             session.line(line)

@@ -5,6 +5,10 @@ A replacement removes the old member first, and then adds the new one.  The remo
 frees the peer URL, and lowers the majority that a dead voter would count against.  The
 addition is also the write that makes the removal durable: once it is committed, a
 majority has the removal on disk, and never needs the old member's vote again.
+
+The removal also makes the cluster forget whether the member was a replica.  So the
+command that resumes a replacement says that, and one that does not say it is refused
+where the numbers suggest a replica.
 """
 
 from __future__ import annotations
@@ -80,33 +84,59 @@ async def refuse_client_url(session: Session, url: str) -> None:
         )
 
 
-async def add_at(session: Session, url: str, port: int | None) -> NewMember:
+async def add_at(
+    session: Session, url: str, port: int | None, is_replica: bool = False
+) -> NewMember:
     """
     Add a member at `url` under an unused id, unless one there has yet to start.
 
     @param port: its port for clients, if the operator chose one.
-    @raise Refused: a member that has run is at `url`.
+    @raise Refused: a member that has run, or one of the other kind, is at `url`.
     """
     members = await session.client.members(of_leader=True)
     found = _member_at(members, url)
     if found is None:
-        return NewMember(await _add(session, url, members), url, members, port)
+        node = await _add(session, url, members, is_replica)
+        return NewMember(node, url, members, port, is_replica=is_replica)
     if not _is_unstarted(found):
         raise Refused(
             f"{url} is the URL of member {found.id}",
             hint=f'If it is lost, run "kvdbctl member replace {found.id}".',
         )
+    _check_kind(found, is_replica)
     return _waiting(found, members, port)
+
+
+def _check_kind(member: Member, is_replica: bool | None) -> None:
+    """Refuse a command that contradicts how `member` was added."""
+    if is_replica and not member.replica:
+        raise Refused(
+            f"member {member.id} is not a replica",
+            hint='To get a replica, remove it, and run "kvdbctl member add --learner".',
+        )
+    if is_replica is False and member.replica:
+        raise Refused(
+            f"member {member.id} is a replica",
+            hint=f'Use --learner, or "kvdbctl member promote {member.id}".',
+        )
+
+
+def _without_replicas(members: Sequence[Member]) -> list[Member]:
+    return [one for one in members if not one.replica]
 
 
 def _waiting(found: Member, members: Sequence[Member], port: int | None) -> NewMember:
     """Describe `found`, which an earlier command has added."""
     others = [one for one in members if one is not found]
-    return NewMember(found.id, found.url, others, port)
+    return NewMember(found.id, found.url, others, port, is_replica=found.replica)
 
 
 async def _add(
-    session: Session, url: str, members: Sequence[Member], above: int = 0
+    session: Session,
+    url: str,
+    members: Sequence[Member],
+    is_replica: bool,
+    above: int = 0,
 ) -> int:
     """
     Add a member under an id above those of `members` and `above`, and return the id.
@@ -117,7 +147,7 @@ async def _add(
     # The list of members omits removed ids, but every release refuses them.
     for node in range(first, first + MAX_ID_ATTEMPTS):
         try:
-            await session.client.add_member(node, url)
+            await session.client.add_member(node, url, learner=is_replica)
         except Refused as error:
             if not str(error).startswith(f"member {node} "):
                 raise  # it is not about the id
@@ -136,6 +166,7 @@ async def replace_member(
     port: int | None,
     force: bool,
     profile: str | None = None,
+    is_replica: bool | None = None,
 ) -> NewMember:
     """
     Remove the member with the id or peer URL `target`, and add a new one; or complete
@@ -145,9 +176,10 @@ async def replace_member(
     @param port: its port for clients, if the operator chose one.
     @param force: whether to replace a healthy member, or to change the use of TLS.
     @param profile: the value of `--profile`, for the command that resumes this one.
+    @param is_replica: whether the old member is or was a replica; None if unknown.
     @raise Refused, NotFound: a check has failed, and nothing was changed.
     """
-    new = await _replace(session, target, url, port, force, profile)
+    new = await _replace(session, target, url, port, force, profile, is_replica)
     return new._replace(port=new.port or await _former_port(session, new))
 
 
@@ -158,6 +190,7 @@ async def _replace(
     port: int | None,
     force: bool,
     profile: str | None,
+    is_replica: bool | None,
 ) -> NewMember:
     members = await session.client.members(of_leader=True)
     _check_majority(members)
@@ -168,7 +201,8 @@ async def _replace(
     else:
         old = _member_at(members, target)
     if old is None:
-        return await _resume(session, members, target, url, port)
+        return await _resume(session, members, target, url, port, is_replica)
+    _check_kind(old, is_replica)
     url = url or old.url
     if _is_unstarted(old) and read_url(old.url) == read_url(url):
         return _waiting(old, members, port)
@@ -181,15 +215,25 @@ async def _replace(
         port = port or port_of(old.client_url)
     # The cluster forgets the old member's URL with the removal.
     options = [] if profile is None else ["--profile", profile]
-    resume = shlex.join(["kvdbctl", *options, "member", "replace", str(old.id), url])
+    words = ["kvdbctl", *options, "member", "replace", str(old.id), url]
+    if old.replica:
+        words.append("--learner")
+    elif not _lacks_voter(others):
+        words.append("--no-learner")
+    resume = shlex.join(words)
     session.note(f"removing member {old.id}; if this is interrupted, run: {resume}")
     await session.client.remove_member(old.id)
     try:
-        node = await _add(session, url, others, old.id)
+        node = await _add(session, url, others, old.replica, old.id)
     except ClientError as error:
         error.hint = f"Member {old.id} is removed.  To finish, run: {resume}"
         raise
-    return NewMember(node, url, others, port, replaces=old.id)
+    return NewMember(node, url, others, port, replaces=old.id, is_replica=old.replica)
+
+
+def _lacks_voter(members: Sequence[Member]) -> bool:
+    """Whether `members` look like a cluster from which a voter was removed."""
+    return len(_without_replicas(members)) % 2 == 0
 
 
 def _check_majority(members: Sequence[Member]) -> None:
@@ -246,11 +290,13 @@ async def _resume(
     target: int | str,
     url: str | None,
     port: int | None,
+    is_replica: bool | None,
 ) -> NewMember:
     """
     Complete the replacement of `target`, which is not in the cluster.
 
     @raise NotFound: nothing shows that `target` was a member, or its URL is unknown.
+    @raise Refused: it may have been a replica, and the command does not say.
     """
     node = target if isinstance(target, int) else None
     if node is not None:
@@ -260,7 +306,10 @@ async def _resume(
     unstarted = [one for one in members if _is_unstarted(one)]
     if url is not None:
         unstarted = [one for one in unstarted if _address(one.url) == _address(url)]
+    elif is_replica is not None:
+        unstarted = [one for one in unstarted if one.replica == is_replica]
     if len(unstarted) == 1:
+        _check_kind(unstarted[0], is_replica)
         return _waiting(unstarted[0], members, port)._replace(replaces=node)
     if url is None:
         raise NotFound(
@@ -270,18 +319,25 @@ async def _resume(
     if owner := _member_at(members, url):
         raise Refused(f"{url} is the URL of member {owner.id}", hint=_LIST_HINT)
     if node is None:
-        # A mistyped URL must not add a member.  After an interrupted replacement, an
-        # even number of members is left, and all of them run.
-        if len(members) % 2 or not all(map(_is_running, members)):
+        # A mistyped URL must not add a member.  After the interrupted replacement of a
+        # voter, an even number of voters is left, and all of them run.
+        are_running = all(map(_is_running, _without_replicas(members)))
+        if not (is_replica or (_lacks_voter(members) and are_running)):
             raise NotFound(
                 f"no member has the peer URL {target}",
                 hint=f'{_LIST_HINT}  If it is removed already, run "kvdbctl member add'
-                f' {shlex.quote(url)}".',
+                f' {shlex.quote(url)}", with --learner for a replica.',
             )
         await refuse_client_url(session, url)
         session.note(f"no member is at {target} any more: adding its replacement")
-    added = await _add(session, url, members, node or 0)
-    return NewMember(added, url, members, port, replaces=node)
+    elif is_replica is None and not _lacks_voter(members):
+        raise Refused(
+            f"member {node} is removed already, and may have been a replica",
+            hint="Add --learner if it was one, and otherwise --no-learner.",
+        )
+    is_replica = bool(is_replica)
+    added = await _add(session, url, members, is_replica, node or 0)
+    return NewMember(added, url, members, port, replaces=node, is_replica=is_replica)
 
 
 async def _check_removed(session: Session, node: int) -> None:

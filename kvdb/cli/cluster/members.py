@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -13,8 +14,8 @@ from kvdb.cli.cluster.join_instructions import MAX_PORT, NewMember, print_instru
 from kvdb.cli.cluster.member_changes import add_at, refuse_client_url, replace_member
 from kvdb.cli.runtime.console import DONE, FAILED
 from kvdb.cli.runtime.options import Amount, Count, Group, is_json, profile_path
-from kvdb.cli.runtime.session import Job, Session, ShortJob, reactor_job, short_job
-from kvdb.client.errors import NotFound
+from kvdb.cli.runtime.session import Job, Session, ShortJob, short_job
+from kvdb.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.escaping import shell_word
@@ -44,10 +45,26 @@ async def list_members(session: Session) -> None:
         return
     heads = ("ID", "ROLE", "PEERS", "CLIENTS", "LAG", "CONNECTED")
     rows = [
-        (m.id, m.role, m.url, m.client_url, m.lag, _yes_no(m.connected))
+        (m.id, role_text(m), m.url, m.client_url, m.lag, _yes_no(m.connected))
         for m in members
     ]
-    session.table(heads, rows, ("ID", "LAG"), ("CONNECTED", "LAG", "PEERS"))
+    right, spare = ("ID", "LAG", "PRIORITY"), ("CONNECTED", "LAG", "PEERS")
+    session.table(*with_priorities(heads, rows, members), right, spare)
+
+
+def role_text(one: Member) -> str:
+    """Return a member's role for a table, in which a `learner` is always joining."""
+    return "replica" if one.replica else one.role
+
+
+def with_priorities(
+    heads: Sequence[str], rows: Sequence[Sequence[Any]], members: Sequence[Member]
+) -> tuple[Sequence[str], Sequence[Sequence[Any]]]:
+    """Add the column PRIORITY to a table of `members`, if any has a priority."""
+    if not any(one.leader_priority for one in members):
+        return heads, rows
+    pairs = zip(rows, members, strict=True)
+    return (*heads, "PRIORITY"), [(*row, one.leader_priority) for row, one in pairs]
 
 
 def _checked_url(url: str) -> str:
@@ -103,16 +120,25 @@ _PORT_OPTION: Final = click.option(
     "--idempotency-key",
     help="A token that makes the command safe to repeat: it is applied once.",
 )
+@click.option(
+    "--learner",
+    is_flag=True,
+    help='Add a replica, which has no vote until "member promote".',
+)
 @_PORT_OPTION
 def add(
-    first: int | str, url: str | None, idempotency_key: str | None, port: int | None
+    first: int | str,
+    url: str | None,
+    idempotency_key: str | None,
+    learner: bool,
+    port: int | None,
 ) -> Job:
     """
     Add a member with the peer URL URL, and print the command that starts it.
 
     Without ID, it gets an id that was never used.  It begins as a learner, and the
     leader promotes it to a voter once it has caught up; "member promote" waits for
-    that.
+    that.  A replica serves clients too, but stays a learner.
     """
     if isinstance(first, int) == (url is None):
         raise click.UsageError("expected a peer URL, or an id and a peer URL")
@@ -131,17 +157,23 @@ def add(
         if isinstance(first, int):
             client = session.client
             others = [one for one in await client.members() if one.id != first]
-            await client.add_member(first, peer_url, idempotency_key=idempotency_key)
-            new = NewMember(first, peer_url, others, port, has_chosen_id=True)
+            await client.add_member(
+                first, peer_url, learner=learner, idempotency_key=idempotency_key
+            )
+            new = NewMember(
+                first, peer_url, others, port, has_chosen_id=True, is_replica=learner
+            )
         else:
-            new = await add_at(session, peer_url, port)
+            new = await add_at(session, peer_url, port, learner)
         await print_instructions(session, new, [_added(new)], machines)
 
     return ShortJob(job)
 
 
 def _added(new: NewMember) -> str:
-    return f"member {new.id} is added, as a learner"
+    return (
+        f"member {new.id} is added, as a {'replica' if new.is_replica else 'learner'}"
+    )
 
 
 @member.command("replace")
@@ -149,12 +181,24 @@ def _added(new: NewMember) -> str:
 @click.argument("url", metavar="[NEW_PEER_URL]", required=False, callback=_peer_url)
 @_PORT_OPTION
 @click.option("--force", is_flag=True, help="Replace the member even if it is healthy.")
-def replace(target: int | str, url: str | None, port: int | None, force: bool) -> Job:
+@click.option(
+    "--learner/--no-learner",
+    default=None,
+    help="Whether the member was a replica, if it is removed already.",
+)
+def replace(
+    target: int | str,
+    url: str | None,
+    port: int | None,
+    force: bool,
+    learner: bool | None,
+) -> Job:
     """
     Replace a dead or damaged member, and print the command that starts the new one.
 
     The old member is given by its id or its peer URL.  The new one gets an id that was
-    never used, and by default the same peer URL.  A majority of the voters must run.
+    never used, and by default the same peer URL.  A replica is replaced by a replica.
+    A majority of the voters must run.
     """
     machines = _recorded_machines()
     kept = click.get_current_context().ensure_object(dict)
@@ -162,9 +206,14 @@ def replace(target: int | str, url: str | None, port: int | None, force: bool) -
     profile = kept.get("profile") if profile_path(kept) else None
 
     async def job(session: Session) -> None:
+        is_replica = learner
         if machines:
-            await machines.check(session, url, port, old=target)
-        new = await replace_member(session, target, url, port, force, profile)
+            urls = await machines.check(session, url, port, old=target)
+            if is_replica is None:
+                is_replica = machines.was_replica(target, urls)
+        new = await replace_member(
+            session, target, url, port, force, profile, is_replica
+        )
         lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
         lines.append(_added(new))
         await print_instructions(session, new, lines, machines, removed=new.replaces)
@@ -233,21 +282,41 @@ def remove(node: int) -> Job:
     metavar="SECONDS",
     help="Give up after this time.",
 )
-@reactor_job
-async def promote(session: Session, node: int, wait: float) -> int:
+def promote(node: int, wait: float) -> Job:
     """
-    Wait until learner ID is a voter.
+    Make learner ID a voter, and wait until it is one.
 
-    The leader promotes a learner by itself, as soon as it has caught up.
+    A replica is promoted once it has caught up.  The leader promotes any other learner
+    by itself, so for those the command only waits.
     """
+    machines = _recorded_machines()
+
+    async def job(session: Session) -> int:
+        found = await _await_voter(session, node, wait)
+        if found is None:
+            return FAILED
+        if machines:
+            machines.promote(found.url)
+        session.result({"id": node, "role": found.role}, f"member {node} is a voter")
+        return DONE
+
+    return job
+
+
+async def _await_voter(session: Session, node: int, wait: float) -> Member | None:
+    """Return member `node` once it is a voter; None if `wait` seconds pass first."""
     clock = session.reactor
     deadline = clock.seconds() + wait
     told = ""
+    is_promoted = False
     with _Lag(session) as shown:
         while True:
             found = await _find(session, node)
+            if found.replica and found.connected is not False and not is_promoted:
+                is_promoted = await _try_promotion(session, node)
+                found = await _find(session, node)
             if found.role != "learner":
-                break
+                return found
             if told != _awaited(found) and not session.as_json:
                 told = _awaited(found)
                 session.note(told)
@@ -258,10 +327,21 @@ async def promote(session: Session, node: int, wait: float) -> int:
                 session.note(
                     f"member {node} is still a learner{far}: check that it runs"
                 )
-                return FAILED
+                return None
             await session.sleep(MEMBER_POLL_SECONDS)
-    session.result({"id": node, "role": found.role}, f"member {node} is a voter")
-    return DONE
+
+
+async def _try_promotion(session: Session, node: int) -> bool:
+    """Ask for the promotion of a replica, and return whether it is known to be done."""
+    try:
+        await session.client.promote_member(node)
+    except (Unavailable, OutcomeUnknown):
+        return False
+    except Refused:
+        # Someone else may have promoted it since it was listed.
+        if (await _find(session, node)).replica:
+            raise
+    return True
 
 
 def _awaited(learner: Member) -> str:

@@ -4,8 +4,8 @@ Keeps the administrator's directory from `init` in step with changes of the memb
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -53,7 +53,8 @@ class RecordedMachines:
         @return: the peer URLs of the present members, by id.
         @raise click.ClickException: it cannot.
         """
-        urls = {m.id: m.url for m in await session.client.members(of_leader=True)}
+        members = await session.client.members(of_leader=True)
+        urls = {one.id: one.url for one in members}
         old_url = urls.get(old) if isinstance(old, int) else old
         url = url or old_url
         if url is None:
@@ -67,9 +68,45 @@ class RecordedMachines:
                 )
             admin.check_new_member(url, staying)
             admin.update_ids(urls)
+            admin.update_replicas({one.url: one.replica for one in members})
         for text in admin.notes:
             session.note(text)
         return urls
+
+    def was_replica(self, old: int | str, urls: Mapping[int, str]) -> bool | None:
+        """
+        Whether the removed member with the id or peer URL `old` was a replica; None if
+        it is still a member, or the record does not show it.
+
+        @param urls: the peer URLs of the present members, by id.
+        """
+        with self._opened() as admin:
+            present = admin.machines_among(list(urls.values()))
+            gone = [one for one in admin.record.machines if one not in present]
+            if isinstance(old, str):
+                named = [one for one in admin.machines_among([old]) if one in gone]
+            elif old in urls:
+                return None
+            else:
+                # The record has no ids of founding members.
+                named = [one for one in gone if one.joined_as == old]
+                named = named or [one for one in gone if not one.joined_as]
+        return named[0].replica if named else None
+
+    def promote(self, url: str) -> None:
+        """
+        Record that the member at the peer URL `url` is a voter.
+
+        @raise click.ClickException: the record cannot be written.
+        """
+        # Waiting for a joining member must work while `apply` has locked the directory.
+        consequence = "; the member is a voter nonetheless, so repeat the command"
+        with suppress(DeployError, OSError):
+            unlocked = Administrator(self._path, datetime.now(UTC))
+            if not any(one.replica for one in unlocked.machines_among([url])):
+                return
+        with self._opened(consequence) as admin:
+            admin.update_replicas({url: False})
 
     def add(self, new: NewMember) -> Instructions:
         """
@@ -82,7 +119,8 @@ class RecordedMachines:
         ) as admin:
             is_reused = admin.has_had_member(parse_peer_address(new.url)[0])
             before = admin.record.machines
-            machine = admin.add_machine(new.id, new.url, [m.url for m in new.others])
+            others = [one.url for one in new.others]
+            machine = admin.add_machine(new.id, new.url, others, new.is_replica)
         notes = [*admin.notes, f"wrote {short_path(admin.machine_path(machine))}"]
         if new.replaces is not None:
             notes.append(self._remaining_keys(admin, before))
@@ -97,6 +135,10 @@ class RecordedMachines:
             )
         notes.append(f"with kvdb in {admin.record.bin_dir} on {machine.host}, run:")
         wait = kvdbctl_command(admin.path, "member", "promote", str(new.id))
+        if new.is_replica:
+            endpoint = admin.record.client_url(machine)
+            words = ("health", "--wait", "600", "--endpoints", endpoint)
+            wait = kvdbctl_command(admin.path, *words)
         return Instructions(
             notes, [*install_commands(admin, [machine], *options), wait]
         )

@@ -21,7 +21,9 @@ from kvdb.cli.cluster.members import (
     member,
     promote,
     remove,
+    role_text,
     update,
+    with_priorities,
 )
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.options import Amount, Command, Group
@@ -29,6 +31,7 @@ from kvdb.cli.runtime.session import Job, Session, ShortJob, short_job
 from kvdb.client.errors import ClientError
 from kvdb.client.model import BackupStatus, Health, Member, Status
 from kvdb.common.escaping import printable
+from kvdb.store.membership.peer_urls import read_url
 
 __all__ = [
     "ID",
@@ -110,7 +113,7 @@ async def status(session: Session) -> int:
     rows = [
         (
             m.id,
-            "unreachable" if m.connected is False else m.role,
+            _state_text(m),
             m.client_url,
             m.term,
             m.applied_index,
@@ -121,9 +124,9 @@ async def status(session: Session) -> int:
         )
         for m in members
     ]
-    right = ("ID", "TERM", "INDEX", "LAG", "REVISION", "SIZE")
+    right = ("ID", "TERM", "INDEX", "LAG", "REVISION", "SIZE", "PRIORITY")
     spare = ("VERSION", "TERM", "INDEX", "SIZE", "REVISION", "LAG")
-    session.table(heads, rows, right, spare)
+    session.table(*with_priorities(heads, rows, members), right, spare)
     # The leader writes the backup, so its figures are the newest.
     for view in sorted(views, key=lambda one: one.role != "leader"):
         if view.backup is not None:
@@ -147,6 +150,12 @@ async def status(session: Session) -> int:
     if not leads:
         session.note(NO_LEADER_LINE)
     return DONE if leads else FAILED
+
+
+def _state_text(one: Member) -> str:
+    if one.connected is False:
+        return "unreachable replica" if one.replica else "unreachable"
+    return role_text(one)
 
 
 def _backup_line(backup: BackupStatus) -> str:
@@ -208,28 +217,62 @@ def health(wait: float) -> Job:
     """
     Check whether each endpoint can serve a linearizable read.
 
-    The exit status is 0 if all can, otherwise 1.
+    The exit status is 0 if all can, otherwise 1.  The cluster does not depend on a
+    replica, so one that cannot is only reported, if another endpoint can.
     """
 
     async def job(session: Session) -> int:
         deadline = session.reactor.seconds() + wait
         while True:
             found = await _health(session)
-            is_healthy = all(one.healthy for one in found.values())
+            replicas = await _failed_replicas(session, found)
+            is_healthy = all(
+                one.healthy or url in replicas for url, one in found.items()
+            )
             if is_healthy or session.reactor.seconds() >= deadline:
                 break
             await session.sleep(MEMBER_POLL_SECONDS)
         for endpoint, one in found.items():
             if session.as_json:
-                session.json({"endpoint": endpoint, **asdict(one)})
+                kind = {"replica": True} if endpoint in replicas else {}
+                session.json({"endpoint": endpoint, **asdict(one), **kind})
             elif one.healthy:
                 session.line(f"{endpoint} is healthy")
+            elif endpoint in replicas:
+                reason = printable(str(one.reason))
+                session.line(
+                    f"{endpoint}, a replica, is not healthy: {reason}", "yellow"
+                )
             else:
                 reason = printable(str(one.reason))
                 session.line(f"{endpoint} is not healthy: {reason}", "red")
         return DONE if is_healthy else FAILED
 
     return job if wait else ShortJob(job)
+
+
+async def _failed_replicas(session: Session, found: dict[str, Health]) -> list[str]:
+    """Return the unhealthy endpoints that a healthy one shows to be replicas."""
+    failed = [url for url, one in found.items() if not one.healthy]
+    healthy = [url for url in found if url not in failed]
+    if not (failed and healthy):
+        return []
+    try:
+        members = (await session.client.status(healthy[0])).members
+    except ClientError:
+        return []
+    return [url for url in failed if _is_replica_at(url, members)]
+
+
+def _is_replica_at(endpoint: str, members: Sequence[Member]) -> bool:
+    """Whether all members that may serve at `endpoint` are replicas, and one may."""
+    address = read_url(endpoint)[1:]
+    owners = [m for m in members if read_url(m.client_url or "")[1:] == address]
+    # The client URL of a member that is down is unknown, but not the host of its peers.
+    owners = owners or [
+        m for m in members if not m.client_url and read_url(m.url)[1] == address[0]
+    ]
+    return bool(owners) and all(one.replica for one in owners)
 
 
 async def _health(session: Session) -> dict[str, Health]:
