@@ -106,6 +106,14 @@ class GuideCluster:
         for heading in headings:
             shell.type(steps_of(page, heading))
 
+    def add_machine_options(self, block: str, *numbers: int) -> None:
+        """Put a page's table `[machines.options]` after some machines' entries."""
+        path = self.directory / "kvdb-cluster/admin/cluster.toml"
+        parts = path.read_text().split("[[machines]]")
+        for number in numbers:
+            parts[number] += block
+        path.write_text("[[machines]]".join(parts))
+
     def add_options(self, block: str) -> None:
         """Put the lines of a page's table `[options]` into `cluster.toml`."""
         assert block.startswith("[options]\n")

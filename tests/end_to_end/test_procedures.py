@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.guide_cluster import GuideCluster, toml_blocks
+from tests.end_to_end.guide_cluster import GuideCluster, guide_cluster, toml_blocks
 from tests.end_to_end.typed_pages import type_page, typed_headings
 from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, matches
@@ -14,6 +14,7 @@ from tests.support.processes import until
 
 START = "docs/start/three-machines.md"
 CHANGE_OPTIONS = "docs/guides/change-options.md"
+TWO_SITES = "docs/guides/two-sites.md"
 
 
 def test_running_members_by_hand(shell: Shell) -> None:
@@ -39,6 +40,38 @@ def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
         type_page(cluster.shell, "docs/guides/members.md")
     finally:
         cluster.shell.end()
+
+
+def test_two_sites(tmp_path: Path) -> None:
+    # A recovery needs machines, so tests/deploy/apply/test_refounding.py covers it.
+    with guide_cluster(tmp_path) as cluster:
+        cluster.replaced["db4"] = "127.0.0.4"
+
+        def systemctl(verb: str, *numbers: int) -> None:
+            for one in numbers:
+                cluster.run(f"MACHINE=kvdb-cluster/kvdb-db{one} systemctl {verb} kvdb")
+
+        def await_output(command: str, text: str) -> None:
+            until(lambda: text in cluster.run(f"{command} || true"), text)
+
+        cluster.add_machine_options(*toml_blocks(TWO_SITES), 1, 2)
+        cluster.type(TWO_SITES, "Keep the leader at the main site")
+        cluster.type(TWO_SITES, "Add a replica at the second site")
+        systemctl("stop", 4)
+        assert "a replica, is not healthy" in cluster.run("kvdbctl health")
+        assert "unreachable replica" in cluster.run("kvdbctl status")
+        systemctl("stop", 3)
+        cluster.type(TWO_SITES, "If the second site is lost")
+        systemctl("start", 3, 4)
+        await_output("kvdbctl get --endpoints https://db4:12380 /greeting", "still")
+        systemctl("stop", 1, 2)
+        cluster.type(TWO_SITES, "If the main site is lost")
+        systemctl("start", 1, 2)
+        cluster.run("kvdbctl health --wait 40")
+        record = tmp_path / "kvdb-cluster/admin/cluster.toml"
+        assert "replica = true" in record.read_text()
+        assert "member 4 is a voter" in cluster.run("kvdbctl member promote 4")
+        assert "replica = true" not in record.read_text()
 
 
 def test_every_page_with_commands_is_named_by_a_test() -> None:
