@@ -53,6 +53,12 @@ def url_of(urls: Sequence[str]) -> str:
     return urls[0].rstrip("/")
 
 
+def _is_on_its_way(member: commands.Member) -> bool:
+    """Whether `member` is joining, or is a replica that has never been started."""
+    has_started = bool(member.instance_id or member.name)
+    return member.learner and not (member.replica and has_started)
+
+
 @define(slots=True, eq=False)
 class Cluster:
     """etcd's service `Cluster`, which lists, adds, updates and removes members."""
@@ -110,13 +116,10 @@ class Cluster:
         url = url_of(request.peerURLs)
         yield self.backend.linearize(caller, [ADMIN])
         database = self.backend.database
-        members = database.members().values()
-        if request.isLearner and any(
-            one.learner and not one.replica for one in members
-        ):
-            # etcd allows one learner by default.  A joining member becomes a voter by
-            # itself, and then the client can add the next one.  Replicas do not count,
-            # since they would keep others from joining for good.
+        if request.isLearner and any(map(_is_on_its_way, database.members().values())):
+            # etcd allows one learner by default.  The client can add the next one once
+            # the present one has arrived.  A replica then no longer counts, since it
+            # would keep others from joining for good.
             raise errors.too_many_learners()
         try:
             node_id = yield self._add(url, request.isLearner)
