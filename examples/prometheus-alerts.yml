@@ -12,11 +12,11 @@ groups:
           summary: "{{ $labels.instance }} does not respond"
           description: "Check the member's machine and start the member. A cluster of three tolerates one failed member, and a cluster of five tolerates two."
 
-      # Uses up, because members that are down export no metrics.
+      # Uses up, because members that are down export no metrics.  Replicas do not count.
       - alert: KvdbMajorityDown
         expr: >-
-          sum by (job) (up{job="kvdb"})
-          <= count by (job) (up{job="kvdb"}) / 2
+          sum by (job) (up{job="kvdb"} unless on (job, instance) kvdb_server_is_learner == 1)
+          <= (max by (job) (kvdb_raft_voters > 0) or count by (job) (up{job="kvdb"})) / 2
         for: 1m
         labels: {severity: critical}
         annotations:

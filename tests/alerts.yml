@@ -67,6 +67,35 @@ tests:
               description: "Check the member's machine and start the member. A cluster of three tolerates one failed member, and a cluster of five tolerates two."
       - {eval_time: 5m, alertname: KvdbMajorityDown, exp_alerts: []}
 
+  - name: the replicas are down, and the only voter runs
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvdb", instance="a"}', values: "1x60"}
+      - {series: 'up{job="kvdb", instance="b"}', values: "0x60"}
+      - {series: 'up{job="kvdb", instance="c"}', values: "0x60"}
+      - {series: 'kvdb_server_is_learner{job="kvdb", instance="a"}', values: "0x60"}
+      - {series: 'kvdb_raft_voters{job="kvdb", instance="a"}', values: "1x60"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: KvdbMajorityDown, exp_alerts: []}
+
+  - name: the only voter is down, and the replicas run
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvdb", instance="a"}', values: "0x60"}
+      - {series: 'up{job="kvdb", instance="b"}', values: "1x60"}
+      - {series: 'up{job="kvdb", instance="c"}', values: "1x60"}
+      - {series: 'kvdb_server_is_learner{job="kvdb", instance="b"}', values: "1x60"}
+      - {series: 'kvdb_server_is_learner{job="kvdb", instance="c"}', values: "1x60"}
+      - {series: 'kvdb_raft_voters{job="kvdb", instance="b"}', values: "1x60"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: KvdbMajorityDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvdb}
+            exp_annotations:
+              summary: "a majority of the members does not respond, so writes and linearizable reads fail"
+              description: "Start the missing members or repair the network. No acknowledged write is lost."
+
   - name: all are down, and say nothing
     interval: 1m
     input_series:

@@ -205,7 +205,12 @@ class Node(PumpObserver):
         self.admission = Admission(
             self.identity, store, PeerStarts(self.replica.log, self.fail)
         )
-        self.clocks = Clocks(self.clock, self.time_of_day, lambda: store.members)
+        self.clocks = Clocks(
+            self.clock,
+            self.time_of_day,
+            lambda: store.members,
+            replicas=lambda: [one.id for one in store.members.values() if one.replica],
+        )
         # The pump calls the snapshots and the reports, which are constructed with the
         # pump.  The lambdas look those two up when they are called.
         self.pump = Pump(

@@ -175,6 +175,7 @@ def test_the_changes_of_the_http_api():
         ("POST /_/compact", {"revision": 2}, "compact", {"compact_revision": 2}),
         ("POST /_/members", {"id": 2, "url": url}, "member.add", {"member": 2}),
         ("POST /3", url.encode(), "member.add", {"member": 3}),
+        ("POST /_/members/1/promote", b"", "member.promote", {"member": 1}),
         ("PUT /_/members/2", {"url": url}, "member.update", {"url": url}),
         ("DELETE /_/members/2", b"", "member.remove", {"member": 2}),
         ("POST /_/leader", b"", "leader.transfer", {"member": 2}),

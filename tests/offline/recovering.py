@@ -15,7 +15,7 @@ from kvdb.raft.messages import (
     Entry,
     EntryType,
 )
-from kvdb.store.codecs.command_codec import encode_member_change
+from kvdb.store.codecs.command_codec import Judged, encode_member_change
 from tests.support.entries import TIME_MS
 
 URL = "http://127.0.0.1:9"
@@ -29,7 +29,9 @@ def recover(
         return recover_it(disk, survivor, *arguments, **options)
 
 
-def change(index: int, kind: ConfChangeType, node: int) -> Entry:
-    context = encode_member_change(9, index, TIME_MS, node, f"http://d:{node}", b"")
+def change(index: int, kind: ConfChangeType, node: int, replica: bool = False) -> Entry:
+    judged = Judged((1,)) if replica else None
+    url = f"http://d:{node}"
+    context = encode_member_change(9, index, TIME_MS, node, url, b"", judged, replica)
     made = ConfChangeV2((ConfChangeSingle(kind, node),), context=context)
     return Entry(1, index, EntryType.CONF_CHANGE_V2, encode_conf_change(made))

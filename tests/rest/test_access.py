@@ -36,6 +36,7 @@ GET     /_/members              1+++++1
 POST    /_/members              13333+1
 DELETE  /_/members/9            13333+1
 PUT     /_/members/9            13333+1
+POST    /_/members/9/promote    13333+1
 POST    /_/leader               13333+1
 POST    /9                      13333+1
 DELETE  /9                      13333+1

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.database import (
     MembershipRefused,
     NoSpace,
+    NotCaughtUp,
     OutcomeUnknown,
     TooLong,
     Unavailable,
@@ -323,6 +324,20 @@ class Members(SynchronousTestCase):
         listed = json.loads(self.ask("GET", "/_/members").body)
         self.assertEqual([member["id"] for member in listed["members"]], [1])
 
+    def test_replicas_are_added_and_promoted(self) -> None:
+        member = {"id": 4, "url": "http://h:4", "learner": True}
+        added = self.ask("POST", "/_/members", json.dumps(member).encode())
+        self.assertEqual((added.status, json.loads(added.body)), (201, member))
+        promoted = self.ask("POST", "/_/members/1/promote")
+        self.assertEqual((promoted.status, json.loads(promoted.body)["id"]), (200, 1))
+        self.assertEqual(
+            self.asked, [("add replica", 4, "http://h:4", b""), ("promote", 1, b"")]
+        )
+        self.server.database.failure = NotCaughtUp("behind")
+        refused = self.ask("POST", "/_/members/1/promote")
+        reason = json.loads(refused.body)["reason"]
+        self.assertEqual((refused.status, reason), (503, "not-caught-up"))
+
     def test_bad_requests_are_refused_with_the_reason(self) -> None:
         for target, body in (
             ("/abc", b"http://h:4"),
@@ -336,6 +351,8 @@ class Members(SynchronousTestCase):
             ("/_/members", b"not JSON"),
             ("/_/members", b"[]"),
             ("/_/members", b'{"id": "4", "url": "http://h:4"}'),
+            ("/_/members", b'{"id": 4, "url": "http://h:4", "learner": "no"}'),
+            ("/_/members/x/promote", b""),
             ("/_/leader", b"{"),
             ("/_/leader", b'{"id": "x"}'),
         ):

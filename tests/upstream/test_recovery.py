@@ -12,10 +12,11 @@ from tests.offline.recovering import URL, change, recover
 from tests.support.stopped import read_directory
 
 
+@pytest.mark.parametrize("replica", [False, True])
 @pytest.mark.parametrize("commit", [2, 3])
-def test_no_other_voter_or_learner_remains(tmp_path, commit):
+def test_no_other_voter_or_learner_remains(tmp_path, commit, replica):
     """The addition of the learner is or is not known to be committed."""
-    added = change(3, ConfChangeType.ADD_LEARNER_NODE, 4)
+    added = change(3, ConfChangeType.ADD_LEARNER_NODE, 4, replica)
     old = make_member(
         tmp_path / "old", [Put(b"/a", b"")], applied=1, more=[added], commit=commit
     )

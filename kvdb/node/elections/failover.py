@@ -5,10 +5,12 @@ A killed process closes its connections and its port immediately, while an elect
 timeout takes a second or two.  So a follower whose leader has disconnected and refuses
 new connections forgets it, and starts pre-votes after a short random time, a few times.
 
-Rules: it does nothing else, and correctness does not depend on it.  Raft is safe
-whatever starts an election; members that still hear the leader refuse the pre-vote
-(paper, section 6, and thesis, 9.6), and a leader that is heard again is followed again,
-in its term.
+A learner starts no elections, so Raft never has it give up a silent leader.  It forgets
+one here, so that its status, its errors and its metrics show that it is cut off.
+
+Rules: correctness depends on none of this.  Raft is safe whatever starts an election;
+members that still hear the leader refuse the pre-vote (paper, section 6, and thesis,
+9.6), and a leader that is heard again is followed again, in its term.
 """
 
 from __future__ import annotations
@@ -33,6 +35,10 @@ the normal timeout."""
 FIRST_SECONDS: Final = 0.06
 """The longest delay between the exit of the leader's process and a follower's first
 campaign.  The delay is random, so that two followers do not split the votes."""
+
+LEARNER_PATIENCE: Final = 2
+"""The number of election timeouts after which a learner forgets a leader that it does
+not hear.  A voter starts an election within the same time."""
 
 NEXT_SECONDS: Final = (0.05, 0.15)
 """The range of the random delay, in seconds, between the elections that a follower
@@ -93,6 +99,13 @@ class Failover(PumpObserver):
         if self._next_campaign is not None:
             self._next_campaign.cancel()
             self._next_campaign = None
+
+    def ticked(self) -> None:
+        pump, core = self.pump, self.pump.raw_node.raft
+        patience = LEARNER_PATIENCE * pump.settings.election_ticks
+        is_silent = core.leader != NO_NODE and core.election_elapsed >= patience
+        if is_silent and pump.status().is_learner:
+            pump.forget_leader()
 
     def leader_changed(self) -> None:
         if self.pump.leader != NO_NODE:

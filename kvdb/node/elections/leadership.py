@@ -128,7 +128,9 @@ class Leadership(PumpObserver):
         elif to not in self._voters():
             raise MembershipRefused(
                 f"member {to} is a learner, and cannot lead",
-                "It is made a voter once it has caught up.",
+                "Promote it first (kvdbctl member promote)."
+                if self.pump.store.members[to].replica
+                else "It is made a voter once it has caught up.",
             )
         if self.pump.leader == NO_NODE:
             raise NoLeader("no leader is known", "Retry.")

@@ -46,6 +46,8 @@ class Clocks:
 
     @ivar _own: returns the seconds since 1970 by this machine's clock.
     @ivar _members: returns the ids of all members.
+    @ivar _replicas: returns the ids of the replicas, whose clocks are compared but do
+        not count towards a majority.
     @ivar _readings: for each other member, when its last report arrived, and its recent
         times minus the monotonic times at which they arrived.
     @ivar _majority: the same difference for the time on which other members agree that
@@ -55,6 +57,7 @@ class Clocks:
     _clock: IReactorTime
     _own: Callable[[], float]
     _members: Callable[[], Collection[int]]
+    _replicas: Callable[[], Collection[int]] = field(default=tuple, kw_only=True)
     _readings: dict[int, tuple[float, deque[float]]] = field(factory=dict, init=False)
     _majority: float | None = field(default=None, init=False)
     _logged: set[int] = field(factory=set, init=False)
@@ -106,8 +109,9 @@ class Clocks:
                 yield _warning(node, offset)
 
     def _find_majority(self) -> None:
-        others = sorted(max(kept) for _, kept in self._readings.values())
-        needed = len(self._members()) // 2 + 1
+        replicas, readings = self._replicas(), self._readings
+        others = sorted(max(readings[n][1]) for n in readings if n not in replicas)
+        needed = (len(self._members()) - len(replicas)) // 2 + 1
         self._majority = None
         for low, high in zip(others, others[needed - 1 :], strict=False):
             if high - low <= AGREEMENT_SECONDS:

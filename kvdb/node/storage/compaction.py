@@ -389,13 +389,18 @@ class Compaction(PumpObserver):
         Entries are kept for such a follower unless they are larger than a snapshot
         would be.  A small snapshot may be out of date when it arrives, so up to
         `NodeSettings.snapshot_bytes` of entries are kept even if the store is smaller
-        than that.
+        than that.  Nothing is kept for a replica while disk space is low, since that
+        could cost the cluster its writes.
         """
         if not self.pump.leading:
             return durable
         store, wal = self.pump.store, self.pump.log
         needed = durable
+        disk = self.pump.disk
+        is_short = disk.full is not None or disk.low_space() is not None
         for node in self.connected():
+            if is_short and node in store.members and store.members[node].replica:
+                continue
             progress = self.pump.status().progress.get(node)
             if progress is not None:
                 # A follower that is being sent a snapshot or a probe needs the entries

@@ -29,6 +29,7 @@ from kvdb.store.engine.base import EngineError, Pair
 from kvdb.store.engine.rocks import RocksReader, current_engine
 from kvdb.store.pair_checks import Beside, WrongPair
 from kvdb.store.pair_kinds import OUTCOMES, RECORDS, TOKENS, kind_of
+from kvdb.store.releases import REPLICAS_VERSION
 from kvdb.store.store import Store, StoreFormatError
 from kvdb.wal.instance import INSTANCE_REMEDY as PARTS_REMEDY
 from kvdb.wal.instance import InstanceFile, PartsDiffer
@@ -303,6 +304,11 @@ def _contradictions(store: Store) -> Iterator[str]:
             f"voters and learners are {sorted(known)}, but members"
             f" {sorted(store.members)}"
         )
+    replicas = {member.id for member in store.members.values() if member.replica}
+    if voting := replicas - set(conf.learners):
+        yield f"{sorted(voting)} are replicas, but no learners"
+    if replicas and store.known_version < REPLICAS_VERSION:
+        yield f"there are replicas in a store of format {store.format_version}"
     if known & store.removed:
         yield f"{sorted(known & store.removed)} are both members and removed"
     if store.applied_index and not conf.voters:

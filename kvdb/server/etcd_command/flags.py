@@ -245,8 +245,7 @@ ETCD_FLAGS: Final[Mapping[str, Flag]] = {
         numbers="max-concurrent-streams",
     ),
     **_ignored(
-        "kvdb adds every new member as a learner, has no separate limit for learners,"
-        " and promotes them by itself",
+        "kvdb has no limit on replicas, the learners that were added with `--learner`",
         numbers="max-learners",
     ),
     **_ignored(

@@ -107,6 +107,18 @@ METRICS: Final = (
         "Whether this member is the leader: 1 or 0.",
     ),
     Row(
+        "kvdb_server_is_learner",
+        GAUGE,
+        lambda s: s.raft.is_learner,
+        "Whether this member has no vote, as a replica or while it joins: 1 or 0.",
+    ),
+    Row(
+        "kvdb_raft_voters",
+        GAUGE,
+        lambda s: len(s.raft.voters),
+        "Number of voters in the cluster, as far as this member knows.",
+    ),
+    Row(
         "kvdb_server_leader_changes_seen",
         COUNTER,
         lambda s: s.pump.leader_changes,

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, fail
+from twisted.logger import capturedLogs, formatEvent
 
 from kvdb.client.testing import CATCH_UP_SECONDS, FakeCluster, _Database
-from kvdb.database import MembershipRefused, QuorumAtRisk
+from kvdb.database import MembershipRefused, NotCapable, QuorumAtRisk
 from kvdb.etcd.backend import shown_id
 from kvdb.etcd.messages import (
     MemberAddRequest,
@@ -83,10 +84,10 @@ def test_two_members_added_at_the_same_time(
     """The id was free when it was chosen."""
     add = _Database.add_member
 
-    def late(self: Any, node_id: int, url: str, token: bytes = b"") -> Deferred[None]:
+    def late(self: Any, node_id: int, url: str, replica: bool) -> Deferred[None]:
         if node_id == 3:
             fake.add(3, "http://other:1", b"")
-        return add(self, node_id, url, token)
+        return add(self, node_id, url, replica=replica)
 
     monkeypatch.setattr(_Database, "add_member", late)
     request = MemberAddRequest(peerURLs=["http://h:1"])
@@ -100,6 +101,39 @@ def test_there_is_one_learner_at_a_time(api: Api, fake: FakeCluster) -> None:
     assert api.call("Cluster/MemberAdd", learner) == refused
     fake.advance(CATCH_UP_SECONDS)
     assert api.call("Cluster/MemberAdd", learner)["member"]["isLearner"]
+
+
+def test_a_replica_stays_a_learner_until_it_is_promoted(
+    api: Api, fake: FakeCluster
+) -> None:
+    for url in ("http://h:3", "http://h:4"):  # the first does not keep the second out
+        api.call("Cluster/MemberAdd", MemberAddRequest(peerURLs=[url], isLearner=True))
+    fake.advance(10 * CATCH_UP_SECONDS)
+    fake.members[4].running = False
+    assert api.call("Cluster/MemberPromote", MemberPromoteRequest(ID=4)) == (
+        "etcdserver: can only promote a learner member which is in sync with leader"
+    )
+    assert fake.members[3].learner
+    members = api.call("Cluster/MemberPromote", MemberPromoteRequest(ID=3))["members"]
+    assert ["isLearner" in one for one in members] == [False, False, False, True]
+
+
+def test_a_learner_joins_with_a_warning_beside_an_earlier_release(
+    api: Api, fake: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add = _Database.add_member
+
+    def mixed(self: Any, node_id: int, url: str, replica: bool) -> Deferred[None]:
+        return fail(NotCapable("not yet")) if replica else add(self, node_id, url)
+
+    monkeypatch.setattr(_Database, "add_member", mixed)
+    request = MemberAddRequest(peerURLs=["http://h:3"], isLearner=True)
+    with capturedLogs() as events:
+        assert api.call("Cluster/MemberAdd", request)["member"]["isLearner"]
+    [warning] = map(formatEvent, events)
+    assert "member 3 was added with --learner, but will be promoted" in warning
+    fake.advance(CATCH_UP_SECONDS)
+    assert not fake.members[3].learner
 
 
 def test_invalid_peer_urls(api: Api) -> None:
