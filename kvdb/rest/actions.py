@@ -159,7 +159,8 @@ def _note_change(action: Action, response: Response) -> Result:
     if response.body and name in _RESPONSE_FIELDS:
         fields: dict[str, Any] = json.loads(response.body)
         for own, shown in _RESPONSE_FIELDS[name].items():
-            action.details[shown] = fields[own]
+            if own in fields:
+                action.details[shown] = fields[own]
         if name == "delete":
             if not fields["deleted"]:
                 return Result.UNCHANGED

@@ -126,7 +126,10 @@ def address_of(path: bytes, method: bytes = b"GET") -> str:
         name, _ = _ROUTES.match(path.decode("latin-1"), method.decode("latin-1"))
     except MethodNotAllowed as error:
         assert error.valid_methods, "a route without a method"
-        return address_of(path, min(error.valid_methods).encode())
+        # `/_/members/ID/promote` also matches the routes of `/_/members/ID`, which have
+        # no POST.
+        valid = error.valid_methods
+        return address_of(path, b"POST" if "POST" in valid else min(valid).encode())
     except NotFound:
         return ""
     return _ADDRESSES[name]

@@ -333,6 +333,7 @@ class Members(SynchronousTestCase):
         self.assertEqual(
             self.asked, [("add replica", 4, "http://h:4", b""), ("promote", 1, b"")]
         )
+        self.assertEqual(self.ask("POST", "/_/members/7/promote").status, 404)
         self.server.database.failure = NotCaughtUp("behind")
         refused = self.ask("POST", "/_/members/1/promote")
         reason = json.loads(refused.body)["reason"]

@@ -10,7 +10,7 @@ from attrs import asdict
 from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.common.version import __version__
-from kvdb.database import OutcomeUnknown, UnknownMember
+from kvdb.database import UnknownMember
 from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
@@ -118,13 +118,12 @@ def promote(context: Context, request: ApiRequest) -> Steps[Response]:
     node_id = member_to_promote(request.path)
     token = idempotency_key_of(request.header("idempotency-key"))
     database = context.database
-    # Either lookup may miss: this member may not know the replica before the request's
-    # read barrier, and the new voter may be removed right after its promotion.
-    before = database.members().get(node_id)
-    yield database.promote_member(node_id, token)
-    member = database.members().get(node_id, before)
+    # The URL is looked up first, since the new voter may be removed right afterwards.
+    yield database.read_barrier()
+    member = database.members().get(node_id)
     if member is None:
-        raise OutcomeUnknown(f"member {node_id} was promoted, and then removed")
+        raise UnknownMember(f"member {node_id} is not in the cluster")
+    yield database.promote_member(node_id, token)
     return json_response(200, {"id": node_id, "url": member.url})
 
 
